@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn kubeadm_certs_renew_is_suggested_only_if_the_ca_key_is_on_the_node() {
+    fn kubeadm_certs_renew_is_suggested_only_if_the_node_has_the_ca_key() {
         const ENDED: [&str; 2] =
             ["/etc/kubernetes/ssl/apiserver.crt", "/etc/kubernetes/controller-manager.conf"];
         let twin = control_plane();

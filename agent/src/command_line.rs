@@ -14,7 +14,7 @@ pub struct Cli {
     /// `liftlock_agent=debug`.
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text, global = true)]
     pub log_format: LogFormat,
-    /// The verb, such as `run`.
+    /// The subcommand, such as `run`.
     #[command(subcommand)]
     pub verb: Verb,
 }
@@ -53,9 +53,9 @@ pub enum Verb {
     /// Enrols this node: exchanges a one-time join token for the certificate with which the agent
     /// connects to the coordinator. Replaces an earlier certificate.
     Enroll(NodeArgs),
-    /// Enrols this node, and starts the service liftlock-agent now and at every boot. `liftlock
-    /// token create --nodes NAMES` prints this command with its options. Without --token-file, the
-    /// join token comes from standard input.
+    /// Enrols this node, then enables and starts the service liftlock-agent. `liftlock token create
+    /// --nodes NAMES` prints this command with its options. Without --token-file, the join token is
+    /// read from standard input.
     Join(JoinArgs),
     /// Prints the facts about this node as JSON. On a control plane, also prints the facts about
     /// the cluster. Changes nothing and needs no coordinator.
@@ -109,7 +109,7 @@ pub struct JoinArgs {
     pub node: NodeArgs,
 }
 
-/// Options of every verb that works on this node.
+/// The options shared by all subcommands that act on this node.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     /// The configuration file. The default is /etc/liftlock/agent.toml, if that file exists.

@@ -30,7 +30,7 @@ use crate::signing::Signing;
 /// The default configuration file.
 pub const DEFAULT_FILE: &str = "/etc/liftlock/agent.toml";
 
-/// The default file for a join token. The agent resolves this path under the node's root folder.
+/// The default path of the join token's file, relative to the node's root folder.
 const TOKEN_FILE: &str = "/etc/liftlock/join-token";
 
 /// The default folder for the agent's state. The agent resolves this path under the node's root
@@ -71,8 +71,8 @@ pub struct Settings {
     /// that the kubelet uses.
     #[arg(long, value_name = "SOCKET")]
     pub runtime_endpoint: Option<String>,
-    /// The URL of this node's etcd, such as `https://127.0.0.1:2379`. By default, the one in etcd's
-    /// manifest (`--listen-client-urls`).
+    /// The URL of this node's etcd, such as `https://127.0.0.1:2379`. The default comes from
+    /// `--listen-client-urls` in etcd's manifest.
     #[arg(long, value_name = "URL")]
     pub etcd_endpoint: Option<String>,
     /// How long a step retries while the API server does not answer, such as 90s. After that, the
@@ -190,9 +190,8 @@ impl Config {
         self.settings.node.as_ref()
     }
 
-    /// The node's name. Uses the first of these names that is known: the configured name, the name
-    /// that the kubelet uses, and the host name. Like kubeadm, the agent converts the host name to
-    /// lower case.
+    /// The node's name. The configured name takes precedence, then the kubelet's node name, then
+    /// the host name. The host name is converted to lower case, as kubeadm does.
     pub fn node_name(&self, disk: &dyn Disk) -> Result<NodeName, ConfigError> {
         let known = self.node().cloned().or_else(|| own_node::of_kubelet(disk, &self.layout()));
         if let Some(node) = known {

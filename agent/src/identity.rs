@@ -29,9 +29,9 @@ const CERTIFICATE: &str = "cert.pem";
 /// The file that holds the new key until the enrolment has finished.
 const NEXT_KEY: &str = "next-key.pem";
 
-/// The file with the new key during a certificate renewal. The agent renames it to [`KEY`] after it
-/// has stored the new certificate. So the stored certificate always matches the key in one of the
-/// two files.
+/// The file that holds the new key during a certificate renewal. The agent first stores the new
+/// certificate, and then renames this file to [`KEY`]. So at any moment, one of the two key files
+/// matches the stored certificate.
 const RENEWED_KEY: &str = "renewed-key.pem";
 
 /// How long the agent may use one key, in milliseconds: 12 hours. Without this limit, the agent
@@ -122,8 +122,8 @@ impl IdentityStore {
         self.with_its_key(identity, &coordinator)?.map(Some).map_err(|why| self.unusable(why))
     }
 
-    /// Validates the agent's identity. If the certificate does not match the identity's key, tries
-    /// the new key from an unfinished renewal instead.
+    /// Validates the agent's identity. If the certificate does not match the current key, tries the
+    /// new key that an unfinished certificate renewal has left behind.
     fn with_its_key(
         &self,
         identity: Identity,
@@ -158,10 +158,9 @@ impl IdentityStore {
         Ok(enrolled)
     }
 
-    /// Returns the new key for an enrolment or a renewal. `name` is the name of the key's file. If
-    /// an earlier attempt did not finish, returns the key of that attempt. Otherwise creates a key
-    /// and stores it, so that the key is on disk before the agent asks the coordinator for a
-    /// certificate.
+    /// Returns the new key for an enrolment or a renewal. `name` is the key's file name. Reuses the
+    /// key of an unfinished earlier attempt, if there is one. Otherwise creates a key and stores
+    /// it. The key must be on disk before the agent requests a certificate.
     fn next_key(&self, name: &str) -> Result<String, IdentityError> {
         if let Some(key_pem) = self.read(name)?
             && KeyPair::from_pem(&key_pem).is_ok()
@@ -222,8 +221,8 @@ impl IdentityStore {
         Ok(new)
     }
 
-    /// Completes a renewal. If the stored certificate matches the new key, renames the key file
-    /// from [`RENEWED_KEY`] to [`KEY`].
+    /// Completes a certificate renewal. If the stored certificate matches the new key, renames the
+    /// key file from [`RENEWED_KEY`] to [`KEY`].
     fn finish_renewal(&self, enrolled: &Enrolled) -> Result<(), IdentityError> {
         if self.read(RENEWED_KEY)?.as_ref() != Some(&enrolled.identity.key_pem) {
             return Ok(());

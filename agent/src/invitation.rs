@@ -62,8 +62,8 @@ pub struct Invitation {
 /// Requests the data that a new node needs to join the cluster, such as a bootstrap token.
 #[async_trait]
 pub trait Invitations: Send + Sync {
-    /// Requests the data that the agent's machine needs to join the cluster, and waits for the
-    /// answer. The request names the machine's lease.
+    /// Requests the credentials and settings with which the agent's machine joins the cluster, and
+    /// waits for the answer. The request says which lease the machine holds.
     async fn ask(&self, permit: &Permit, plan: &PlanId) -> HostResult<Invitation>;
 }
 

@@ -1,5 +1,5 @@
-//! The agent, which runs on every node. ARCHITECTURE.md describes the folders and the life of an
-//! upgrade.
+//! The agent that runs on every node. ARCHITECTURE.md describes the source layout and how an
+//! upgrade proceeds.
 
 pub mod addons;
 pub mod backup;

@@ -148,9 +148,9 @@ impl Start {
             || Ok::<_, anyhow::Error>(self.disk.read(&self.token_file).with_context(unreadable)?.is_some());
         let mut enrolled = match self.store.load()? {
             Some(enrolled) if clock.unix_ms() < enrolled.ends_at_ms || !token_is_there()? => enrolled,
-            // Enrolment may fail: the token file may still hold the token from the first enrolment,
-            // and a token works only once. The agent then keeps its expired certificate. It needs
-            // no token to ask the coordinator for a replacement.
+            // Enrolment may fail, because the token file may still hold the token that was already
+            // used. The agent then keeps its expired certificate and asks the coordinator for a new
+            // one. That request needs no token.
             Some(expired) => self.enroll(transport, clock).await.unwrap_or_else(|error| {
                 let error = format!("{error:#}");
                 tracing::warn!(

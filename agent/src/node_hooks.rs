@@ -91,8 +91,8 @@ impl Hooks {
         }
     }
 
-    /// Lists the hooks for the coordinator. Each entry has the hook's name. If the agent refuses to
-    /// run the hook, the entry also says why.
+    /// Lists this node's hooks by name, to be reported to the coordinator. If the agent refuses to
+    /// run a hook, the hook's entry says why.
     pub async fn facts(&self, host: &Host) -> HostResult<Vec<HookFacts>> {
         let mut facts = Vec::new();
         for name in self.commands.names() {

@@ -29,8 +29,8 @@ pub struct RealConfig {
     pub layout: Layout,
     /// Folders that are searched for programs; [`PATH`] on a real node.
     pub path: Vec<Utf8PathBuf>,
-    /// The container runtime's socket, as a path or as `unix://` and a path. `None` uses the
-    /// kubelet's setting.
+    /// The container runtime's socket: a path, with or without the prefix `unix://`. If `None`, the
+    /// kubelet's setting is used.
     pub runtime_endpoint: Option<String>,
     /// The endpoint of this node's etcd. If `None`, the agent uses the endpoint in etcd's manifest.
     pub etcd_endpoint: Option<String>,

@@ -1,9 +1,8 @@
 //! The file `redeployed.json` in the agent's state folder. It exists if Liftlock has replaced this
-//! host's whole system.
+//! host's operating system.
 //!
-//! Only this file distinguishes a new system from the old one. Neither the kubelet's version nor
-//! the timestamps of files prove a replacement, because a package manager could have installed the
-//! same kubelet on the old system.
+//! This file is the only proof of a replacement. The kubelet's version and file timestamps prove
+//! nothing, because a package manager could have installed the same kubelet on the old system.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::name::{FencingToken, PlanId};

@@ -5,9 +5,8 @@ use std::panic::resume_unwind;
 
 use tokio::task::spawn_blocking;
 
-/// Runs `work` on a thread that may block. `work` runs to its end even if the caller stops waiting
-/// for it. If `work` panics, the caller panics too, so that the caller does not continue as if
-/// `work` had succeeded.
+/// Runs `work` on a thread where blocking is allowed. `work` finishes even if the caller stops
+/// waiting. A panic in `work` is passed on to the caller, so that it is not mistaken for success.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => done,

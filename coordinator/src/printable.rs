@@ -8,8 +8,8 @@ pub fn line(text: &str) -> Cow<'_, str> {
     but_for(text, &[])
 }
 
-/// Escapes the characters that control a terminal, as [`line()`] does, but leaves the sequences in
-/// `kept` unchanged.
+/// Escapes terminal control characters, like [`line()`]. The sequences listed in `kept` stay
+/// unchanged.
 pub fn but_for<'a>(text: &'a str, kept: &[&str]) -> Cow<'a, str> {
     if !text.contains(acts) {
         return Cow::Borrowed(text);
@@ -59,7 +59,7 @@ mod tests {
     proptest! {
         // Invariant: ACCESS-4
         #[test]
-        fn escaped_text_never_has_characters_that_control_a_terminal(text in any::<String>()) {
+        fn escaped_text_contains_no_terminal_control_characters(text in any::<String>()) {
             prop_assert!(!line(&text).contains(acts));
             prop_assert!(!but_for(&text, &["\n"]).replace('\n', "").contains(acts));
         }

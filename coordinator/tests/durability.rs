@@ -41,9 +41,9 @@ fn batch(number: u32) -> Batch {
     batch
 }
 
-/// Opens a store, and returns a function that commits one number. The tests run this function in a
-/// child process, which acknowledges each commit. If `kind` is `flush-only`, durability depends on
-/// sled's `flush` alone.
+/// Opens a store, and returns a function that commits one number to it. The tests call the returned
+/// function in a child process. That process acknowledges each commit. If `kind` is `flush-only`,
+/// the commit relies only on sled's `flush` for durability.
 fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
     if kind == "flush-only" {
         let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();
@@ -210,8 +210,8 @@ fn follow(kind: &str) -> Trace {
     let store = folder.path().join("store");
     let process = Pid::from_raw(start(kind, &store, Stdio::null()).id().cast_signed());
     let mut trace = Trace::default();
-    // For each thread, the system call that it is currently in. A traced thread stops twice for
-    // each call: at the call's entry and at its exit.
+    // The system call that each thread is currently making. A traced thread stops twice per call:
+    // on entry and on exit.
     let mut entered: BTreeMap<Pid, (u64, PathBuf)> = BTreeMap::new();
     let mut known = BTreeSet::new();
     loop {

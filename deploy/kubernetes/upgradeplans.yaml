@@ -438,7 +438,7 @@ spec:
                       pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
                       type: string
                     timeZone:
-                      description: "The time zone of both times: a name from the IANA time zone database."
+                      description: The IANA time zone of `from` and `to`, such as `Europe/Berlin`.
                       type: string
                     to:
                       description: |-
@@ -458,7 +458,9 @@ spec:
                 description: How workers are upgraded, for example how many at a time.
                 properties:
                   canary:
-                    description: The workers that are upgraded first in each pool. A pool can override this.
+                    description: |-
+                      The default canary settings for all pools. Canaries are the workers that are upgraded first.
+                      A pool can override these settings.
                     nullable: true
                     properties:
                       nodes:
@@ -713,9 +715,9 @@ spec:
                 format: int64
                 type: integer
               phase:
-                description: >-
-                  The state of the object or its rollout, for people. Programs should read the
-                  conditions.
+                description: |-
+                  A human-readable state of the object or its rollout. Programs should read the conditions
+                  instead.
                 enum:
                 - Waiting
                 - Refused

@@ -14,7 +14,7 @@ use crate::convert::as_text;
 /// The default port of a coordinator.
 pub const DEFAULT_PORT: u16 = 7443;
 
-/// The address of a coordinator: `https`, a host and a port.
+/// The URL of a coordinator, in the form `https://HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct CoordinatorUrl {

@@ -14,8 +14,7 @@ pub const ON_BLOCKED: &str = "liftlock.dev/on-blocked";
 pub const NOT_EVICTED: &str = "these cannot be evicted yet";
 
 named! {
-    /// The action to take if a worker's drain reaches its time limit while evictions are still
-    /// refused.
+    /// What to do if a worker's drain times out while evictions are still being refused.
     #[derive(Default)]
     pub enum OnBlocked {
         /// The node counts as failed. The plan's setting `on_failure` decides what happens next.
@@ -32,8 +31,8 @@ named! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodePolicy {
-    /// The worker's name, as the operator wrote it. The coordinator checks that this worker exists
-    /// when it makes the plan.
+    /// The worker's name, as the operator wrote it. During planning, the coordinator checks that
+    /// this worker exists.
     pub name: String,
     /// What happens if this worker cannot be drained.
     pub on_blocked: OnBlocked,

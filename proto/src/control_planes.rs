@@ -14,8 +14,8 @@ pub struct ControlPlanes {
     /// control planes are first upgraded and then replaced with other machines, one at a time.
     #[serde(skip_serializing_if = "is_default")]
     pub strategy: Strategy,
-    /// The names of all control planes that the cluster will have after [`Strategy::Surge`] has
-    /// replaced the old ones. The names are stored as the operator wrote them.
+    /// The names of the desired control planes, as the operator wrote them. With
+    /// [`Strategy::Surge`], the cluster ends up with exactly these control planes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
 }

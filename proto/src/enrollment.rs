@@ -70,9 +70,8 @@ impl CertificateRequest {
         Self::for_key(&new_key()?, subject)
     }
 
-    /// Creates a request to certify this key. `subject` is the common name in the request, but it
-    /// does not determine the name in the certificate. The coordinator takes that name from the
-    /// join token.
+    /// Creates a certificate request for this key. `subject` is the request's common name. The name
+    /// in the issued certificate comes from the join token, not from `subject`.
     pub fn for_key(key_pem: &str, subject: &str) -> Result<Self, rcgen::Error> {
         let key = KeyPair::from_pem(key_pem)?;
         let mut params = CertificateParams::default();

@@ -1,6 +1,5 @@
-//! The largest cluster size at which Liftlock waits for new kube-proxy pods. When kubeadm changes
-//! the kube-proxy `DaemonSet`, Kubernetes replaces the pods one by one. So Liftlock waits only in
-//! small clusters.
+//! Liftlock waits for new kube-proxy pods only in small clusters, because Kubernetes replaces these
+//! pods one by one after kubeadm has changed their `DaemonSet`. This module defines the size limit.
 
 /// Liftlock waits for the new kube-proxy pods only if the cluster has at most this many nodes. In a
 /// larger cluster, replacing all pods can take longer than the upgrade itself: kubelets of 1.20 can

@@ -1,8 +1,8 @@
 //! The message about a command that is still running after its lease was revoked. Liftlock does not
 //! change the node again until this command has ended.
 
-/// This text is part of every message about a command that outlives its lease. `liftlock status`
-/// recognises such a message by this text.
+/// A phrase in every message about a command that outlives its lease. `liftlock status` looks for
+/// this phrase to recognise such messages.
 pub const LEFT_RUNNING: &str = "still runs, although its lease was revoked";
 
 /// Returns a message saying that the command in the systemd unit `unit` is still running.

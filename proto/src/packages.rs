@@ -63,8 +63,8 @@ pub struct PackageSource {
     /// repositories and images from registries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
-    /// Whether each of the node's repositories offers only one minor version of Kubernetes, as the
-    /// repositories of pkgs.k8s.io do.
+    /// Whether the node has a separate repository for each minor version of Kubernetes, as on
+    /// pkgs.k8s.io.
     #[serde(skip_serializing_if = "is_default")]
     pub split_by_minor: bool,
 }

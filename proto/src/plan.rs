@@ -32,7 +32,7 @@ named! {
     /// The purpose of a lease.
     #[derive(Default)]
     pub enum Purpose {
-        /// The lease is for running the steps of the plan.
+        /// Under this lease, the agent runs the steps of the plan.
         #[default]
         Raise = "raise",
         /// Under this lease, the agent undoes the steps of the plan in reverse order.
@@ -148,8 +148,8 @@ pub struct Plan {
     pub nodes: Vec<PlannedNode>,
     /// The operator's settings for this upgrade.
     pub policy: Policy,
-    /// The pools of workers in the order of their upgrade. Empty if workers are upgraded one at a
-    /// time, in the order of their names.
+    /// The worker pools, in upgrade order. Empty if the workers are upgraded one at a time, sorted
+    /// by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PlannedPool>,
 }

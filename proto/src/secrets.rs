@@ -229,7 +229,7 @@ fn is_secret(name: &str) -> bool {
     (has_secret || has_key) && !PATHS.iter().any(|end| name.ends_with(end))
 }
 
-/// Whether the name is that of an environment variable: `HTTPS_PROXY`, `env[HTTPS_PROXY]`.
+/// Whether `name` looks like an environment variable, such as `HTTPS_PROXY` or `env[HTTPS_PROXY]`.
 fn is_variable(name: &str) -> bool {
     let is_part = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_';
     name.starts_with("env[") || (name.len() > 1 && name.bytes().all(is_part))

@@ -13,8 +13,8 @@ use crate::version::KubernetesVersion;
 use crate::{convert_field, read_field, v1};
 
 /// The version number of the list of steps. Increase it whenever the meaning of a step changes. The
-/// coordinator and an agent must have the same number, or the coordinator refuses the agent. In the
-/// same way, an agent refuses a journal with a different number.
+/// coordinator refuses an agent with a different number, and an agent refuses a journal with a
+/// different number.
 pub const STEP_LIST_VERSION: u32 = 5;
 
 /// A step of a plan, with its arguments. No step runs an arbitrary command.
@@ -188,7 +188,7 @@ pub enum Step {
         /// The target version.
         version: KubernetesVersion,
     },
-    /// Uncordons the node, unless it was cordoned before its lease.
+    /// Uncordons the node, unless it was already cordoned when the lease started.
     RestoreSchedulability {},
     /// Compares the protected paths with the list that [`Step::SealProtectedPaths`] saved, and
     /// restores changed files from the saved copies. Fails if something cannot be restored.

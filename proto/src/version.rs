@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn version_from_a_user_may_have_spaces_or_a_capital_v() {
+    fn version_typed_by_a_user_may_have_surrounding_spaces_or_a_capital_v() {
         for text in ["v1.20.2", "V1.20.2", " v1.20.2 ", "\t1.20.2\n"] {
             assert_eq!(text.parse(), Ok(TypedVersion(KubernetesVersion::new(1, 20, 2))), "{text:?}");
         }

@@ -72,7 +72,7 @@ pub enum Share {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Canary {
-    /// The number of canaries. 0 means none.
+    /// How many workers of the pool are upgraded first, as canaries. 0 disables canaries.
     pub nodes: u32,
     /// The soak time, in seconds: after the last canary is upgraded, the other workers of the pool
     /// wait this long.

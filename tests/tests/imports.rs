@@ -199,7 +199,7 @@ fn circular_imports_between_files_of_one_folder_are_allowed() {
 }
 
 #[test]
-fn rs_file_and_folder_with_the_same_name_count_as_one_module() {
+fn source_file_and_folder_with_the_same_name_count_as_one_module() {
     let folder = [
         ("lib.rs", "mod a; mod b;"),
         ("a.rs", "mod x; fn f() { crate::b::f(x::X) }"),

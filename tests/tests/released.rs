@@ -29,7 +29,7 @@ const NEXT: KubernetesVersion = KubernetesVersion::new(1, 32, 0);
 
 const LIMIT: Duration = Duration::from_mins(3);
 
-/// Returns the path of a program of the last release. The path is leaked, so that it has a
+/// Returns the path of a program from the last release. Uses `Box::leak` to give the path a
 /// `'static` lifetime.
 fn released(program: &str) -> Result<&'static Utf8Path> {
     let folder = env::var("LIFTLOCK_RELEASED_DIR").context("start this test with tests/released/run")?;

@@ -37,7 +37,7 @@ fn strike_each(quiet: &Schedule, misfortune: impl Fn(u64) -> Misfortune) -> u64 
 /// The test crashes three machines, one per run: the joining machine, the leaving machine, and the
 /// control plane that removes the old node from the cluster.
 #[test]
-fn node_is_replaced_even_if_an_agent_crashes_after_any_journal_write() {
+fn node_replacement_survives_an_agent_crash_after_any_journal_write() {
     let wanted = Wanted::Replacement { old: "cp3".to_owned(), dead: false };
     let replacement = Schedule { wanted, ..Schedule::plain(3, 1) };
     for what in [End::AgentOnly, End::Power] {

@@ -160,8 +160,8 @@ fn normalized(text: &str) -> Vec<String> {
         };
         let words: Vec<String> = line.trim_end().split(' ').map(normalized_word).collect();
         let line = words.join(" ");
-        // Keep only one of several identical lines in a row, because kubeadm prints a pod's hash
-        // repeatedly while it waits.
+        // Remove consecutive duplicate lines, because kubeadm prints a pod's hash repeatedly while
+        // it waits.
         if lines.last() != Some(&line) {
             lines.push(line);
         }

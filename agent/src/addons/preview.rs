@@ -66,7 +66,8 @@ pub fn changed_since(set: &Set, digest: &str) -> String {
     )
 }
 
-/// Returns how the add-on set would change one object. If the object exists, also returns its uid.
+/// Returns how applying the add-ons would change one object. If the object exists, also returns its
+/// uid.
 async fn of_one(
     host: &Host,
     set: &Set,

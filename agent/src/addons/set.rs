@@ -27,7 +27,8 @@ const ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];
 /// The manifests of the add-ons for one Kubernetes version.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Set {
-    /// The folder's name: `v1.20.2`, or `v1.20` for all releases of a minor.
+    /// The folder's name, such as `v1.20.2`. A name such as `v1.20` covers all patch releases of
+    /// that minor version.
     pub name: String,
     /// The SHA-256 of the add-ons, in lower-case hexadecimal. The hash covers the files' names,
     /// their contents and the setting `take-over`.
@@ -125,7 +126,7 @@ impl Set {
         self.manifests.iter().any(|manifest| crd::defines(&manifest.object, api_version, kind))
     }
 
-    /// Whether the set creates this namespace.
+    /// Whether this set of add-ons creates the namespace `name`.
     pub fn makes_namespace(&self, name: &str) -> bool {
         self.manifests.iter().any(|manifest| manifest.name.kind == "Namespace" && manifest.name.name == name)
     }

@@ -30,8 +30,8 @@ const IS_BUCKET: u32 = 0x01;
 /// The largest accepted depth of a B+ tree in the database. No valid tree is this deep. If each
 /// branch page has four children, even a tree of 2^64 pages is only 32 levels deep.
 const DEEPEST: usize = 40;
-/// The largest accepted size of a page with its overflow pages, in bytes. Valid pages are much
-/// smaller, because by default a request to etcd has at most 1.5 MiB.
+/// The size limit for a page, including its overflow pages, in bytes. Valid pages are much smaller,
+/// because etcd limits each request to 1.5 MiB by default.
 const LONGEST: u64 = 1 << 30;
 
 /// A summary of an etcd database.
@@ -374,7 +374,7 @@ mod tests {
 
     // Invariant: BACKUP-5
     #[test]
-    fn snapshot_has_the_revision_and_key_count_that_etcd_reports() {
+    fn revision_and_key_count_of_a_snapshot_match_what_etcd_reports() {
         let new = bolt::database(1, &[]);
         let restored = (RESTORED.to_vec(), 1_000_000_015, 12);
         for (mut snapshot, revision, keys) in [(REAL.to_vec(), 180, 103), restored, (new, 1, 0)] {
@@ -409,7 +409,7 @@ mod tests {
         }
 
         #[test]
-        fn every_key_that_was_written_to_an_etcd_database_is_counted(keys in prop::collection::vec("[a-z/]{1,20}", 0..300)) {
+        fn key_count_includes_every_key_in_the_etcd_database(keys in prop::collection::vec("[a-z/]{1,20}", 0..300)) {
             let keys: std::collections::BTreeSet<String> = keys.into_iter().collect();
             let objects: Vec<_> = keys.iter().map(|key| (key.clone(), vec![b'x'; key.len() * 7])).collect();
             let revision = 1 + objects.len() as u64;

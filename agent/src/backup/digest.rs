@@ -184,7 +184,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn complete_snapshot_is_accepted_when_it_is_read_in_chunks_of_any_size(sectors in 1_usize..8, chunk in 1_usize..700) {
+        fn complete_snapshot_is_accepted_regardless_of_chunk_size(sectors in 1_usize..8, chunk in 1_usize..700) {
             let bytes = snapshot(sectors);
             prop_assert_eq!(prove(&bytes, chunk).unwrap().size, bytes.len() as u64);
         }

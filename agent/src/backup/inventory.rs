@@ -23,8 +23,8 @@ pub struct Inventory {
     pub backups: Vec<Stored>,
     /// The folders that kubeadm left beside the backups, sorted by name.
     pub leftovers: Vec<v1::KubeadmLeftover>,
-    /// The original names of folders that are only partly removed. The agent renames a folder
-    /// before it removes the folder.
+    /// The folders that are only partly removed, under their original names. The agent renames each
+    /// folder before removing it.
     pub half_removed: Vec<String>,
 }
 

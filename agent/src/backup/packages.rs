@@ -39,7 +39,7 @@ impl PackageState {
         state.ok_or_else(|| malformed(&backup.folder.path().join(NAME), "it is missing".to_owned()))
     }
 
-    /// Returns those of `packages` that were on hold when this state was recorded.
+    /// Returns each package in `packages` that was on hold when this state was recorded.
     pub fn held_of(&self, packages: &[&str]) -> Vec<String> {
         self.held.iter().filter(|held| packages.contains(&held.as_str())).cloned().collect()
     }

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_inventory_finds_half_removed_folders() {
+    fn backup_inventory_lists_partly_deleted_folders() {
         let twin = node_with_backups(&[(1, true)]);
         let half: Utf8PathBuf =
             "/etc/kubernetes/tmp/.kubeadm-backup-etcd-1.liftlock-removed/etcd.yaml".into();

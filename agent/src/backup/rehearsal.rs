@@ -34,18 +34,18 @@ const RESTORE: Limits = Limits { time: Duration::from_mins(15), silence: Duratio
 pub struct Rehearsal {
     /// The snapshot's revision and number of keys.
     pub contents: Contents,
-    /// The program that restored the snapshot, with its version, such as `etcdctl 3.4.23`. The
-    /// value is `liftlock` if the node has no etcd program that can restore the snapshot. In that
-    /// case, the agent reads the snapshot but does not restore it.
+    /// The name and version of the program that restored the snapshot, such as `etcdctl 3.4.23`. If
+    /// the node has no suitable etcd program, the agent only reads the snapshot, and the value is
+    /// `liftlock`.
     pub with: String,
 }
 
-/// Restores the etcd snapshot in a backup folder as a trial.
+/// Tests whether the etcd snapshot in a backup folder can be restored.
 ///
-/// - `etcd` is the version of the member that sent the snapshot, if it is known. The trial uses
-///   etcdutl or etcdctl only if that tool is not older than this version.
+/// - `etcd` is the version of the etcd member that sent the snapshot, if known. The test does not
+///   use an etcdutl or etcdctl from an older minor version.
 /// - `unit` is the name of the systemd unit in which the tool runs.
-/// - `clear` returns the permission ([`Clearance`]) to remove the trial's temporary folder.
+/// - `clear` returns the permission ([`Clearance`]) to remove the test's temporary folder.
 pub async fn rehearse<C: Clearance>(
     host: &Host,
     folder: &Folder,
@@ -62,12 +62,12 @@ pub async fn rehearse<C: Clearance>(
     let scratch = folder.path().join(SCRATCH);
     let restore = argv::etcd_rehearse(tool.program, path.as_str(), scratch.as_str());
     if host.files.exists(&scratch).await? {
-        // An interrupted trial restore has left the temporary folder behind. The restore command
-        // may still be running. `run_undisturbing` waits for this command, so that the folder can
-        // be removed safely.
+        // An interrupted trial restore left the temporary folder behind. Its restore command may
+        // still be running. Before removing the folder, wait for that command with
+        // `run_undisturbing`.
         //
-        // If the command has already ended, `run_undisturbing` starts it again. That run fails at
-        // once, because the folder exists.
+        // If the command has already ended, this call runs it again. That is harmless: the command
+        // fails at once, because the folder exists.
         if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE, lines).await {
             tracing::debug!(%error, "a trial restore was interrupted and cannot be completed; the agent starts the trial again");
         }
@@ -125,9 +125,9 @@ struct Tool {
 }
 
 impl Tool {
-    /// Looks on this node for a tool that can restore etcd's snapshots: etcdutl or etcdctl. The
-    /// parameter `etcd` is etcd's version. Only versions 3.4 and 3.5 of etcdctl are suitable: later
-    /// versions cannot restore snapshots, and earlier versions use another API.
+    /// Finds etcdutl or etcdctl on this node, for restoring snapshots. The tool must not be from an
+    /// older minor version than `etcd`, the version of the node's etcd. etcdctl must be version 3.4
+    /// or 3.5: later versions cannot restore snapshots, and earlier versions use another API.
     async fn find(host: &Host, etcd: Option<&str>) -> Option<Self> {
         for (program, from, to) in [("etcdutl", 5, u32::MAX), ("etcdctl", 4, 5)] {
             let Ok(said) = host.commands.read(&argv::etcd_tool_version(program), VERSION).await else {

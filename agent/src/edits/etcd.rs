@@ -11,9 +11,9 @@ use crate::kubeadm_config::ClusterConfiguration;
 /// The path of etcd's manifest on a real node.
 pub(super) const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 
-/// The flags that at least one release of kubeadm sets for etcd
-/// (cmd/kubeadm/app/phases/etcd/local.go, `getEtcdCommand`). Each entry is a flag and its value.
-/// The value is `Some` only if kubeadm sets the same value on every node.
+/// The etcd flags that kubeadm sets in at least one of its releases
+/// (cmd/kubeadm/app/phases/etcd/local.go, `getEtcdCommand`). Each flag is paired with its value, or
+/// with `None` if the value can differ between nodes.
 const FLAGS: [(&str, Option<&str>); 22] = [
     ("--advertise-client-urls", None),
     ("--cert-file", None),

@@ -289,7 +289,7 @@ fn parse_pod(component: &str, path: &str, manifest: &[u8]) -> HostResult<Value> 
     found
 }
 
-/// Describes an edit for people: `maxPods=250 is kept`.
+/// Describes an edit in human-readable form, such as `maxPods=250 is kept`.
 pub fn words(edit: &Edit) -> String {
     let Edit { setting, value, instead, .. } = edit;
     let now =

@@ -1,5 +1,5 @@
-//! Measures how much time a lease spends on child processes, on waiting and on the etcd snapshot.
-//! The meter wraps the real reporter, and forwards every report to it.
+//! Measures how much time the steps of a lease spend on child processes, on waiting and on the etcd
+//! snapshot. The meter wraps the real reporter, and forwards every report to it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

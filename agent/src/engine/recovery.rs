@@ -33,7 +33,7 @@ pub struct Journals {
 
 /// The action that the agent must take for a lease that the coordinator has granted.
 pub enum Begun {
-    /// Run the lease, starting where its journal ends.
+    /// Run the steps of the lease, starting where the journal ends.
     Run(Box<Journal>),
     /// The lease has already ended on this node, but the coordinator has not recorded the end yet.
     /// The agent must report the end again.
@@ -395,8 +395,8 @@ mod tests {
         assert!(journals(&disk).held().unwrap().is_none());
     }
 
-    /// A journal is refused if another node wrote it, if it lists other steps, or if its lease was
-    /// revoked.
+    /// A journal is refused if it was written by another node, if its steps differ from the lease's
+    /// steps, or if its lease was revoked.
     #[test]
     fn journal_of_another_node_or_lease_is_refused() {
         let disk = MemoryDisk::default();
@@ -469,8 +469,8 @@ mod tests {
         let went = prune(&disk, &[backed_up]);
         assert_eq!(went, [format!("/journal/{other}-2.ended")]);
         assert!(prune(&disk, &[backed_up]).is_empty());
-        // Pruning kept the journal of the plan `backed_up`, because that plan has a backup. So the
-        // plan can still be rolled back.
+        // The plan `backed_up` has a backup, so its journal was not pruned. The plan can therefore
+        // still be rolled back.
         let back = Header { plan: backed_up.parse().unwrap(), purpose: Purpose::RollBack, ..header(30) };
         let Begun::Run(journal) = journals(&disk).begin(back).unwrap() else { panic!() };
         assert_eq!(journal.state().captured()["etcd-snapshot"], json!("as it was"));

@@ -20,9 +20,8 @@ use crate::engine::transition::{End, Event, Runs, StepState};
 use crate::host::lease::{Lease, LeaseLost};
 use crate::host::{Host, HostError};
 
-/// The number of times that crashes may interrupt a step under one lease. After that, the step
-/// fails. The limit exists because each interrupted `kubeadm upgrade` leaves another copy of etcd's
-/// data on the disk.
+/// A step fails once crashes have interrupted it this many times in one lease. The limit protects
+/// the disk: each interrupted `kubeadm upgrade` leaves another copy of etcd's data behind.
 const MAX_CUT_OFF: u32 = 5;
 
 /// Receives each event of a step after the engine has written the event to the journal.
@@ -103,8 +102,7 @@ pub(crate) struct Engine {
     journal: Box<Journal>,
     gear: Gear,
     meter: Arc<Meter>,
-    /// Two values from the moment when this engine was created: the time on the monotonic clock,
-    /// and the age of the lease.
+    /// The monotonic time and the lease's age, both measured when this engine was created.
     began: (Duration, Duration),
 }
 

@@ -153,13 +153,13 @@ pub enum StepState {
 /// How many times a step ran under this lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Runs {
-    /// The number of runs that started.
+    /// How many times the step was started.
     pub started: u32,
     /// The number of runs that failed. A run that neither failed nor succeeded was interrupted.
     pub failed: u32,
 }
 
-/// Why an event cannot follow the events before it.
+/// The reason why an event is invalid in the current state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Illegal(String);
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_journal_event_is_refused_with_the_reason() {
+    fn error_explains_why_a_journal_event_is_invalid() {
         let (adopted, recaptured) = (
             Event::Adopted { index: 1 },
             Event::Started { index: 0, attempt: 2, pre: json!("half changed") },

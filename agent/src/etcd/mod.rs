@@ -301,7 +301,7 @@ fn in_our_words(member: Member, local: u64, status: Result<StatusResponse, Strin
     }
 }
 
-/// Whether one of the etcd servers in `servers` runs on the API server's own node.
+/// Whether any etcd server in `servers` runs on the same node as the API server.
 fn stacked(servers: &str, advertise_address: Option<&str>) -> bool {
     // Compare parsed addresses, because an IPv6 address can be written in several ways.
     let address = |host: &str| host.parse::<IpAddr>().ok();

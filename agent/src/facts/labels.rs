@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_of_a_node_are_reported_completely_or_not_at_all() {
+    fn agent_reports_either_all_labels_of_a_node_or_none() {
         let few: Vec<NodeState> = (0..3).map(|_| node(40)).collect();
         assert!(of_nodes(&few).iter().all(|told| told.as_ref().is_some_and(|told| told.len() == 40)));
         assert_eq!(of_nodes(&[node(40), node(1000)])[1], None);

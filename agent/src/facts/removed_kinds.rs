@@ -6,8 +6,9 @@ use liftlock_proto::v1::{StoredFacts, StoredKind};
 use super::told;
 use crate::host::{Host, HostResult};
 
-/// The object kinds that newer Kubernetes versions have removed. Each entry has a kind and its last
-/// API paths before the removal. A table in the coordinator says when and why each kind is removed.
+/// The object kinds that newer Kubernetes versions no longer support. Each entry has a kind and the
+/// API paths at which it was last served. A table in the coordinator says when and why each kind
+/// was removed.
 pub const VANISHING: [(&str, &[&str]); 11] = [
     ("podpresets.settings.k8s.io", &["/apis/settings.k8s.io/v1alpha1/podpresets"]),
     ("podsecuritypolicies.policy", &["/apis/policy/v1beta1/podsecuritypolicies"]),

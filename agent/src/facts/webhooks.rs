@@ -16,7 +16,7 @@ const CONFIGURATIONS: [&str; 2] = [
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
 ];
 
-/// Finds each webhook that runs on only one node and whose outage would block new pods. Returns
+/// Finds the webhooks that run on only one node and block new pods while they are down. Returns
 /// each webhook with the name of its node.
 pub(super) async fn lone(host: &Host) -> HostResult<Vec<LoneWebhook>> {
     let mut lone = Vec::new();

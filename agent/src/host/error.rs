@@ -68,7 +68,7 @@ pub enum HostError {
         endpoint: String,
         /// Why the request failed.
         why: String,
-        /// False if a retry cannot help (403, 404, 422).
+        /// Whether a retry may succeed. False for HTTP statuses such as 403, 404 and 422.
         transient: bool,
     },
     /// The agent timed out while waiting for a condition.

@@ -17,13 +17,13 @@ pub struct Turn(Arc<Mutex<()>>);
 #[derive(Debug)]
 pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 
-/// A lock guard. While it exists, no lease runs or starts on this node.
+/// A lock guard. While it exists, the agent cannot start or run the steps of a lease.
 #[derive(Debug)]
 pub struct Idle(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 
 impl Turn {
-    /// Takes the lock so that the engine can run a lease. Waits until housekeeping has finished,
-    /// which takes a short time. The agent renews the lease meanwhile.
+    /// Takes the lock so that the engine can run the steps of a lease. First waits for housekeeping
+    /// to finish. The wait is short, and the agent renews the lease meanwhile.
     pub async fn take(&self) -> Busy {
         Busy(Arc::clone(&self.0).lock_owned().await)
     }

@@ -331,15 +331,15 @@ pub trait Commands: Send + Sync {
     /// process. If a command is still running, calls the callback `waits` with the command's unit
     /// name.
     async fn until_idle(&self, waits: &(dyn for<'a> Fn(&'a str) + Send + Sync)) -> HostResult<()>;
-    /// Runs `kubeadm init phase upload-certs`. After that, a new control plane can join the cluster
-    /// during the next two hours. Returns the key that encrypts the certificates. The key appears
-    /// in no log and in no process list.
+    /// Runs `kubeadm init phase upload-certs`. A new control plane then has two hours to join the
+    /// cluster. Returns the key that encrypts the certificates. The key never appears in a log or a
+    /// process list.
     async fn upload_certificates(&self, by: &Idle, version: KubernetesVersion) -> HostResult<SecretString>;
     /// The state of a unit such as `kubelet.service`, and when its main process started.
     async fn unit_state(&self, unit: &str) -> HostResult<UnitState>;
 }
 
-/// The time limits of a command: one for its total run time, and one for a period without output.
+/// Limits how long a command may run in total, and how long it may run without printing anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// How long the command may run.
@@ -451,7 +451,7 @@ pub trait Packages: Send + Sync {
     ) -> HostResult<()>;
     /// The file of a package that [`Self::download`] has fetched.
     async fn downloaded(&self, package: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf>;
-    /// Installs `packages` from exactly the files that [`Self::downloaded`] returns. Then puts the
+    /// Installs `packages`, using only the files that [`Self::downloaded`] returns. Then puts the
     /// packages in `held` back on hold.
     async fn install_downloaded(
         &self,
@@ -787,7 +787,7 @@ pub struct EtcdMember {
 pub struct EtcdHead {
     /// The member's version: `3.4.13`.
     pub version: String,
-    /// The revision of the last change that the member has applied.
+    /// The revision of the last change that the etcd member has applied.
     pub revision: u64,
 }
 

@@ -51,8 +51,8 @@ impl Resource {
         Self { group: "/api/v1".to_owned(), plural: "configmaps".to_owned(), namespaced: true }
     }
 
-    /// The namespace of an object, chosen as kubectl does: `default` if its manifest names none.
-    /// `None` for a kind without namespaces.
+    /// Returns the object's namespace. Like kubectl, uses `default` if the manifest sets no
+    /// namespace. Returns `None` if the kind is cluster-scoped.
     pub fn namespace_of<'a>(&self, object: &'a ObjectName) -> Option<&'a str> {
         let said = if object.namespace.is_empty() { "default" } else { &object.namespace };
         self.namespaced.then_some(said)

@@ -42,7 +42,8 @@ impl Access {
         Self { kubeconfig, server: None, client: Mutex::new(None) }
     }
 
-    /// The same credentials for another server, such as `https://172.30.0.11:6443`.
+    /// Returns a copy that uses the same credentials but connects to `server`, such as
+    /// `https://172.30.0.11:6443`.
     pub(super) fn to_server(&self, server: String) -> Self {
         Self { kubeconfig: self.kubeconfig.clone(), server: Some(server), client: Mutex::new(None) }
     }

@@ -22,7 +22,7 @@ pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
     }
     match status.code {
         404 => Some(Eviction::Accepted),
-        // The pod to evict no longer exists. A pod with a different uid now has its name.
+        // The pod is already gone. Its name now belongs to another pod, with a different uid.
         409 if status.message.contains("UID") => Some(Eviction::Accepted),
         // Another client changed the pod at the same time.
         409 => blocked(in_words(status)),

@@ -92,8 +92,8 @@ mod tests {
     use super::*;
     use crate::host::testing::recorded;
 
-    /// Returns the `ConfigMap` `map` with etcd's image tag set to `tag`. Creates a patch for this
-    /// change, and applies the patch as the API server would.
+    /// Patches etcd's image tag in the `ConfigMap` to `tag`, as the API server would. Returns the
+    /// patched `ConfigMap`.
     fn patched(map: &Value, tag: Option<&str>) -> Value {
         let patch = pin_etcd(map, tag).unwrap().unwrap();
         assert_eq!(patch["metadata"]["resourceVersion"], map["metadata"]["resourceVersion"]);

@@ -1,6 +1,6 @@
-//! The client for the Kubernetes API. It uses the kubelet's credentials for the node's own Node and
-//! pods. On a control plane it uses the existing admin.conf for all other requests. Examples are
-//! requests for kubeadm's `ConfigMap`s, and requests to the node's own API server.
+//! The client for the Kubernetes API. It uses the kubelet's credentials for the node's own Node
+//! object and pods. On a control plane, all other requests use the existing admin.conf. These
+//! include requests for kubeadm's `ConfigMap`s and requests to the node's own API server.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -334,9 +334,8 @@ impl Kube for RealKube {
         let mut first: Option<LeaseSpec> = None;
         let decide = |seen: Seen<LeaderLease>| {
             let lease = seen.objects().into_iter().next()?;
-            // A changed `renew_time` counts as a renewal only if the Lease names a holder. A
-            // scheduler that shuts down also updates `renew_time`, but it removes its name from the
-            // Lease.
+            // Count a changed `renew_time` as a renewal only if the Lease has a holder. When a
+            // scheduler shuts down, it also updates `renew_time`, but it clears the holder.
             let renewed = !lease.spec.holder_identity.is_empty()
                 && first.as_ref().is_some_and(|first| first.renew_time != lease.spec.renew_time);
             first.get_or_insert(lease.spec);

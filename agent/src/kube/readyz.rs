@@ -1,4 +1,4 @@
-//! Shortens the answer of an API server's /readyz.
+//! Shortens the response from an API server's `/readyz` endpoint.
 
 /// Lists the failed checks of a `/readyz` response in one line. Returns the whole response if it
 /// names no failed check.

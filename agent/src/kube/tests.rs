@@ -373,7 +373,7 @@ fn pod(uid: &str) -> Value {
 
 /// `wait_for_pods_gone` returns the pods that still exist.
 #[tokio::test]
-async fn waiting_for_pod_deletions_ends_as_soon_as_one_pod_is_deleted() {
+async fn agent_stops_waiting_as_soon_as_one_of_the_pods_is_deleted() {
     let uids = ["a".to_owned(), "b".to_owned()];
     let changes = [("MODIFIED", pod("a")), ("DELETED", pod("c")), ("DELETED", pod("b"))];
     let server = Server::start([list(&["a", "b", "c"].map(pod)), events(&changes)]).await;
@@ -416,7 +416,7 @@ async fn config_map_is_returned_without_fields_that_the_api_server_sets() {
 }
 
 #[test]
-fn strings_that_yaml_1_1_would_read_as_another_type_are_quoted() {
+fn strings_are_quoted_if_yaml_1_1_would_read_them_as_another_type() {
     let values = ["yes", "0o17", "012", "1_000", "12:30", "~", "on"];
     let map = as_manifest(json!({"data": values})).unwrap();
     for value in values {

@@ -26,7 +26,7 @@ const NAME: &str = "liftlock-agent";
 /// The agent's package as it is installed on this node.
 struct Own {
     commands: WaitingForLocks,
-    /// The package manager that has installed the agent's package: dnf or zypper, or `None` for
+    /// Which package manager installed the agent's package: `Some` for dnf or zypper, `None` for
     /// apt.
     installer: Option<&'static Installer>,
     version: String,
@@ -62,7 +62,7 @@ pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
 
 async fn install(host: &Host, idle: &Idle, version: &str) -> HostResult<()> {
     let own = Own::find(host).await?;
-    // Use the version in a command only if the package manager offers that version.
+    // Only a version that the package manager offers may be passed to the install command.
     let Some(version) = own.offered(version).await? else {
         return Err(malformed(&format!("the package manager no longer offers version {version}")));
     };
@@ -213,7 +213,7 @@ mod tests {
     /// The test also requests specific versions. The agent must never offer a version other than
     /// the requested one.
     #[test]
-    fn agent_offers_its_newest_allowed_version_if_no_version_is_requested() {
+    fn agent_offers_the_newest_allowed_package_version_by_default() {
         for (by_dnf, wanted, offered) in [
             (false, "", "0.2.0-1"),
             (false, "0.2.0", "0.2.0-1"),

@@ -128,8 +128,8 @@ impl Directory {
         self.read(&self.path.join(LIST)).await
     }
 
-    /// The Kubernetes versions for which `SHA256SUMS` lists kubeadm, kubelet and kubectl, oldest
-    /// first.
+    /// The available Kubernetes versions, oldest first. A version is available if `SHA256SUMS`
+    /// lists its kubeadm, kubelet and kubectl.
     pub(super) async fn offered(&self) -> HostResult<Vec<KubernetesVersion>> {
         let listed = self.listed().await?;
         let offers: Vec<Offer> = listed.keys().filter_map(|file| offer(self.format, file)).collect();
@@ -547,7 +547,7 @@ mod tests {
 
     // Invariant: PKG-3
     #[test]
-    fn state_folder_of_the_agent_is_refused_as_a_package_folder() {
+    fn package_folder_must_not_be_the_state_folder_of_the_agent() {
         let twin = twin();
         put_at(&twin, &format!("{TAKEN_HERE}/{LIST}"), &format!("{}  {KUBEADM}", "0".repeat(64)));
         let own = directory(&twin, TAKEN_HERE, PackageFormat::Deb);
@@ -577,7 +577,7 @@ mod tests {
 
     // Invariant: PKG-2
     #[test]
-    fn error_for_an_invalid_checksum_list_names_the_line() {
+    fn error_shows_which_line_of_a_checksum_file_is_invalid() {
         let (one, other) = ("0".repeat(64), "1".repeat(64));
         let good = parse(&format!("{one}  a.deb\n\n{other} *./b/c.deb\n{one}  a.deb\n")).unwrap();
         let expected = [("a.deb".into(), one.clone()), ("b/c.deb".into(), other.clone())];
@@ -586,12 +586,13 @@ mod tests {
             (format!("{one}  ../a.deb"), "in this folder"),
             (format!("{one}  /etc/a.deb"), "in this folder"),
             (format!("{one}  "), "in this folder"),
-            (format!("{one}  a\n{other}  a"), "line 2"),
+            (format!("{one}  a\n{other}  a"), "listed twice"),
             ("abc  a.deb".to_owned(), "64 hexadecimal"),
             ("a.deb".to_owned(), "sha256sum"),
         ] {
             let refused = parse(&text).unwrap_err();
-            assert!(refused.contains(why), "{text:?}: {refused}");
+            let line = format!("line {}", text.lines().count());
+            assert!(refused.contains(why) && refused.contains(&line), "{text:?}: {refused}");
         }
     }
 }

@@ -56,9 +56,9 @@ struct External {
     endpoints: Vec<String>,
 }
 
-/// Returns the `ClusterConfiguration` for `kubeadm config images list`, as YAML. It contains
-/// `version` and the fields that select images. These fields are copied from `map`, which is the
-/// `ConfigMap` kubeadm-config as YAML.
+/// Builds the `ClusterConfiguration` for `kubeadm config images list`, as YAML. It contains
+/// `version`, plus the image settings from `map`. `map` is the YAML of the `ConfigMap`
+/// kubeadm-config.
 pub(super) fn image_configuration(map: &str, version: KubernetesVersion) -> HostResult<String> {
     let configuration: ClusterConfiguration = kubeadm_config::parse(map)?;
     let raised = ClusterConfiguration { kubernetes_version: version.to_string(), ..configuration };

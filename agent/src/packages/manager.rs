@@ -122,7 +122,7 @@ pub(super) fn no_directory() -> HostError {
     }
 }
 
-/// The parts of a node that every package manager uses.
+/// What every package manager needs in order to access the node's files and run commands.
 pub(super) struct Machine {
     pub(super) layout: Layout,
     pub(super) files: Arc<dyn Files>,

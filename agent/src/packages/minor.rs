@@ -84,8 +84,7 @@ fn minors(content: &str) -> BTreeSet<u16> {
     words(content).filter(|(_, counts)| *counts).filter_map(|(word, _)| Some(in_url(word)?.1)).collect()
 }
 
-/// Changes the minor version in a package source file's repository URLs. The old version is `from`,
-/// and the new version is `to`.
+/// Replaces the minor version `from` with `to` in the repository URLs of a package source file.
 fn led(content: &str, from: u16, to: u16) -> String {
     let lead = |(word, counts): (&str, bool)| match in_url(word) {
         Some((digits, minor)) if counts && minor == from => {
@@ -134,8 +133,8 @@ fn switches_off(line: &str) -> bool {
         && ["0", "no", "false", "off", "without", "disable"].contains(&value.as_str())
 }
 
-/// Finds the minor version in a repository URL, if the repository serves only one minor version.
-/// Returns the position of the digits after `v1.`, and their value.
+/// Finds the minor version in the URL of a per-minor repository. Returns the position and the value
+/// of the number after `v1.`.
 fn in_url(word: &str) -> Option<(Range<usize>, u16)> {
     let (scheme, rest) = word.trim_end_matches(separates).split_once("://")?;
     let (authority, path) = rest.split_once('/')?;

@@ -75,8 +75,7 @@ impl PlainFiles {
         self.machine.layout.state_dir.join(KEPT).join(format!("{program}-v{version}"))
     }
 
-    /// Replaces `program` with the file `by`. First keeps a copy of the current program for a
-    /// rollback.
+    /// Saves a copy of `program` for a rollback, then replaces the program with the file `by`.
     async fn replace(&self, cx: &Change<'_>, program: &str, by: &Utf8Path) -> HostResult<()> {
         let files = self.machine.files.as_ref();
         let place = self.place(program).await?.ok_or_else(|| HostError::Malformed {
@@ -226,7 +225,8 @@ mod tests {
         assert_eq!(before.len(), 3);
         run(&twin, programs.download(TO, &Silent)).unwrap();
         for nth in 1.. {
-            // Kill the agent before its `nth` change. The agent then restarts and continues.
+            // Kill the agent before it makes its `nth` change to the node. The agent then restarts
+            // and continues.
             twin.inject("cp1", nth, Fault::AgentDies);
             let permit = permit();
             match twin.drive(programs.install(&permit, &KUBERNETES_PACKAGES, TO, &[], &Silent)) {

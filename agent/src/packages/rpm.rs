@@ -31,11 +31,10 @@ pub(super) struct Installer {
     pub(super) commands: &'static dyn RpmCommands,
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
-    /// Which repositories are used to download a package for a later Kubernetes minor version. True
-    /// means all of the node's repositories. False means only those that were switched to that
-    /// version.
+    /// Whether all of the node's repositories are used to download a package for a later Kubernetes
+    /// minor version. If false, only the repositories for that version are used.
     ///
-    /// The value is false for zypper. Otherwise zypper would download the metadata of all other
+    /// This is false for zypper, which would otherwise download the metadata of all other
     /// repositories again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
@@ -43,8 +42,8 @@ pub(super) struct Installer {
     /// Parses the names and versions of packages in the output of the command
     /// [`RpmCommands::query`].
     pub(super) rows: fn(answer: HostResult<String>) -> HostResult<Rows>,
-    /// Converts a harmless error of a package command to `Ok`. Returns any other result unchanged.
-    /// It is called for commands that install or change packages.
+    /// Processes the result of a command that installs or changes packages. A harmless error
+    /// becomes `Ok`. Any other result is returned unchanged.
     pub(super) end: fn(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()>,
 }
 

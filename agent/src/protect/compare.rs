@@ -98,9 +98,12 @@ pub fn sealed(before: &Tree, now: &Tree, skip: impl Fn(&Name) -> bool) -> Differ
     differences
 }
 
-/// Compares a protected path with its earlier state. Used for paths that are marked `live`, whose
-/// content may change. Reports only that the path is gone or was replaced, or that its mount, file
-/// type or link target has changed. Returns `None` otherwise, or if the path did not exist before.
+/// Compares a protected path that is marked `live` with its earlier state. The content of such a
+/// path may change, so only these differences count:
+/// - The path is gone or was replaced.
+/// - Its mount, file type or link target has changed.
+///
+/// Returns `None` if there is no such difference, or if the path did not exist before.
 pub fn live(before: &Tree, now: &Tree) -> Option<Difference> {
     let was = before.root.as_ref()?;
     let Some(is) = now.root.as_ref() else {
@@ -128,7 +131,7 @@ fn of_entries(was: &Entry, is: &Entry) -> BTreeSet<Difference> {
         (Kind::Link(before), Kind::Link(now)) if before != now => {
             found.insert(Difference::Target);
         }
-        // The content of other mounts is not compared.
+        // The files below a mount point inside the protected path are not compared.
         (Kind::MountPoint, Kind::MountPoint) => return found,
         (before, now) if before != now => return [Difference::Type].into(),
         _ => {}

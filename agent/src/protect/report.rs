@@ -21,11 +21,11 @@ struct Seal {
 }
 
 impl Seal {
-    /// Finds the newest record of the protected paths' state, and the backup that contains this
-    /// record. Returns `None` if this node has no record.
+    /// Finds the newest record of the protected paths, and the backup that contains it. Returns
+    /// `None` if this node has no record.
     ///
-    /// Fails if the record is damaged. An older record is no substitute: a comparison with it would
-    /// also report changes from before the last upgrade.
+    /// Fails if the record is damaged. An older record cannot be used instead, because changes from
+    /// before the last upgrade would then be reported too.
     async fn newest(host: &Host, node: &NodeName) -> HostResult<Option<Self>> {
         for Stored { name, folder, index, .. } in Inventory::take(host, node).await?.backups.into_iter().rev()
         {

@@ -39,7 +39,7 @@ pub struct Rule {
     /// The absolute path on the node. On a simulated node, the path is not prefixed with the node's
     /// root folder.
     pub path: Utf8PathBuf,
-    /// The class of the path.
+    /// The protection class of the path.
     pub class: Class,
     /// The origin of the rule: `/etc/liftlock/protect.d/shop.conf:3` or `the default list`.
     pub source: String,

@@ -134,8 +134,8 @@ pub enum ImportError {
 
 /// Restores this node's newest complete set of saved files from the folder `store`.
 ///
-/// Only a newly installed system needs these files. The files were saved during a lease. If this
-/// system has already seen that lease or a later one, the function does nothing.
+/// Only a newly installed system needs these files. So the function does nothing if this system has
+/// already seen the lease during which the files were saved, or a later lease.
 ///
 /// If `key_file` is given, the files must be encrypted and authenticated with that key.
 pub async fn import(

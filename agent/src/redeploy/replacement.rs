@@ -27,7 +27,8 @@ const SILENCE: Duration = Duration::from_mins(30);
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Words")]
 pub struct Replacement {
-    /// The absolute path of the program that replaces the system, and its arguments.
+    /// The command that replaces the system: the program's absolute path, followed by its
+    /// arguments.
     pub command: Argv,
     /// The absolute path of the folder for the exported data. This folder survives the replacement
     /// of the system.
@@ -210,7 +211,7 @@ mod tests {
     /// folder of this volume also survives if it is mounted separately.
     // Invariant: HOST-1
     #[test]
-    fn mount_belongs_to_a_volume_only_if_the_volume_contains_the_mounted_folder() {
+    fn mount_is_part_of_a_volume_only_if_its_source_folder_is_inside_the_volume() {
         let mount = |root: &str| Mount {
             point: "/x".to_owned(),
             kind: "ext4".to_owned(),

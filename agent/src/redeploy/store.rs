@@ -52,8 +52,8 @@ pub async fn exports(host: &Host, store: &Utf8Path) -> HostResult<Vec<Export>> {
     Ok(exports)
 }
 
-/// Removes the files that a node saved before its system was replaced. They are no longer needed
-/// after all nodes of the rollout are upgraded.
+/// Removes the files that a node saved before its operating system was replaced. These files are no
+/// longer needed once the rollout has upgraded all nodes.
 pub async fn tidy(host: &Host, replacement: &Replacement, node: &NodeName, idle: &Idle) -> HostResult<()> {
     for export in exports(host, &replacement.store(&host.layout)).await? {
         if export.node == *node {

@@ -10,7 +10,7 @@ use crate::host::{Host, HostResult};
 /// The folder that mke2fs creates in the root of every new file system.
 const OF_THE_FILE_SYSTEM: &str = "lost+found";
 
-/// Whether the path exists and, if it is a folder, is not empty.
+/// Whether the path exists. An empty folder counts as missing.
 pub(super) async fn is_there(host: &Host, path: &Utf8Path) -> HostResult<bool> {
     let at = host.layout.at(path.as_str());
     match host.trees.survey(Survey::at(&*at)).await?.root.map(|entry| entry.kind) {

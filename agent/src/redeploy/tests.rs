@@ -238,7 +238,7 @@ async fn import_after_a_redeploy_fails_if_a_persistent_folder_was_emptied() {
 }
 
 #[tokio::test]
-async fn redeploy_is_refused_if_the_agents_state_folder_would_survive_it() {
+async fn replacing_the_os_is_refused_if_it_would_keep_the_agents_state_folder() {
     let mut bench = Bench::new();
     assert_eq!(bench.replacement.refusal(&bench.host).await.unwrap(), None);
     bench.keep("/var");
@@ -302,7 +302,7 @@ async fn import_ignores_unknown_files_and_incomplete_exports() {
 }
 
 #[tokio::test]
-async fn import_fails_only_on_a_new_system_if_all_saved_files_belong_to_other_nodes() {
+async fn new_system_refuses_the_import_if_all_saved_files_belong_to_other_nodes() {
     let bench = Bench::new();
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);
@@ -337,7 +337,7 @@ impl Bench {
 
 // Invariant: HOST-8
 #[tokio::test]
-async fn encrypted_saved_files_can_be_read_only_with_the_right_key() {
+async fn encrypted_export_can_be_read_only_with_the_right_key() {
     let mut bench = Bench::new();
     bench.new_key();
     // The export stores all file contents in one encrypted archive. Make the first file large, so

@@ -48,7 +48,9 @@ const LARGEST_ANSWER: usize = 64 * 1024 * 1024;
 pub struct RealRuntime {
     layout: Layout,
     files: Arc<dyn Files>,
-    /// The configured socket; `None` if it must be detected.
+    /// The configured path of the container runtime's socket. If `None`, the agent uses the
+    /// kubelet's setting. If the kubelet has no such setting, the agent tries the usual socket
+    /// paths.
     endpoint: Option<String>,
     /// True if the client uses CRI v1alpha2, because the runtime does not support CRI v1.
     v1alpha2: AtomicBool,

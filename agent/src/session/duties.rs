@@ -146,8 +146,8 @@ pub(crate) enum Finished {
 pub(crate) enum Outcome {
     /// The lease has ended. The field says whether it succeeded or failed.
     Ended(End),
-    /// The lease could not start, or its journal could not be written. The string gives the reason,
-    /// which is not recorded in any journal.
+    /// The agent could not start the steps of the lease, or could not write the journal. The string
+    /// gives the reason. No journal records this reason.
     Refused(String),
     /// The agent no longer holds the lease. The journal does not record the lease as ended.
     Lost(String),
@@ -164,8 +164,8 @@ pub(crate) enum Done {
     LeaseLapsed,
 }
 
-/// The error that is returned if a bug in the agent has stopped the engine. The journal is in the
-/// same state as after a crash, so the agent can continue the lease after a restart.
+/// A bug in the agent has stopped the engine. The journal is in the same state as after a crash, so
+/// the agent can continue the lease's steps after a restart.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the agent failed while it ran the steps of a lease ({0}). The agent exits now; after a restart it continues from \
@@ -304,8 +304,8 @@ impl Duties {
     /// If the journal was unreadable, this function first tries to read the journal again, because
     /// an operator may have moved the damaged file away.
     pub(crate) fn read_facts(&mut self, asked: v1::FactsRequest) {
-        // Read the journals again only if no lease runs, because a running lease writes to its
-        // journal.
+        // Read the journals again only while no lease is held, because the agent writes to the
+        // journal during a lease.
         if self.unreadable.is_some() && self.held.is_none() && matches!(self.journals.held(), Ok(None)) {
             tracing::info!("the unreadable journal has been removed, so this node accepts leases again");
             self.unreadable = None;

@@ -16,8 +16,7 @@ use crate::session::tasks::Task;
 /// most one waiting request.
 #[derive(Default)]
 pub(crate) struct FactRequests {
-    /// The number of the coordinator's current request for facts, and the task that is collecting
-    /// these facts.
+    /// The running task that collects facts, and the number of the request that it answers.
     under_way: Option<(u64, Task<NodeFacts>)>,
     /// A request that arrived while the agent was already collecting facts. Those facts may be
     /// older than the request, so the agent must collect them again.

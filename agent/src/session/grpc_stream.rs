@@ -235,9 +235,9 @@ impl Agent {
             }
             Order::CertificatePem(pem) => {
                 if self.take_certificate(pem) {
-                    // Wait at least `CERTIFICATE_RETRY` before the next renewal. Otherwise an agent
-                    // whose clock is ahead could renew without pause, because every new certificate
-                    // would already seem due.
+                    // Wait at least `CERTIFICATE_RETRY` before the next renewal. If the agent's
+                    // clock is ahead, every new certificate may seem due for renewal at once.
+                    // Without this wait, the agent would renew in a tight loop.
                     let wait = self.until_certificate_renewal().max(CERTIFICATE_RETRY);
                     talk.certificate_at = self.place.host.clock.monotonic().saturating_add(wait);
                 }

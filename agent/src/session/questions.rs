@@ -63,8 +63,8 @@ enum NoReply {
     Task(#[from] TaskFailed),
 }
 
-/// Says whether this node is idle. `Ok` holds an [`Idle`] guard and means that no lease runs on the
-/// node. `Err` says why the node may be busy.
+/// Whether this node is idle. `Ok` means that no lease is active on the node, and contains an
+/// [`Idle`] guard. `Err` says why the node may be busy.
 pub(crate) type Idleness = Result<Idle, String>;
 
 impl Questions {

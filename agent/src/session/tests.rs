@@ -209,7 +209,7 @@ struct Bench {
     dir: tempfile::TempDir,
 }
 
-/// The state of the node, which the steps of the test read and change.
+/// The state of the fake node. The fake steps read and change it.
 #[derive(Clone, Default)]
 struct Node {
     done: Arc<AtomicBool>,
@@ -426,8 +426,8 @@ async fn leased() -> (Bench, Running, Stream, OwnedMutexGuard<()>) {
 async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>) {
     let (mut bench, agent, _stream, held) = leased().await;
     agent.stop().await;
-    // The stopped agent's engine still exists in the test's process, and is blocked in a step on
-    // `bench.node`. So give the new agent a new `Node`.
+    // Give the new agent its own `Node`. The old agent's engine is still alive in this process, and
+    // is blocked in a step that uses `bench.node`.
     bench.node = Node::default();
     let agent = bench.start().await;
     let (stream, hello) = bench.connected().await;
@@ -523,8 +523,8 @@ async fn agent_renews_its_lease_while_a_step_runs() {
     let ttl = Duration::from_secs(2);
     stream.tell(Told::Grant(grant(7, ttl))).await;
     let started = RealClock.monotonic();
-    // Renew the lease for twice its TTL. Without the renewals, the lease would expire during this
-    // time.
+    // Keep renewing the lease until twice its TTL has passed. Without the renewals, the lease would
+    // expire during this time.
     while RealClock.monotonic() < started + 2 * ttl {
         assert_eq!(hear!(stream, Said::RenewLease(renew) => renew.fencing_token), 7);
         let ttl_ms = u32::try_from(ttl.as_millis()).unwrap();
@@ -554,7 +554,7 @@ async fn expired_lease_allows_no_changes_until_it_is_granted_again() {
 }
 
 #[tokio::test]
-async fn agent_stops_the_steps_of_a_revoked_lease_and_closes_the_journal() {
+async fn agent_stops_work_and_closes_the_journal_when_its_lease_is_revoked() {
     let (mut bench, agent, mut stream, held) = leased().await;
     stream.revoke_lease("an operator revoked it").await;
     drop(held);
@@ -587,8 +587,8 @@ async fn revoked_lease_ends_only_after_its_running_command_exits() {
     let (bench, agent, mut stream, _, _held) = restarted().await;
     let kubeadm = Arc::clone(&bench.node.command).lock_owned().await;
     stream.revoke_lease("the store is an older copy").await;
-    // Grant a lease of another plan. The agent must not start it yet, because two kubeadm commands
-    // would then run at once.
+    // Grant a lease for another plan. The agent must not start its steps yet, because two kubeadm
+    // commands would then run at once.
     let (plan_id, plan_hash) = ("p-ba9876543210".to_owned(), "ba9876543210".to_owned());
     let other_plan = v1::Grant { plan_id, plan_hash, ..grant(8, PATIENCE) };
     stream.tell(Told::Grant(other_plan)).await;

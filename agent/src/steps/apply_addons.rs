@@ -35,8 +35,8 @@ pub(super) struct ApplyAddons {
 /// How long the agent waits for the rolling update of one workload. The time includes any image
 /// pulls.
 const ROLLOUT: Duration = Duration::from_mins(5);
-/// How long an API server may take to serve a kind after its `CustomResourceDefinition` was
-/// applied.
+/// How long to wait for an API server to serve a custom resource after its
+/// `CustomResourceDefinition` was applied.
 const DEFINED: Duration = Duration::from_mins(1);
 
 #[async_trait]
@@ -87,9 +87,9 @@ impl StepRunner for ApplyAddons {
         write(cx, &record).await
     }
 
-    /// Restores the objects to their state before this step, and deletes the objects that did not
-    /// exist then. That state is stored in the node's backup instead of the journal, for two
-    /// reasons: the objects may be large, and a retry under another lease can read the backup too.
+    /// Restores the objects that this step changed, and deletes the objects that it created. The
+    /// earlier state comes from the node's backup, not from the journal. There are two reasons: the
+    /// objects may be large, and a retry under a new lease can still read the backup.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let Some(earlier) = Earlier::read(cx, &backup).await? else { return Ok(()) };
@@ -240,8 +240,8 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object that Liftlock has applied, unless its uid is listed in the parameter `but`.
-/// Namespaces and some other kinds are never deleted. Deleting them could also delete objects that
+/// Deletes an object that Liftlock has applied. Skips the object if the list `but` contains its
+/// uid. Never deletes namespaces and some other kinds, because that could also delete objects that
 /// Liftlock did not create.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };

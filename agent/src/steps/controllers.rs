@@ -20,9 +20,9 @@ const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 /// (`--leader-elect-renew-deadline`).
 const AT_ONCE: Duration = Duration::from_secs(10);
 
-/// How long the agent waits until kube-controller-manager or kube-scheduler has a leader. Both
-/// programs exit when they lose their API server. The kubelet restarts them, but they keep exiting
-/// until the API server is back. The kubelet doubles its delay before each restart, up to 5 min.
+/// How long the agent waits for kube-controller-manager or kube-scheduler to have a leader. Both
+/// programs exit whenever their API server is unavailable. The kubelet restarts them, and doubles
+/// the delay before each restart, up to 5 min.
 const LIMIT: Duration = Duration::from_mins(6);
 
 /// Waits until kube-controller-manager and kube-scheduler have leaders. Without leaders, Services

@@ -32,7 +32,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How often to log what the drain is waiting for.
 const SAY_EVERY: Duration = Duration::from_secs(15);
 
-/// The largest number of pods that a message names.
+/// The maximum number of pod names in one message.
 const NAMES: usize = 10;
 
 pub(super) struct Drain {
@@ -335,8 +335,8 @@ fn remaining(left: &[String], blocked: &[Blocked]) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// Whether this machine can have pods. A new machine has none until `kubeadm join` has given the
-/// kubelet its credentials. So if the join never got that far, its rollback has nothing to drain.
+/// Whether this machine can have pods. A new machine has none until `kubeadm join` gives the
+/// kubelet its credentials. If the join stopped before that, the rollback has nothing to drain.
 async fn is_a_node(cx: &Context) -> HostResult<bool> {
     if cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(true);

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshot_does_not_count_as_damaged_if_the_disk_fills_up_while_it_is_tested() {
+    fn full_disk_is_not_mistaken_for_a_damaged_snapshot() {
         let failed = |output: &str| HostError::Command {
             argv: liftlock_proto::argv::etcd_rehearse("etcdutl", "snapshot.db", "rehearsal"),
             status: "exit status 1".to_owned(),

@@ -146,9 +146,9 @@ impl InstallPackages {
     }
 }
 
-/// Reinstalls the previous versions of the packages during a rollback, even if the packages look
-/// unchanged. An earlier agent process may have started a package manager that is about to change
-/// them. The reinstallation waits until that package manager has released its lock.
+/// During a rollback, reinstalls the previous package versions. This is needed even if the packages
+/// look unchanged: a package manager started by an earlier agent process may be about to change
+/// them. The reinstallation waits for that package manager to release its lock.
 pub(super) async fn put_back(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {

@@ -39,9 +39,8 @@ pub(super) struct Command {
     pub(super) argv: Argv,
 }
 
-/// The kubeadm commands that replace manifests. Each entry has the name of the step that runs the
-/// command, and a short name for the command. The name of the command's systemd unit ends with this
-/// short name.
+/// The kubeadm commands that replace manifests. Each entry is a pair: the step that runs the
+/// command, and the suffix of the command's systemd unit name.
 const REPLACE_MANIFESTS: [(&str, &str); 5] = [
     ("kubeadm-upgrade-apply", "kubeadm-apply"),
     ("kubeadm-upgrade-apply", "kubeadm-apply-again"),

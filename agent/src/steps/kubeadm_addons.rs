@@ -69,9 +69,8 @@ pub(super) async fn as_they_are(
     Ok(Command { argv: without_addons(command.argv, version, &absent), ..command })
 }
 
-/// Changes a kubeadm command so that it does not replace kube-proxy during a rollback. At this
-/// point [`put_back`] has already restored kube-proxy from the backup, including the operator's
-/// changes.
+/// Changes the kubeadm command of a rollback so that it skips kube-proxy. [`put_back`] has already
+/// restored kube-proxy from the backup, with the operator's changes.
 ///
 /// Backups from earlier releases of Liftlock do not contain kube-proxy. With such a backup, the
 /// command stays unchanged, and kubeadm replaces kube-proxy.

@@ -79,9 +79,9 @@ impl KubeadmJoin {
                 .await
                 .is_ok_and(|known| known == invitation.ca_cert_hashes)
         {
-            // An earlier join has left this cluster's CA file here. Remove the file, because
-            // kubeadm refuses to run if it exists. kubeadm then writes the file again. A file with
-            // a different CA is not removed: only an operator can make that decision.
+            // An earlier join has left this cluster's CA file here. kubeadm refuses to run while
+            // the file exists, so remove it. kubeadm will write it again. If the file contains a
+            // different CA, keep it: only an operator may decide to remove it.
             let ca = cx.host.layout.at(folder.join(CA).as_str());
             cx.host.files.remove_file(&cx.permit()?, &ca).await?;
         }

@@ -62,8 +62,9 @@ impl StepRunner for ControlPlane {
         control_plane::observe(cx, self.0.version).await
     }
 
-    /// Records the kubeadm optimisations (`Shortcuts`) that the agent's configuration allows. Saves
-    /// no files for a rollback: the node's backup already contains everything that kubeadm changes.
+    /// Records which kubeadm optimisations (`Shortcuts`) are enabled in the agent's configuration.
+    /// No files are saved for a rollback, because the node's backup already has everything that
+    /// kubeadm changes.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

@@ -116,12 +116,11 @@ async fn name_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
     Ok(())
 }
 
-/// If the Node object no longer names the container runtime's socket, restores the socket's path
-/// from the backup.
+/// Restores the path of the container runtime's socket from the backup, if the Node object no
+/// longer has this path.
 ///
 /// From 1.34 on, kubeadm moves this path from the Node to instance-config.yaml. A rollback removes
-/// that file. The older kubeadm refuses to run if it finds the path neither in the Node nor in the
-/// file.
+/// that file. But the older kubeadm refuses to run without the path.
 pub(super) async fn put_back_node(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let Some(json) = backup.read(cx, KEPT_NODE).await? else { return Ok(()) };
     let KeptNode { cri_socket: Some(socket) } = serde_json::from_slice(&json)? else { return Ok(()) };

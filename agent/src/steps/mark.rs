@@ -27,7 +27,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Reads the [`Mark`] in which the current step has recorded its progress for the current plan.
+    /// Reads the current step's [`Mark`], which records the step's progress in the current plan.
     /// Returns `None` if the mark is missing or cannot be parsed.
     pub(super) async fn read(cx: &Context) -> HostResult<Option<Self>> {
         let json = cx.host.files.read(&path(cx)).await?;

@@ -105,10 +105,10 @@ async fn has_room_to_import(cx: &PrepareContext, archive: &Utf8Path) -> Result<(
     require_space(cx, needs.into(), &format!("import {archive}")).await
 }
 
-/// Refuses to pull images if the runtime's disk has no space for them.
+/// Fails if the container runtime's disk has no space for the images.
 ///
-/// An image's size is unknown before the pull. The estimate is the size of the largest version of
-/// that image on the node, plus space for the unpacked layers.
+/// An image's size is unknown before the pull, so it is estimated. The estimate is the size of the
+/// image's largest version on the node, plus space for the unpacked layers.
 async fn has_room_to_pull(cx: &PrepareContext, images: &[String]) -> Result<(), StepFailure> {
     let ImageStore { folder, sizes } = cx.host.runtime.image_store().await?;
     let of_before = |image: &String| {

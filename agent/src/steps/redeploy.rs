@@ -195,8 +195,9 @@ impl Redeploy {
         Err(self.still_here(cx, "the command succeeded ten minutes ago"))
     }
 
-    /// Whether this lease has a complete and up-to-date export of the host's files. The export is
-    /// up to date only while the kubelet is stopped, because the files do not change then.
+    /// Whether the host's files were completely exported under this lease, and the export is still
+    /// up to date. It counts as up to date only while the kubelet is stopped, because the files do
+    /// not change then.
     async fn is_exported(&self, cx: &Context, replacement: &Replacement) -> HostResult<bool> {
         let export = Export::of(&replacement.store(&cx.host.layout), &cx.node, cx.lease.token());
         Ok(kubelet::state(cx).await?.active != "active" && export.is_whole(&cx.host).await?)

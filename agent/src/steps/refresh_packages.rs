@@ -8,9 +8,9 @@ use crate::engine::context::PrepareContext;
 use crate::engine::step::{Preparation, StepFailure};
 use crate::host::HostError;
 
-/// How long the step waits for another package manager process to finish. The step retries
-/// `refresh` during this time. Each call of `refresh` has a much shorter timeout, because `liftlock
-/// plan` also calls it and can wait only one minute.
+/// How long the step keeps retrying `refresh` while another package manager process runs. A single
+/// `refresh` has a much shorter timeout, because `liftlock plan` also calls it and can wait only
+/// one minute.
 const PATIENCE: Duration = Duration::from_mins(15);
 
 pub(super) struct RefreshPackages;

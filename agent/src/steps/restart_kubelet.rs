@@ -52,8 +52,8 @@ impl StepRunner for RestartKubelet {
         Ok(Mark { version: self.version, seen }.write(cx).await?)
     }
 
-    /// Only removes the step's [`Mark`]. The kubelet is not restarted here: when the step
-    /// `install-kubelet` is undone, that step reinstalls the earlier kubelet and restarts it.
+    /// Only removes the step's [`Mark`], and does not restart the kubelet. The rollback of
+    /// `install-kubelet` reinstalls the earlier kubelet and restarts it.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Ok(Mark::remove(cx).await?)
     }

@@ -18,8 +18,9 @@ use crate::node_hooks::Hooks;
 /// The step's [`Mark`] stores this value for each successful hook.
 const WELL: &str = "well";
 
-/// Calls the hooks of a plan. The step cannot tell from the machine's state which hooks have
-/// succeeded, so it records them in its [`Mark`]. A hook that was interrupted is called again.
+/// Calls the hooks of a plan. The step records each successful hook in its [`Mark`] file, because
+/// the machine's state does not show which hooks have succeeded. An interrupted hook is called
+/// again.
 pub(super) struct RunHooks {
     pub(super) moment: NodeMoment,
     pub(super) hooks: Vec<NodeHook>,

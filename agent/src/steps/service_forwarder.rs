@@ -29,9 +29,10 @@ const RECONNECTS_WITHIN: Duration = Duration::from_secs(2 * 60 + 15);
 /// an upgrade of the kubelet, and etcd may start later than the API server.
 const API: [&str; 2] = ["etcd", "kube-apiserver"];
 
-/// Waits until this node's API server has run for [`RECONNECTS_WITHIN`]. This gives the cluster's
-/// replacement for kube-proxy time to reconnect to the API server. Returns at once if this node is
-/// a worker, if the cluster uses kubeadm's kube-proxy, or if the cluster has only one node.
+/// Waits until this node's API server has run for [`RECONNECTS_WITHIN`]. Some clusters use another
+/// program instead of kube-proxy, and that program needs this time to reconnect. Returns at once if
+/// this node is a worker, if the cluster uses kubeadm's kube-proxy, or if the cluster has only one
+/// node.
 pub(super) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
     loop {
         let left = time_left(cx).await?;
@@ -70,7 +71,7 @@ async fn time_left(cx: &Context) -> HostResult<Duration> {
     // The agent must not wait for that hour.
     let age = Duration::from_millis(cx.host.clock.unix_ms().abs_diff(started_ms));
     let left = RECONNECTS_WITHIN.saturating_sub(age);
-    // A cluster with one node needs no wait, because evicted pods cannot run anywhere else.
+    // In a single-node cluster, skip the wait: the evicted pods have no other node to run on.
     let is_needed = !left.is_zero()
         && kubeadm_addons::is_absent(cx, &KUBE_PROXY).await?
         && patiently(cx, || cx.host.kube.nodes()).await?.len() > 1;

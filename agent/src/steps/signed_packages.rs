@@ -44,10 +44,11 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Checks the downloaded packages against `digests`, before any program from these packages runs.
+/// Checks the downloaded packages against `digests`, before any of their programs runs. Does
+/// nothing if `digests` is empty.
 ///
-/// `all` lists the steps that prepare the node. `step` is the step that has just ended. The check
-/// is skipped if `step` is not `fetch-packages`, or if `digests` is empty.
+/// `step` is the step that has just ended; the check runs only after `fetch-packages`. `all` lists
+/// all steps that prepare the node.
 pub(crate) async fn after_preparation(
     host: &Host,
     step: &Step,

@@ -373,8 +373,8 @@ where
     .await
 }
 
-/// Waits until this node's own API server is ready and runs the version in its manifest. The wait
-/// is logged first, so operators can see why the step is blocked.
+/// Waits until this node's own API server is ready and runs the version that its manifest
+/// specifies. First logs a line, so that operators can see why the step is waiting.
 pub(super) async fn wait_for_own_api_server(cx: &Context) -> Result<(), StepFailure> {
     let manifest = Manifest::read(cx, "kube-apiserver").await?;
     if let Some(version) = manifest.and_then(|manifest| manifest.version()) {

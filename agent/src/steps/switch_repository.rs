@@ -82,12 +82,12 @@ impl StepRunner for SwitchRepository {
     }
 }
 
-/// Switches the node's package repositories to the minor of `version`. Does nothing if they are
-/// switched already, or if one repository serves all minors. `purpose` says whether the lease
-/// upgrades the node or rolls it back. Error messages need this to suggest the right command.
+/// Switches the node's package repositories to the minor version of `version`. Does nothing if they
+/// are switched already, or if one repository serves all minor versions. `purpose` (upgrade or
+/// rollback) decides which command an error message suggests.
 ///
-/// A rollback calls this function right before it reinstalls the earlier packages. The rollback
-/// cannot rely on undoing the step `switch-repository`, because it undoes that step only after the
+/// A rollback calls this function right before it reinstalls the earlier packages. Waiting until
+/// the step `switch-repository` is undone would be too late, because that happens after the
 /// reinstallation.
 pub(super) async fn lead_to(
     cx: &Context,

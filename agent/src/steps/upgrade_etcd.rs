@@ -74,9 +74,8 @@ impl UpgradeEtcd {
 impl StepRunner for UpgradeEtcd {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let (runs, kube) = (self.runs(cx).await?, &cx.host.kube);
-        // If etcd already runs the planned release, retry the API request after a failure. If etcd
-        // runs another release, one attempt is enough: the step is then incomplete, whatever the
-        // API server answers.
+        // Retry the API request only if etcd already runs the planned release. Otherwise the step
+        // is incomplete anyway, so one attempt is enough.
         let pin = if runs { patiently(cx, || kube.etcd_pin()).await } else { kube.etcd_pin().await };
         // This step temporarily changes etcd's image tag in kubeadm-config. If the API server does
         // not answer, assume that the tag has not been changed back yet.

@@ -119,9 +119,9 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
     }
 }
 
-/// Returns the time by which the kubelet will have asked the API server to delete the old etcd's
-/// mirror pod. The kubelet polls the old etcd, and sends this request as soon as it finds etcd
-/// stopped.
+/// Returns the latest time at which the kubelet requests the deletion of the old etcd's mirror pod.
+/// The kubelet polls the old etcd. When it sees that etcd has stopped, it sends this request to the
+/// API server.
 fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = LOOKS_AGAIN;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };

@@ -78,8 +78,7 @@ impl Op {
         })
     }
 
-    /// Removes this action from the front of the queue of the systemd unit `unit`, and carries the
-    /// action out.
+    /// Carries out this action, after removing it from the front of the systemd unit's queue.
     fn apply(&self, world: &mut World, node: &str, unit: &str) {
         if let Some(unit) = world.machine_mut(node).and_then(|machine| machine.units.get_mut(unit)) {
             unit.ops.pop_front();

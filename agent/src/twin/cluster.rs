@@ -37,7 +37,7 @@ pub struct NodeObject {
     /// The value of the Node's annotation for blocked drains. The annotation tells Liftlock what to
     /// do if this node's drain is blocked. Empty if the Node has no such annotation.
     pub on_blocked: String,
-    /// kubeadm's annotation with the container runtime's socket.
+    /// The path of the container runtime's socket, from kubeadm's annotation on the Node.
     pub cri_socket: Option<String>,
 }
 

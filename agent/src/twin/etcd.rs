@@ -10,8 +10,8 @@ use crate::host::lease::Permit;
 use crate::host::{ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, HostError, HostResult};
 use async_trait::async_trait;
 
-/// The size of a message in a snapshot's stream, in bytes. It is not a power of two, so that some
-/// messages end in the middle of a database page.
+/// The size of each message when a snapshot is streamed, in bytes. The size is deliberately not a
+/// power of two: some messages should end in the middle of a database page.
 const CHUNK: usize = 7000;
 
 /// Every simulated etcd member reports this revision and this number of keys. Both values stay the

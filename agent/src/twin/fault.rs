@@ -85,7 +85,7 @@ impl Faults {
         None
     }
 
-    /// The changes on a node, oldest first.
+    /// The changes that were made to `node`, oldest first.
     pub(super) fn changes<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a str> {
         self.changes.iter().filter(move |(on, _)| on == node).map(|(_, change)| change.as_str())
     }

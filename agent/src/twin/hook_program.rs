@@ -6,7 +6,7 @@ use super::children::{Op, say};
 use super::model::Action;
 use crate::node_hooks::Hooks;
 
-/// The path of the program that is configured as the command of every hook.
+/// The path of the program that every simulated hook runs.
 pub const PROGRAM: &str = "/usr/local/sbin/hook";
 
 /// The folder that [`PROGRAM`] creates when it runs. This folder is inside the agent's state

@@ -73,7 +73,7 @@ pub(super) fn host(name: &str) -> Node {
 }
 
 impl World {
-    /// A machine that joins the cluster.
+    /// Describes a machine that is about to join the cluster.
     pub(super) fn newcomer(&self, name: &str, control_plane: bool) -> Newcomer {
         let others = self.cluster.etcd_members.iter().filter(|member| *member != name);
         let own = control_plane.then(|| host(name));

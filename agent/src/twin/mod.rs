@@ -199,8 +199,8 @@ impl Twin {
         self.world().inject(node, nth, fault);
     }
 
-    /// The name of the change that the injected fault has interrupted. `None` if the fault has not
-    /// happened yet.
+    /// The name of the operation that was interrupted by the injected fault. `None` if the fault
+    /// has not happened yet.
     pub fn struck(&self) -> Option<String> {
         self.world().struck()
     }

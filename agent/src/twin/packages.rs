@@ -1,4 +1,4 @@
-//! Simulates a package manager that can be interrupted anywhere.
+//! Simulates a package manager that can be interrupted at any point.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use crate::redeploy::replacement::Replacement;
 /// The command that replaces a host's system.
 pub const COMMAND: &str = "/usr/local/sbin/replace-system";
 
-/// The folder that is kept when a host's system is replaced.
+/// The folder that survives when a host's operating system is replaced.
 pub const PERSISTENT: &str = "/mnt/persistent";
 
 /// The possible behaviours of the simulated command that replaces a host's system.

@@ -22,8 +22,8 @@ use crate::redeploy::replacement::Replacement;
 /// How long the kubelet needs to notice a changed manifest. A container needs the same time to
 /// start.
 const STATIC_POD_DELAY: Duration = Duration::from_millis(800);
-/// The time that the kubelet needs to stop a static pod whose manifest is missing. The kubelet
-/// stops the pod even if the manifest has been restored in the meantime.
+/// How long the kubelet takes to stop a static pod after its manifest has disappeared. The pod
+/// stops even if the manifest reappears during this time.
 const REMOVED_POD: Duration = Duration::from_secs(4);
 /// The delay before the kubelet starts a new etcd pod. The kubelet first tries to delete the old
 /// mirror pod, but the API server cannot delete it while etcd is down. The kubelet gives up after
@@ -40,14 +40,14 @@ const SECOND_CHECK: Duration = Duration::from_secs(5);
 const BROKEN_WATCH: Duration = Duration::from_secs(4);
 /// How long a kubelet needs to report its status after a start.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
-/// How long a newly started kubelet waits before it stops unknown containers. For example, a static
-/// pod's container is unknown if a kubelet of another minor version started it. The kubelet stops
+/// How long a newly started kubelet waits before it stops containers that it does not recognise. An
+/// example is a static pod's container from a kubelet of another minor version. The kubelet stops
 /// such containers only after its node has been Ready for some time.
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
 /// How long a pod needs to start.
 const POD_START: Duration = Duration::from_secs(2);
-/// The wall-clock time when the simulated monotonic clock is 0, in milliseconds since the Unix
-/// epoch (2026-11-21T15:00:07Z).
+/// The wall-clock time at which the simulated monotonic clock is 0: 2026-11-21T15:00:07Z, in
+/// milliseconds since the Unix epoch.
 const EPOCH_MS: u64 = 1_795_273_207_000;
 
 /// Something that happens in the simulated cluster at a scheduled time.
@@ -89,7 +89,7 @@ pub struct World {
     pub snapshot_fault: Option<SnapshotFault>,
     /// The active alarms of etcd.
     pub etcd_alarms: Vec<String>,
-    /// The API does not answer before this time.
+    /// The time until which the Kubernetes API is unavailable.
     pub api_is_away_until: Duration,
     /// The time at which the rolling update of kube-proxy ends. From then on, every node runs its
     /// new kube-proxy pod.
@@ -100,7 +100,7 @@ pub struct World {
     pub wall_clock_off_by: BTreeMap<String, i64>,
     /// The settings for replacing a node's whole system. All nodes have the same settings.
     pub redeploy: Option<Arc<Replacement>>,
-    /// `[addons]` in the configuration of all nodes.
+    /// The section `[addons]` of the agent's configuration. It is the same on all nodes.
     pub addons: Arc<Addons>,
     /// `[hooks]` in the configuration of all nodes.
     pub hooks: Arc<Hooks>,
@@ -306,8 +306,8 @@ impl World {
         self.faults.struck()
     }
 
-    /// Counts a change that is about to be made on a node. If a fault is due, returns the fault,
-    /// which then happens instead of the change.
+    /// Call this before each change on a node. Counts the change, and returns a fault if one is
+    /// due. The fault then happens instead of the change.
     pub(super) fn before(&mut self, node: &str, change: &str) -> Option<Fault> {
         let seen = self.watch.clone().and_then(|watch| watch.before(self, node, change));
         let fault = seen.or_else(|| self.faults.before(node, change));
@@ -494,8 +494,8 @@ impl World {
             }
             Event::StartContainer(node, component) => {
                 let Some(machine) = self.machines.get_mut(&node) else { return };
-                // The start of a container can be scheduled twice, so start it only if it does not
-                // run yet.
+                // This event can be scheduled twice. Start the container only if it is not running
+                // yet.
                 if !machine.containers.contains_key(&component)
                     && let Some(mut container) = machine.container(&component, now)
                 {

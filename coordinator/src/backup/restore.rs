@@ -104,8 +104,8 @@ fn exchange_state(
 struct Authorities {
     ca: KeyAndCertificate,
     next: Option<KeyAndCertificate>,
-    /// Whether the restore discards a CA. This happens if one of the coordinator's current CAs is
-    /// neither `ca` nor `next`.
+    /// Whether the restore discards one of the coordinator's current CAs. Only the CAs in the
+    /// fields `ca` and `next` are kept.
     dropped_ca: bool,
 }
 
@@ -133,8 +133,8 @@ impl Authorities {
     }
 }
 
-/// Returns the name of the folder in which a restore builds the new store. The restore then swaps
-/// the new store with the old one, so the old store ends up in this folder.
+/// Returns the name of the folder that keeps the old store after a restore. The new store is first
+/// built in this folder, and then the two stores are swapped.
 fn name(clock: &dyn Clock) -> String {
     format!("before-restore-{}", clock.now().strftime("%Y%m%dT%H%M%SZ"))
 }
@@ -273,7 +273,8 @@ mod tests {
         let unchanged = "in /state, so nothing was changed";
         assert!(message(BackupError::NotRestored, ErrorKind::StorageFull).contains(unchanged));
         assert!(message(BackupError::NotRestored, ErrorKind::PermissionDenied).contains("/state/new"));
-        // This error can occur after the swap, so the state may have changed.
+        // `BackupError::Store` can occur after the restored store has replaced the old one. So its
+        // message must not say that nothing was changed.
         assert!(!message(BackupError::Store, ErrorKind::StorageFull).contains(unchanged));
     }
 

@@ -27,7 +27,7 @@ pub struct ApplyArgs {
     start: StartArgs,
 }
 
-/// Options of every verb that starts a rollout.
+/// Options shared by all subcommands that start a rollout.
 #[derive(Debug, Args)]
 #[command(mut_args(|option| dry_run_help(option, "Show the plan and change nothing")))]
 pub(super) struct StartArgs {

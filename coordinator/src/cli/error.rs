@@ -32,7 +32,7 @@ pub enum CliError {
         .0.join(", ")
     )]
     NoIdentity(Vec<String>),
-    /// A file of the identity is missing.
+    /// One of the client's credential files is missing.
     #[error(
         "the identity in {} is incomplete, because its file {missing} is missing: run `liftlock login` again",
         folder.display()
@@ -176,7 +176,7 @@ pub enum CliError {
     /// A value cannot be serialized as YAML.
     #[error("cannot write the output: {0}")]
     Yaml(#[from] serde_saphyr::SerializeError),
-    /// The reader of standard output, such as `head`, has closed it. This error is never printed.
+    /// Standard output was closed by its reader, such as `head`. This error is never printed.
     #[error("standard output was closed")]
     ReaderGone,
     /// The terminal or a signal handler failed.

@@ -68,9 +68,9 @@ fn parsed(arguments: &[OsString]) -> Result<Cli, Error> {
         if error.get(ContextKind::Usage).is_none() {
             return error;
         }
-        // The usage line in clap's error also lists options that environment variables have set.
-        // Parse again without these variables, so that the line lists only options that the user
-        // typed.
+        // The usage line in clap's error should list only the options that the user typed. But clap
+        // also lists options that come from environment variables. So parse again without these
+        // variables.
         let without_environment = command.mut_args(|argument| argument.env(None::<&'static str>));
         parse(without_environment).err().unwrap_or(error)
     })
@@ -110,8 +110,8 @@ fn with_hint(mut error: Error, arguments: &[OsString]) -> Error {
     error
 }
 
-/// Makes the hint for options that cannot be combined with `--file`. The hint names the fields to
-/// set in the document instead.
+/// Returns a hint if an option conflicts with `--file`. The hint says which fields to set in the
+/// document instead.
 fn hint_beside_a_document(error: &Error) -> Option<String> {
     if error.kind() != ErrorKind::ArgumentConflict {
         return None;

@@ -13,8 +13,8 @@ use crate::view::history::HistoryView;
 /// Options of `history`.
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
-    /// Show only the events of this plan (id) or node (name) [default: the events of all plans and
-    /// nodes].
+    /// Show only the events of one plan or node. Give the plan's id or the node's name [default:
+    /// all events].
     #[arg(value_name = "PLAN|NODE", default_value = "", hide_default_value = true)]
     about: PlanOrNode,
     #[command(flatten)]

@@ -145,8 +145,8 @@ fn difference(before: &str, after: &str) -> String {
     [marked('-', before), marked('+', after)].concat().concat()
 }
 
-/// Waits until the coordinator answers. `operator` is the folder with the key and certificate that
-/// are used to connect.
+/// Waits until the coordinator answers. Connects with the key and certificate in the folder
+/// `operator`.
 async fn until_answer(operator: &Path) -> Result<(), CliError> {
     let whereabouts =
         Whereabouts { identity: Some(operator.to_owned()), coordinator: None, own_folder: None };

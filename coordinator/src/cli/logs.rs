@@ -70,8 +70,8 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Creates a reader for the command output of `node`. It reads all commands of the step `step`,
-    /// or only the node's newest command if `step` is empty.
+    /// Creates a reader for the output of the commands that ran on `node`. It covers all commands
+    /// of `step`. If `step` is empty, it covers only the newest command.
     pub(crate) fn new(client: Client, node: NodeName, step: String) -> Self {
         Self { client, node, step }
     }
@@ -143,9 +143,9 @@ impl Following<'_> {
         let view = self.source.commands().await?;
         let first = self.read.is_none();
         let newest = view.commands.last().map(|command| command.name.clone());
-        // A missing end time does not prove that a command still runs: the agent may have failed to
-        // record the end. A command cannot outlast its lease, so `is_at_work` checks the lease
-        // instead. `runs` covers only commands that started without a lease.
+        // A command without an end time may have ended, because the agent can fail to record the
+        // end. So for a command under a lease, check whether the lease is still held: the command
+        // cannot outlast it. Use the end time only for commands without a lease.
         let runs = |command: &CommandView| command.ended_at.is_none() && command.fencing_token.is_none();
         let is_at_work = view.fencing_token.is_some() || view.commands.last().is_some_and(runs);
         let more = is_at_work || self.is_unfinished().await?;
@@ -208,9 +208,9 @@ impl Following<'_> {
     /// Decides whether to keep following the log after `error`. If the agent or the coordinator has
     /// stopped answering, tries to reconnect and returns `Ok`. Gives up and returns `error` in
     /// these cases:
-    /// - The error does not mean that the agent or the coordinator has stopped answering.
+    /// - The error has any other cause.
     /// - The agent has never answered.
-    /// - The time without an answer has reached [`PATIENCE`].
+    /// - There has been no answer for [`PATIENCE`].
     async fn wait_or(&mut self, error: CliError) -> Result<(), CliError> {
         let away = matches!(
             error,

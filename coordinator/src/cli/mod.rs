@@ -134,7 +134,7 @@ fn unused_connection() -> Vec<Arg> {
     connection.map(|arg| arg.clone().hide(true)).collect()
 }
 
-/// The verbs for operators.
+/// The subcommands for operators.
 #[derive(Debug, Subcommand)]
 pub enum OperatorVerb {
     /// Set up and start the coordinator on this machine.
@@ -201,9 +201,11 @@ pub enum OperatorVerb {
     Abort(orders::OrderArgs),
     /// Retry a node that failed or was rolled back.
     ///
-    /// The agent does not repeat steps that are complete. If the rollback of the node failed, this
-    /// command continues the rollback. If the node waits because its upgrade would overwrite
-    /// settings that you changed, this command upgrades the node anyway, and your changes are lost.
+    /// Completed steps are not repeated. If the node's rollback failed, this command continues the
+    /// rollback.
+    ///
+    /// A node also waits if its upgrade would overwrite settings that you changed. This command
+    /// upgrades such a node anyway, and your changes are lost.
     Retry(orders::RetryArgs),
     /// Roll back one node, or every node that the current rollout changed.
     ///

@@ -50,7 +50,7 @@ pub(crate) fn upgrade_refused(to_version: &str) -> String {
     format!("the cluster cannot be upgraded to {to_version}")
 }
 
-/// Prints what is refused, and why, to standard error. With `-o json` or `-o yaml`, also prints
+/// Prints a refusal and its reasons to standard error. With `-o json` or `-o yaml`, also prints
 /// `view` to standard output.
 pub(crate) fn refuse(
     desk: &Desk,

@@ -37,9 +37,8 @@ enum TokenVerb {
     List(OutputArgs),
     /// Revoke a token.
     ///
-    /// If the token was used, this command also revokes every certificate of the token's owner. If
-    /// that owner is another operator, the command also revokes the unused tokens that this
-    /// operator has created.
+    /// If the token was used, all certificates of its owner are revoked too. If the owner is
+    /// another operator, the unused tokens created by that operator are also revoked.
     Revoke(RevokeArgs),
 }
 

@@ -111,8 +111,8 @@ struct PolicyArgs {
     /// --strategy surge. [default: 1]
     #[arg(long, help_heading = "Workers", value_name = "N|PERCENT%", requires = "strategy")]
     max_surge: Option<Share>,
-    /// The new machines that join the cluster, in this order. Only with --strategy surge or
-    /// blue-green. [default: all machines that have not joined and whose agents are connected,
+    /// New machines to add to the cluster, in the order given. Requires --strategy surge or
+    /// blue-green. [default: all machines that have a connected agent and have not joined yet,
     /// sorted by name]
     #[arg(
         long,
@@ -154,8 +154,8 @@ fn set_by_documents() -> Vec<Id> {
     options.get_arguments().map(|option| option.get_id().clone()).collect()
 }
 
-/// Finds the field of a document that corresponds to a command-line argument. `argument` is written
-/// as in clap's errors, such as `--canary <N>`. `None` if documents have no such field.
+/// Returns the document field for a command-line argument, or `None` if there is no such field.
+/// `argument` has the form used in clap's errors, such as `--canary <N>`.
 pub(super) fn field_for(argument: &str) -> Option<&'static str> {
     let name = argument.split(' ').next()?;
     FIELDS.iter().find(|(known, _)| *known == name).map(|(_, field)| *field)

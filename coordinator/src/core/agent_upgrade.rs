@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn running_rollout_or_active_lease_prevents_agent_upgrades() {
+    fn agents_cannot_be_upgraded_while_a_rollout_runs_or_a_lease_is_held() {
         let nodes = ["w1", "w2"].map(|node| planned(node, Role::Worker, Vec::new()));
         let ready = ready(plan(nodes.into()));
         let obstacle = |events: &[Event]| obstacle(&after(&ready, events), &name("w1")).unwrap_or_default();

@@ -15,9 +15,9 @@ pub mod edits;
 
 use edits::{Edit, RewrittenFiles};
 
-/// The longest time that an agent needs to reconnect after a restart of the coordinator, in
-/// seconds. A disconnected agent tries again at least every 10 s, and each attempt can take a few
-/// more seconds.
+/// After the coordinator restarts, an agent needs at most this many seconds to reconnect. A
+/// disconnected agent tries again at least every 10 s, and each attempt can take a few more
+/// seconds.
 pub const BACK_WITHIN_S: u64 = 60;
 
 /// The state of the cluster, as all agents together report it.
@@ -54,7 +54,7 @@ pub struct ControlPlaneReport {
 /// A fact, or the reason why the agent could not find it out.
 pub type Fact<T> = Result<T, String>;
 
-/// The reason that is shown for a fact that is missing from an agent's report.
+/// The explanation to show if an agent's report lacks a fact.
 pub(crate) const UNSAID: &str = "the agent does not report this";
 
 /// Returns the error value for a fact that the agent did not report.
@@ -188,7 +188,7 @@ pub struct ExtraArgument {
 /// A resource kind and the number of its objects in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredKind {
-    /// The plural name with the API group: `podsecuritypolicies.policy`
+    /// The resource's plural name and its API group, such as `podsecuritypolicies.policy`.
     pub kind: String,
     /// A lower bound for the number of stored objects of this kind.
     pub objects: u32,
@@ -379,8 +379,8 @@ pub struct Kubelet {
     pub feature_gates: Vec<Setting>,
     /// Whether the kubelet refuses to start if swap is on. By default, a kubelet refuses.
     pub fails_on_swap: bool,
-    /// Whether the kubelet's configuration allows cgroup v1. Without this setting, newer kubelets
-    /// refuse to start on cgroup v1.
+    /// Whether the kubelet's configuration allows cgroup v1. If it does not, newer kubelets refuse
+    /// to start on a cgroup v1 node.
     pub starts_on_cgroup_v1: bool,
 }
 

@@ -76,7 +76,7 @@ mod tests {
     use crate::core::fixtures::name;
 
     #[test]
-    fn noun_is_singular_only_after_the_number_1() {
+    fn counted_noun_is_plural_unless_the_count_is_1() {
         assert_eq!([0, 1, 2].map(|count| counted(count, "step")), ["0 steps", "1 step", "2 steps"]);
     }
 

@@ -35,7 +35,7 @@ pub struct Situation {
     pub workers: Vec<NodeName>,
     /// What the running etcd members report; `None` if no member answers.
     pub running: Option<Running>,
-    /// Errors of these kubeadm preflight checks are ignored when etcd is restored. The list comes
+    /// The kubeadm preflight checks whose errors are ignored during an etcd restore. The list comes
     /// from the newest plan.
     pub ignore_preflight_errors: Vec<String>,
 }
@@ -332,8 +332,7 @@ fn stop() -> Vec<Instruction> {
 }
 
 /// Returns the commands that rename the data folder of an etcd member. The commands succeed even if
-/// this folder is missing. If an earlier restore has left a renamed folder, they do not overwrite
-/// it.
+/// this folder is missing. They never overwrite a folder that an earlier restore renamed.
 fn aside(member: &Member) -> Vec<Instruction> {
     let data = format!("{}/member", member.data_dir);
     vec![

@@ -26,7 +26,7 @@ pub struct WindowSpec {
     /// window closes on the next day.
     #[schemars(schema_with = "schema::time_of_day")]
     pub to: TimeOfDay,
-    /// The time zone of both times: a name from the IANA time zone database.
+    /// The IANA time zone of `from` and `to`, such as `Europe/Berlin`.
     #[schemars(with = "String", extend("examples" = ["Europe/Berlin"]))]
     pub time_zone: Zone,
 }

@@ -64,8 +64,7 @@ pub struct NodeHookList {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "HookWords", into = "HookWords")]
 pub enum HookSpec {
-    /// A hook of the coordinator: either a named command that it runs, or a URL to which it sends a
-    /// request.
+    /// A hook of the coordinator. The coordinator either runs a named command or calls a URL.
     Coordinator(Hook),
     /// A hook of a node: a named command that the node's agent runs.
     Node(NodeHook),

@@ -283,7 +283,7 @@ fn adding_maintenance_windows_to_an_upgrade_plan_does_not_change_its_policy() {
 }
 
 #[test]
-fn status_and_comments_of_a_document_are_ignored() {
+fn document_parser_ignores_comments_and_the_status_field() {
     let with_status = format!("# a comment\n{PLAN}status:\n  plan: {{nodes: [a, {{b: c}}]}}\n");
     assert_eq!(parse(&with_status), parse(PLAN));
     // This status is as large as the status of a cluster with a thousand nodes.

@@ -25,7 +25,8 @@ pub struct WorkersSpec {
     pub max_unavailable: Option<Share>,
     /// How many workers may fail. If more workers fail, no other node is upgraded.
     pub failure_budget: Count,
-    /// The workers that are upgraded first in each pool. A pool can override this.
+    /// The default canary settings for all pools. Canaries are the workers that are upgraded first.
+    /// A pool can override these settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canary: Option<CanarySpec>,
     /// The pools, in the order of the upgrade. A worker belongs to the first pool that selects it.

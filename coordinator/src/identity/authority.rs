@@ -63,7 +63,7 @@ pub enum IdentityError {
         "the certificate request is not valid ({0}): it must be PKCS#10, signed with the key that it contains"
     )]
     Request(String),
-    /// A name of the coordinator is neither a DNS name nor an IP address.
+    /// A name given for the coordinator is invalid: it must be a DNS name or an IP address.
     #[error(
         "\"{0}\" is neither a DNS name nor an IP address: set --name to the name or address at which the \
          agents reach the coordinator"

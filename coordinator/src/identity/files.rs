@@ -148,7 +148,7 @@ pub fn is_file(path: &Path) -> Result<bool, FileError> {
     Ok(found.is_some_and(|found| found.is_file()))
 }
 
-/// Checks whether this process can create files in the folder of this path.
+/// Checks whether this process can create files in the parent folder of `path`.
 pub fn check_folder_of(path: &Path) -> Result<(), FileError> {
     let folder = folder_of(path);
     rustix::fs::access(folder, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| FileError {

@@ -11,8 +11,8 @@ use crate::core::rollout::Rollout;
 use crate::core::rollout::alerts::Alert;
 use crate::core::rollout::hold::Hold;
 
-/// How long an answer from Prometheus stays valid, in milliseconds. The coordinator must be able to
-/// check the next node's gates within this time.
+/// How long an answer from Prometheus stays valid, in milliseconds. This must be long enough for
+/// the coordinator to check the next node's gates.
 const FRESH_MS: u64 = 15_000;
 
 /// The last answer of Prometheus, and whether the keeper needs a new one.

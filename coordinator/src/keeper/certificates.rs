@@ -39,8 +39,8 @@ pub struct Certified {
     pub certificate_pem: String,
     /// The CA certificates that the client must trust, in PEM format.
     pub ca_pem: String,
-    /// The time until the certificate becomes valid. It is zero unless the subject's earlier
-    /// certificates were revoked a moment ago.
+    /// The time until the certificate becomes valid. Usually zero. It is longer only if earlier
+    /// certificates of the same owner were revoked a moment ago.
     pub valid_in: Duration,
 }
 
@@ -108,9 +108,8 @@ impl Keeper {
         let node: NodeName = request.subject.parse().map_err(|_| refused())?;
         let (subject, key) = (Subject::agent(&node), CheckedRequest::parse(&request.csr_der)?);
         let newest = state.saved.enrolled.get(&node).and_then(|enrolled| enrolled.certificate.as_ref());
-        // Also accept the expired certificate that the agent presents, if it is newer than the
-        // certificate in the store. The store may lack the agent's newest certificate after a
-        // restore from a backup.
+        // If the agent presents an expired certificate that is newer than the stored one, accept it
+        // too. After a restore from a backup, the store may lack the agent's newest certificate.
         let presented = Peer::of_pem(&request.expired_certificate_pem).ok().filter(|old| {
             (&old.subject, &old.key_sha256) == (&subject, &key.key_sha256)
                 && newest.is_none_or(|newest| newest.from_s < old.not_before_s)

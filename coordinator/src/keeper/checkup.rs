@@ -43,7 +43,7 @@ impl Keeper {
     }
 
     /// Checks the store, the disk, the certificates and the catalogue. Also reports problems with
-    /// the `UpgradePlan`s that the coordinator follows.
+    /// the watched `UpgradePlan`s.
     pub fn checkup(&self) -> v1::CheckCoordinatorResponse {
         let started_at_ms = self.clock.unix_ms();
         let mut checks = vec![self.check_store()];

@@ -40,7 +40,8 @@ pub(super) struct Asked {
 pub enum Whereabouts {
     /// The coordinator runs on the node with this name.
     Node(NodeName),
-    /// The machine is identified by this [hash](liftlock_proto::machine::mark) of its machine-id.
+    /// The coordinator runs on the machine whose machine-id has this
+    /// [hash](liftlock_proto::machine::mark).
     Marked(String),
 }
 
@@ -91,8 +92,8 @@ impl Keeper {
         Refusal::joined(silent.iter().map(|node| (node, refusal(node))))
     }
 
-    /// When a lease ends, the coordinator asks agents for new facts. This function waits for the
-    /// answers to the latest such request, for at most `limit`.
+    /// Waits at most `limit` for the facts that the coordinator requested from the agents when the
+    /// last lease ended.
     pub async fn facts_after_leases(&self, limit: Duration) {
         let asked = self.lock().after_leases.clone();
         self.wait_for_facts(&asked, limit).await;
@@ -120,8 +121,8 @@ impl Keeper {
 
 impl State {
     pub(super) fn report_facts(&mut self, node: &NodeName, facts: v1::NodeFacts, at_ms: u64) {
-        // Ignore a request number above `last_question`, because this coordinator process has never
-        // sent such a request.
+        // The facts carry the number of the request that they answer. Ignore a number that this
+        // coordinator process has not sent yet.
         let asked = Some(facts.answers).filter(|number| *number <= self.last_question);
         let answered = asked.unwrap_or_default().max(self.facts_answer(node));
         let facts = self.within_role(node, facts);

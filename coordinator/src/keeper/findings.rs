@@ -36,8 +36,8 @@ pub(super) fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
         kubelet_api_server: fact!(facts.kubelet_kubeconfig, found => found.server.clone()),
         expiring: fact!(facts.certificates, found => found.expiring.iter().map(expiring).collect()),
         api_server: fact!(facts.api_server, found => api_server(found)),
-        // Most nodes have no add-ons, and older agents do not report any. So a missing report means
-        // that there are none.
+        // Treat a missing report as "no add-ons". Most nodes have no add-ons, and older agents do
+        // not report any.
         addons: facts
             .addons
             .as_ref()

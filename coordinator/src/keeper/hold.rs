@@ -80,8 +80,8 @@ impl State {
             let expected = Expected::of(&rollout.plan.policy, self.saved.rollouts.values());
             let lease_ms = expected.lease_ms(planned.role);
             if let Some(hold) = Hold::by_windows(&rollout.conduct, clock.now(), lease_ms) {
-                // Discard the facts that the control planes have sent. These facts will be outdated
-                // when the maintenance window opens.
+                // Discard the facts from the control planes, because they will be outdated by the
+                // time the maintenance window opens.
                 self.ask_anew();
                 return self.held_by(hold);
             }

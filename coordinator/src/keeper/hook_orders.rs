@@ -147,9 +147,10 @@ impl State {
         self.hook.as_ref().map(|call| Hold::Hook(call.waiting()))
     }
 
-    /// Checks the hooks in `conduct`. Returns a refusal for each hook whose name is not in the
-    /// coordinator's configuration, or whose URL is not allowed. If the plan has no pools, also
-    /// refuses hooks that would run before or after a pool.
+    /// Checks the hooks in `conduct`, and returns a refusal for each of these problems:
+    /// - A hook's name is not in the coordinator's configuration.
+    /// - A hook's URL is not allowed.
+    /// - Hooks are set to run before or after a pool, but the plan has no pools.
     pub(super) fn hook_refusals(&self, path: &Path, conduct: &Conduct) -> Vec<Refusal> {
         let mut refusals = Vec::new();
         let of = |rule, message| Refusal { rule, message, acceptable: false };

@@ -60,8 +60,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns the role that a node gets when it joins the cluster. Returns `None` if `token` is
-    /// not the node's current lease, or if this lease includes no step to join.
+    /// Returns the role that a node gets when it joins the cluster. Returns `None` if the node does
+    /// not hold the lease with this fencing token, or if the lease has no `kubeadm-join` step.
     fn joins_as(&self, node: &NodeName, token: FencingToken) -> Option<Role> {
         let (planned, _) = self.planned(node).filter(|_| self.holds(node, token))?;
         planned.steps.iter().find_map(|step| match step {

@@ -57,8 +57,8 @@ struct Order {
     wanted: BTreeSet<NodeName>,
     /// When the order was sent, in milliseconds on the monotonic clock.
     at_ms: u64,
-    /// True while the keeper waits for the agent to answer this order, for at most [`PATIENCE_MS`].
-    /// No node starts its upgrade during this wait.
+    /// True while the keeper waits for the agent's answer to this taint update. The wait lasts at
+    /// most [`PATIENCE_MS`]. No node starts its upgrade in the meantime.
     awaited: bool,
 }
 
@@ -142,8 +142,7 @@ impl State {
         }
     }
 
-    /// Handles an agent's answer to an order to update the taint. Only the answer to the latest
-    /// order counts.
+    /// Handles an agent's answer to a taint update. Ignores answers to all but the latest update.
     pub(super) fn marked(&mut self, node: &NodeName, answer: &v1::NodesMarked) {
         let Some(marks) = &mut self.marks else { return };
         let Some(order) = marks.told.take_if(|order| order.id == answer.id && order.node == *node) else {
@@ -211,8 +210,8 @@ impl State {
     fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();
-        // In a plan from `liftlock replace`, the node roles do not say which nodes are control
-        // planes now. So ignore these roles and use only the agents' reports.
+        // For a plan from `liftlock replace`, use only the agents' reports to find the control
+        // planes. The roles in such a plan may differ from the nodes' current roles.
         let planned: BTreeSet<&NodeName> = rollout
             .into_iter()
             .filter(|rollout| rollout.plan.policy.replacement.is_none())

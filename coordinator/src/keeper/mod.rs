@@ -112,9 +112,9 @@ struct State {
     /// The sequence number of the coordinator's most recent question to an agent.
     last_question: u64,
     facts: BTreeMap<NodeName, facts::Reported>,
-    /// The unfiltered facts of nodes that claim to be control planes but are not confirmed yet.
-    /// [`State::within_role`] removes this claim from the facts that the keeper uses. The
-    /// unfiltered facts stay here until a known control plane confirms the claim.
+    /// The original facts from nodes that claim to be control planes. They are kept here until a
+    /// known control plane confirms the claim. Meanwhile the keeper uses a copy without the claim
+    /// (see [`State::within_role`]).
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The keeper requests new facts when a lease ends. This is the latest such request.
     after_leases: facts::Asked,
@@ -125,7 +125,7 @@ struct State {
     machine: Option<Whereabouts>,
     /// The last answer from Prometheus about firing alerts. `None` if no Prometheus is configured.
     alerts: Option<alerts::Alerts>,
-    /// The reason why the upgrade of the next node does not start.
+    /// Why the next node's upgrade cannot start yet.
     held: Option<Hold>,
     /// The nodes that cannot be upgraded yet because of a problem with their files. Each value
     /// describes the problem. For example, the upgrade would overwrite a manually changed setting.

@@ -100,8 +100,9 @@ impl Keeper {
     /// Starts the rollout for a watched `UpgradePlan`. `document` is the hash of the `UpgradePlan`.
     /// Makes the same checks as [`Keeper::apply_conducted`].
     ///
-    /// An `UpgradePlan` can start a second rollout only after its hash has changed. It cannot start
-    /// a rollout while another rollout is active, or while a path is between two stops.
+    /// The same `UpgradePlan` is applied again only if its hash has changed. An `UpgradePlan`
+    /// cannot start a rollout while another rollout is active, or while an upgrade path is between
+    /// two stops.
     pub fn apply_document(
         &self,
         path: &Path,

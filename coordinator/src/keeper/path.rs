@@ -80,9 +80,12 @@ impl Keeper {
         }
     }
 
-    /// Starts the rollout to the next stop of the path. Returns whether the rollout has started. It
-    /// starts only if the current stop is complete and every agent has sent new facts. In addition,
-    /// the plan made from these facts must equal the plan that the operator applied.
+    /// Starts the rollout to the next stop of the path, and returns whether it has started. It
+    /// starts only if:
+    ///
+    /// - the current stop is complete,
+    /// - every agent has sent new facts, and
+    /// - these facts produce the same plan that the operator applied.
     pub(super) fn go_on_from_the_stop(&self, state: &mut State) -> Result<bool> {
         let Some((number, reached, next)) = state.between_stops() else {
             state.look = None;
@@ -156,8 +159,8 @@ impl Keeper {
         Ok(self.commit(state, Change { rollouts, history, ..Change::default() })?)
     }
 
-    /// Remembers why the next stop cannot start. Halts the path if the attempts to start that stop
-    /// have failed for at least [`PATIENCE_MS`].
+    /// Remembers why the next stop cannot start. Halts the path if that stop has been blocked for
+    /// at least [`PATIENCE_MS`].
     fn hold(&self, state: &mut State, reached: &Rollout, next: &Stop, against: String) -> Result<()> {
         let Some(look) = &mut state.look else { return Ok(()) };
         let now_ms = self.clock.steady_ms();

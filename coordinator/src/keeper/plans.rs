@@ -75,8 +75,8 @@ impl Keeper {
         self.lock().acted_on(followed).map(str::to_owned)
     }
 
-    /// Returns the plan ID of the newest rollout. Returns `None` once that rollout has ended and
-    /// its last hook has been called.
+    /// Returns the plan ID of the newest rollout if that rollout has not ended or still has a hook
+    /// to call. Otherwise returns `None`.
     pub fn unfinished(&self) -> Option<PlanId> {
         let state = self.lock();
         let goes_on = |rollout: &Rollout| !rollout.is_final() || rollout.hook_after().is_some();

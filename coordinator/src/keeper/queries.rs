@@ -25,8 +25,8 @@ use crate::core::rollout::hooks::Call;
 use crate::core::rollout::{Lease, Phase, Rollout};
 use crate::messages::{self, Live};
 
-/// A note that warns of outdated facts. [`Keeper::nodes`] adds it to a node's facts if the agent
-/// has sent no new facts since the node's last lease ended.
+/// A warning that a node's facts may be outdated. [`Keeper::nodes`] adds it if the agent has sent
+/// no facts since the node's last lease ended.
 const OUTDATED: &str =
     "these facts can be outdated: the agent has sent no new facts since the node's last lease ended";
 
@@ -167,9 +167,9 @@ impl Keeper {
     }
 }
 
-/// Returns the newest version that every node's repository offers and that the catalogue allows. It
-/// is at most one minor version newer than the cluster's version. If there is no such version,
-/// returns the cluster's version.
+/// Returns the newest version to which the cluster can be upgraded. Every node's repository must
+/// offer this version, and the catalogue must allow it. It must be at most one minor version ahead
+/// of the cluster. If there is no such version, returns the cluster's version.
 fn newest_offered(report: &ClusterReport, catalogue: &Catalogue) -> Option<KubernetesVersion> {
     let present = report.cluster.as_ref()?.kubeadm_config_version;
     let agents = || report.nodes.values().filter_map(|node| node.agent.as_ref());
@@ -355,9 +355,8 @@ impl State {
                 next_stop.or_else(|| absent().map(of(Cause::AgentAway)))
             }
         };
-        // Report only the most important reason for the wait. A failed hook is more important than
-        // the reasons that `held_up` returns. A hook that is only pending is the least important
-        // reason.
+        // Report only the most important reason for the wait. A failed hook ranks above the reasons
+        // from `held_up`. A pending hook ranks last.
         let hook = |counts: fn(&Call) -> bool| {
             let call = self.hook.as_ref().filter(|call| counts(call));
             call.map(|call| (Cause::Hook, call.waiting()))

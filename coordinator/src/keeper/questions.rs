@@ -138,8 +138,8 @@ impl State {
         now_ms: u64,
         waiting: Waiting,
     ) -> Result<()> {
-        // The question's id must be higher than every id that earlier coordinator processes used,
-        // because an agent may still answer one of their questions.
+        // An agent may still answer a question from an earlier coordinator process. So the new id
+        // must be higher than all ids that those processes used.
         let id = now_ms.max(self.last_question.saturating_add(1));
         self.last_question = id;
         let known = self.saved.enrolled.contains_key(node) || self.facts.contains_key(node);

@@ -15,9 +15,9 @@ use crate::core::rollout::{Event, NodeState};
 const ASK_AGAIN_MS: u64 = 30_000;
 
 impl Keeper {
-    /// Marks the workers that have left the cluster as gone, so that the rollout continues without
-    /// them. If such a worker has returned, adds it to the rollout again. Returns whether any
-    /// worker has left or returned.
+    /// Updates the rollout for workers that have left the cluster or returned to it. A worker that
+    /// left is marked as gone, and the rollout continues without it. A worker that returned is
+    /// added again. Returns whether any worker left or returned.
     pub(super) fn go_on_without_the_gone(&self, state: &mut State) -> bool {
         state.ask_for_the_absent(self.clock.steady_ms());
         let changes = state.departures(self.clock.unix_ms());

@@ -417,9 +417,9 @@ impl Keeper {
         let failure = (!end.failure.is_empty()).then(|| clipped(&end.failure));
         if let Some(lease) = state.lease_of(node).filter(|lease| lease.token == token) {
             let (timings, at_ms) = (timings(end.timings.as_ref()), self.clock.unix_ms());
-            // Compute when the lease ended: add the duration that the agent reports to the time at
-            // which the lease was granted. An agent that could not run the lease reports a duration
-            // of 0. In that case, use the current time instead.
+            // The lease's end time is its grant time plus the duration that the agent reports. A
+            // duration of 0 means that the agent could not run the lease's steps. In that case, use
+            // the current time.
             let ended_ms = lease.granted_at_ms.saturating_add(timings.lease_ms);
             let age_ms = if timings.lease_ms == 0 { 0 } else { at_ms.saturating_sub(ended_ms) };
             let (kind, text) = match &failure {
@@ -489,8 +489,8 @@ impl State {
         revocation.is_some_and(|revocation| enrolled_s <= revocation.up_to_s)
     }
 
-    /// Returns true if the coordinator's store has a record of this lease. The record may say that
-    /// the lease was granted, or that this node has reported the lease before.
+    /// Whether the coordinator's store knows this lease. That is the case if the lease was granted,
+    /// or if this node has reported it before.
     fn knows_of(&self, node: &NodeName, token: FencingToken) -> bool {
         let reported = |record: &HistoryRecord| {
             record.kind == HistoryKind::FenceRaised && record.node.as_ref() == Some(node)

@@ -14,13 +14,13 @@ pub(super) struct Soak {
     /// The start of the soak period, in milliseconds since the Unix epoch. This value also
     /// distinguishes one soak period from the next.
     ended_at_ms: u64,
-    /// When the keeper started to measure the soak time, in milliseconds. The first value is Unix
-    /// time, and is at least `ended_at_ms`. The second value is from the monotonic clock.
+    /// When the coordinator started to measure the soak time, as (Unix time, monotonic time) in
+    /// milliseconds. The Unix time is never before `ended_at_ms`.
     seen: (u64, u64),
 }
 
 impl State {
-    /// If a new soak time has begun in the rollout, starts to measure it.
+    /// Starts measuring the rollout's soak time if a new soak has begun.
     pub(super) fn follow_soak(&mut self, rollout: &Rollout, clock: &dyn Clock) {
         let ended_at_ms = rollout.looked_at_since_ms();
         if self.soak.as_ref().map(|soak| soak.ended_at_ms) == ended_at_ms {

@@ -126,7 +126,7 @@ impl Coordinator {
         Self::open(copy, &self.clock, &self.state_dir)
     }
 
-    /// Returns the same coordinator after `set` has changed the settings of its keeper.
+    /// Applies `set` to the keeper to change its settings, and returns the coordinator.
     fn with(self, set: impl FnOnce(Keeper) -> Keeper) -> Self {
         Self { keeper: set(self.keeper), ..self }
     }
@@ -468,7 +468,7 @@ fn no_lease_is_granted_after_the_store_has_failed() {
 }
 
 #[test]
-fn node_can_finish_its_lease_while_the_coordinators_disk_is_full() {
+fn agent_can_renew_its_lease_while_the_coordinators_disk_is_full() {
     let (coordinator, mut agents) = running();
     coordinator.store.fill_up();
     agents[0].says(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
@@ -763,7 +763,7 @@ fn step_progress_is_refused_after_the_lease_has_ended() {
 }
 
 #[test]
-fn end_of_a_lease_is_stored_only_once_if_it_is_reported_twice() {
+fn duplicate_report_of_a_finished_lease_is_not_stored_again() {
     let (coordinator, mut agents) = running();
     drop(agents[0].received());
     for _ in 0..2 {
@@ -1090,7 +1090,7 @@ fn enrolment_fails_if_the_store_is_full() {
 
 // Invariant: ACCESS-6
 #[test]
-fn revoking_a_node_also_invalidates_its_earlier_join_token() {
+fn revoking_a_used_join_token_also_revokes_the_earlier_used_token_of_the_same_node() {
     let coordinator = Coordinator::new();
     let (first, second, key) = (coordinator.token("cp1"), coordinator.token("cp1"), request());
     let again = || coordinator.keeper.enroll(&enrolment(&first.id, &first.secret, "cp1", &key.csr_der));
@@ -1200,7 +1200,7 @@ fn fates() -> impl Strategy<Value = Vec<Fate>> {
 struct World {
     coordinator: Coordinator,
     sessions: [Option<Agent>; NODES.len()],
-    /// The last lease of each node, if it has not ended.
+    /// The fencing token of each node's current lease; `None` if the node has no lease.
     open: [Option<u64>; NODES.len()],
     highest: u64,
 }
@@ -1601,8 +1601,8 @@ fn failed_node_can_be_retried_while_it_is_not_ready() {
     assert_eq!(agents[0].grants().len(), 1);
 }
 
-/// `--accept` refuses a misspelt name. It also refuses `quorum`, because operators may not override
-/// this gate.
+/// `--accept` refuses a misspelt gate name. It also refuses the gate `quorum`, which operators
+/// cannot override.
 #[test]
 fn unknown_gate_cannot_be_accepted() {
     let coordinator = Coordinator::new();

@@ -110,7 +110,7 @@ impl Keeper {
         Ok(TokenRecord::new(random, ca_sha256, subject, expires_at_ms))
     }
 
-    /// Every join token by id.
+    /// Returns every join token with its id.
     pub fn tokens(&self) -> Vec<(String, TokenRecord)> {
         self.lock().saved.tokens.clone().into_iter().collect()
     }

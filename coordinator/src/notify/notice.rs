@@ -16,8 +16,8 @@ use crate::view::standstill::Standstill;
 /// reach this limit, because it lists all unfinished work.
 const LONGEST: usize = 4000;
 
-/// The value of [`Notice::event`] in a test message. There is no [`Topic`] for this value, because
-/// operators cannot select test messages in the configuration.
+/// The value of [`Notice::event`] in a test message. It has no [`Topic`], because operators cannot
+/// subscribe to test messages.
 const TEST: &str = "test";
 
 /// A notification, with the fields that a webhook gets.
@@ -96,7 +96,7 @@ impl Seen {
         self.rollout.nodes.iter().any(|node| node.phase == NodePhase::Leased)
     }
 
-    /// The notification about this topic.
+    /// Creates the notification for `topic`.
     pub(super) fn notice(&self, topic: Topic, coordinator: &str) -> Notice {
         let Self { now, rollout, standstill } = self;
         let what = match (topic, rollout.phase) {

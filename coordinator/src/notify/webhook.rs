@@ -47,7 +47,7 @@ pub(super) enum Format {
 /// The source of the webhook's URL: the configuration or a separate file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Place {
-    /// The URL is in the configuration.
+    /// The URL is written directly in the configuration.
     Url(String),
     /// The URL is a secret, and is stored in this file. The file is read for every request.
     File(PathBuf),

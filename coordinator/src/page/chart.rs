@@ -177,8 +177,8 @@ impl Lease {
         Self { node: node.to_owned(), bar, steps: Vec::new() }
     }
 
-    /// Updates this lease's bars in the chart with an event. When a step starts, it gets an
-    /// unfinished bar. When the step ends, a finished bar replaces that bar.
+    /// Adds an event of this lease to the chart. The start of a step adds an unfinished bar. The
+    /// end of the step replaces that bar with a finished one.
     fn add(&mut self, kind: &str, time: Timestamp, bar: Bar) {
         if kind.starts_with("lease-") {
             self.bar = Bar { from: self.bar.from, to: Some(time), ..bar };
@@ -198,7 +198,7 @@ impl Lease {
 }
 
 impl Bar {
-    /// How long the lease or step took, or how long it has lasted until `now`, in seconds.
+    /// The duration of the lease or step, in seconds. If it has not ended yet, counts up to `now`.
     fn seconds(&self, now: Timestamp) -> f64 {
         self.to.unwrap_or(now).duration_since(self.from).as_secs_f64().max(0.0)
     }

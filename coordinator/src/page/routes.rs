@@ -102,8 +102,8 @@ async fn guard(State(site): State<Arc<Site>>, mut request: Request, next: Next) 
     response
 }
 
-/// Replaces axum's plain-text answer to an invalid request with an HTML error page. The links and
-/// forms of this site never cause such a request.
+/// Converts axum's plain-text error for an invalid request into an HTML error page. This site's own
+/// links and forms never cause an invalid request.
 fn as_page(answer: Response) -> Response {
     let content_type = answer.headers().get(CONTENT_TYPE);
     let is_page = content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"text/html"));

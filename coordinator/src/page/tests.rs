@@ -350,7 +350,7 @@ fn report_does_not_say_how_long_an_upgrade_has_been_stuck() {
 }
 
 #[test]
-fn report_leaves_out_an_earlier_rollout_of_the_same_plan() {
+fn rollout_report_omits_events_from_earlier_rollouts() {
     let event =
         |at_ms, text: &str| v1::HistoryEvent { at_ms, text: text.to_owned(), ..v1::HistoryEvent::default() };
     let events = vec![

@@ -26,7 +26,7 @@ use crate::view::{Named as _, counted};
 /// browser loads the whole page again after every change.
 const NODES: usize = 200;
 
-/// The number of events on the page.
+/// How many events the web page shows.
 const EVENTS: usize = 20;
 
 /// Everything that is shown about an upgrade.

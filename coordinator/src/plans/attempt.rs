@@ -20,7 +20,7 @@ const TRY_AGAIN: Duration = Duration::from_mins(5);
 /// requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum NotBegun {
-    /// Gates refuse the upgrade.
+    /// At least one gate refuses the upgrade.
     Refused(Vec<Refusal>),
     /// The upgrade cannot start now. For example, an agent has not answered, or the cluster has
     /// changed after the plan was made.

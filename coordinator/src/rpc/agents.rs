@@ -36,11 +36,11 @@ pub const MAX_MESSAGE: usize = 4 * 1024 * 1024;
 /// a request.
 pub const MAX_ENROLMENT: usize = 16 * 1024;
 
-/// The time that an agent has to send its `Hello` after it has opened a stream.
+/// After opening a stream, an agent must send its `Hello` within this time.
 pub const HELLO_WITHIN: Duration = Duration::from_secs(10);
 
-/// The gRPC service for agents. Each gRPC method has its own tonic server, because the methods need
-/// different limits for the message size and tonic allows only one limit per server.
+/// The gRPC service for agents. Its methods need different message size limits. tonic allows only
+/// one limit per server, so each method has its own server.
 #[derive(Clone)]
 pub struct AgentsServer {
     enrolment: AgentServiceServer<Agents>,

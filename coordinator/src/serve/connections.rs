@@ -27,8 +27,8 @@ use crate::identity::subject::Peer;
 use crate::keeper::Keeper;
 use crate::rpc::access::authenticated;
 
-/// The time after which a connection is closed if its client has not authenticated. The TLS
-/// handshake counts towards this time.
+/// How long a client has to authenticate, including the TLS handshake. After this time, the
+/// connection is closed.
 const AUTHENTICATE_WITHIN: Duration = Duration::from_secs(20);
 
 /// The maximum number of connections whose client has not authenticated yet. Agents and operators
@@ -52,8 +52,8 @@ const BREATH: Duration = Duration::from_millis(250);
 #[derive(Clone, Default)]
 pub(super) struct Connections(Arc<Mutex<Open>>);
 
-/// The open connections of one port, by number. Each new connection gets a higher number than all
-/// earlier connections.
+/// The open connections on one port, keyed by a sequence number. Newer connections have higher
+/// numbers.
 #[derive(Default)]
 struct Open {
     strangers: BTreeMap<u64, Arc<Connection>>,
@@ -348,7 +348,7 @@ mod tests {
 
     // Invariant: ACCESS-7
     #[tokio::test]
-    async fn flood_of_connections_from_one_machine_does_not_disconnect_another_machine() {
+    async fn machine_stays_connected_if_another_machine_floods_the_coordinator_with_connections() {
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let socket = TcpSocket::new_v4().unwrap();

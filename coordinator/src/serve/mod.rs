@@ -153,8 +153,8 @@ fn listen_hint(source: &io::Error) -> &'static str {
     }
 }
 
-/// Reads the default configuration file as the coordinator does at its start. Fails if the
-/// coordinator could not start with it.
+/// Reads the default configuration file in the same way as a starting coordinator. Fails if this
+/// file would prevent the coordinator from starting.
 pub fn check_configuration() -> Result<(), ServeError> {
     Settings::of(ServeOptions::default()).map(drop)
 }

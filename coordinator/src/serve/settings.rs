@@ -66,8 +66,8 @@ pub struct ServeOptions {
     #[arg(long, value_name = "HEX")]
     pub catalogue_sha256: Option<Checksum>,
     /// Node that this coordinator runs on. Set this if the coordinator runs in a container.
-    /// Liftlock upgrades this node last among the nodes of its role [default: the node with this
-    /// machine's machine-id, if any]
+    /// Liftlock upgrades this node after all other nodes with the same role [default: the node that
+    /// has the same machine-id as the coordinator's machine, if any]
     #[arg(long, value_name = "NODE")]
     pub on_node: Option<NodeName>,
     /// Socket of a service that runs hook commands under a separate user account. The unit

@@ -38,8 +38,8 @@ use super::pieces::{self, Write};
 use super::witness::Witness;
 use super::{Batch, Store, StoreError, leftovers};
 
-/// The key under which the number of commits is stored. No record can have this key, because its
-/// first byte is not valid UTF-8.
+/// The key that stores the number of commits. The key is not valid UTF-8, so it cannot collide with
+/// the key of a record.
 const COMMITS: &[u8] = b"\xffcommits";
 
 /// The name of a marker file that exists until the store has been opened successfully for the first

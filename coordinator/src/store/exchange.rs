@@ -41,7 +41,7 @@ impl Exchange {
         &self.other
     }
 
-    /// Returns true if no coordinator has created a store yet. There is then no store to replace.
+    /// Returns true if there is no store to replace, because no coordinator has created one yet.
     pub fn replaces_nothing(&self) -> Result<bool, StoreError> {
         let failed = |source| StoreError::Io { path: self.present.clone(), what: "read", source };
         has_only_a_lock(&self.present).map_err(failed)

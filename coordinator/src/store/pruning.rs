@@ -96,9 +96,9 @@ impl Saved {
         Ok(())
     }
 
-    /// Returns the number of the oldest rollout to keep. The store keeps the newest rollouts, as
-    /// long as their node counts add up to at most `nodes`. The newest rollout and the other
-    /// rollouts of its path are always kept, even if they exceed this limit.
+    /// Returns the number of the oldest rollout to keep. The store keeps the newest rollouts, up to
+    /// a total of `nodes` nodes. It always keeps all rollouts of the newest path, even if they
+    /// exceed this limit.
     fn first_kept_rollout(&self, nodes: usize) -> u64 {
         let Some((newest, rollout)) = self.newest() else { return 0 };
         let path = newest.saturating_sub(u64::from(rollout.path.stop.saturating_sub(1)));

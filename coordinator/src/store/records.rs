@@ -73,8 +73,8 @@ pub struct Saved {
     warnings: BTreeSet<u64>,
     /// The fencing tokens of earlier leases whose records were removed from the history.
     pub(super) granted: Granted,
-    /// Limits how many old records are kept when a new rollout starts. Only tests change these
-    /// limits.
+    /// The limits for keeping old records. They are applied when a new rollout starts. Only tests
+    /// change them.
     pub(super) kept: Kept,
     /// Join tokens by id.
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -315,7 +315,7 @@ impl Saved {
 pub struct Change {
     /// The new highest fencing token.
     pub fence: Option<FencingToken>,
-    /// The new states of rollouts, by number.
+    /// The new state of each changed rollout, keyed by the rollout's number.
     pub rollouts: BTreeMap<u64, Rollout>,
     /// The records to append to the history, in order.
     pub history: Vec<HistoryRecord>,
@@ -333,8 +333,8 @@ pub struct Change {
     /// An `UpgradePlan` document to mark as handled in this commit. A handled document starts no
     /// further rollout.
     pub acted_on: Option<ActedOn>,
-    /// An `UpgradePlan` object that this commit marks as handled: its uid and its record. A handled
-    /// object starts no further rollout.
+    /// The uid and record of an `UpgradePlan` object. This commit marks the object as handled, so
+    /// it starts no further rollout.
     pub object: Option<(String, ActedOnObject)>,
 }
 
@@ -509,9 +509,9 @@ fn put_node(batch: &mut Batch, number: u64, rollout: &Rollout, index: usize) -> 
     batch.put(format!("{}/node/{index:05}", head_key(number)), &record)
 }
 
-/// Makes the batches that store a rollout's node lists: one list for its plan, and one for each
-/// later stop. These lists never change. The stored lists have no effect until the rollout's main
-/// record (its head) is stored too.
+/// Makes the write batches for a rollout's node lists. There is one list for the current plan and
+/// one for each later stop. The lists never change. They take effect only once the rollout's main
+/// record (its head) is stored.
 fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError> {
     let head = head_key(number);
     let mut batches = parts(&format!("{head}/plan"), &rollout.plan.nodes)?;

@@ -23,7 +23,7 @@ pub struct AddonsView {
     pub node: String,
     /// SHA-256 of the add-ons' manifests.
     pub digest: String,
-    /// Why the changes are unknown; null if they are known.
+    /// Why Liftlock cannot predict the changes to the add-ons; null if it can.
     pub unknown: Option<String>,
     /// The changes, with one entry per object.
     pub changes: Vec<AddonChangeView>,

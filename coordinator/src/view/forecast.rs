@@ -39,8 +39,8 @@ pub struct ForecastView {
     /// same kind of work. Time in which leases overlap counts only once. Null if some lease has no
     /// similar earlier lease.
     pub duration_s: Option<f64>,
-    /// A text that says whether the upgrades of the nodes fit into the maintenance windows; omitted
-    /// if there are no windows.
+    /// Says in words whether the node upgrades fit into the maintenance windows. Omitted if there
+    /// are no windows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub windows: Option<String>,
 }

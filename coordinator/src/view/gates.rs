@@ -26,8 +26,8 @@ pub struct GateView {
     pub name: String,
     /// The condition that the gate checks.
     pub about: String,
-    /// Says when an operator can accept this gate with `--accept`: `always`, `never` or `unknown`.
-    /// With `unknown`, the gate can be accepted only if its check was inconclusive.
+    /// Whether an operator can accept this gate with `--accept`: `always`, `never` or `unknown`.
+    /// `unknown` means that the gate can be accepted only if its condition could not be checked.
     pub consent: &'static str,
     /// Whether the gate is checked again before the upgrade of each node.
     pub between_nodes: bool,

@@ -56,9 +56,9 @@ pub struct CommandView {
 }
 
 impl LogsView {
-    /// Creates the view. By default, it shows only the output of the newest command. `of_step`
-    /// means that the user asked for one step. In that case, the view lists only the step's
-    /// commands from the newest plan, and shows the output of each.
+    /// Creates the view. By default, it shows only the output of the newest command. If the user
+    /// asked for one step, `of_step` is true. The view then lists only that step's commands from
+    /// the newest plan, each with its output.
     pub fn new(node: &NodeName, message: v1::Commands, of_step: bool) -> Self {
         let mut commands: Vec<CommandView> = message.commands.into_iter().map(Into::into).collect();
         if of_step && let Some(plan) = commands.last().map(|newest| newest.plan.clone()) {
@@ -131,8 +131,8 @@ impl View for CommandView {
 impl View for LogsView {
     fn table(&self, paint: Paint) -> String {
         if self.commands.is_empty() {
-            // Steps may have run even though no output is stored: the agent runs a command even if
-            // it cannot store the output.
+            // The agent runs a command even if it cannot store the output. So missing output does
+            // not mean that no step has run.
             return format!(
                 "No output is stored on {0}. `liftlock history {0}` shows whether steps have run there.\n",
                 self.node

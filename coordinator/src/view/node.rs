@@ -38,8 +38,8 @@ impl RolloutNodeDetails {
         Some(Self { plan: rollout.plan.clone(), node, events, rollout })
     }
 
-    /// Describes the node in human-readable text. For an active lease, the duration runs until
-    /// `now`.
+    /// Describes the node in human-readable text. If the node still holds a lease, the lease's
+    /// duration is measured up to `now`.
     pub(super) fn text(&self, now: Timestamp, paint: Paint) -> String {
         let node = &self.node;
         let standstill = self.rollout.standstill(now);

@@ -86,8 +86,8 @@ pub struct PlanView {
     pub policy: PolicyView,
     /// The nodes, in the order in which they get their leases.
     pub nodes: Vec<PlannedNodeView>,
-    /// The pools of workers, in the order in which they are upgraded. Omitted if workers are
-    /// upgraded one at a time, in the order of their names.
+    /// The worker pools, in upgrade order. If this field is omitted, workers are upgraded one at a
+    /// time, sorted by name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolView>,
     /// The step after which the cluster cannot be rolled back. Null if a rollback stays possible
@@ -123,8 +123,7 @@ pub struct PolicyView {
     /// Whether workers are upgraded only at the last stop of a path. Even if this is true, a worker
     /// is upgraded earlier if its kubelet would otherwise become too old.
     pub workers_skip_stops: bool,
-    /// The number of workers that may fail without stopping the upgrade of the other nodes; omitted
-    /// if 0.
+    /// How many workers may fail without stopping the upgrade of the other nodes; omitted if 0.
     #[serde(skip_serializing_if = "is_none")]
     pub failure_budget: u32,
     /// The node that is replaced, and the machine that replaces it. Omitted if the plan is an
@@ -135,8 +134,7 @@ pub struct PolicyView {
     /// planes stay.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub control_planes: Vec<String>,
-    /// The strategy by which workers reach the target version; omitted if they are upgraded in
-    /// place.
+    /// How the workers are upgraded; omitted if they are upgraded in place.
     #[serde(skip_serializing_if = "Strategy::is_in_place")]
     pub strategy: Strategy,
     /// What to do when a worker cannot be drained; omitted if it is `pause`.

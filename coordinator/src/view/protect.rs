@@ -65,12 +65,11 @@ pub struct SealView {
 pub struct ProtectionVerdictView {
     /// The node's name.
     pub node: String,
-    /// The seal with which the agent compared the protected paths. A seal is the recorded state of
-    /// these paths.
+    /// The recorded state that the agent compared the protected paths against.
     pub seal: Option<SealView>,
     /// The number of compared paths.
     pub paths: u32,
-    /// Whether no protected path has changed.
+    /// True if all protected paths are unchanged.
     pub intact: bool,
     /// The changed paths.
     pub findings: Vec<FindingView>,

@@ -18,7 +18,7 @@ pub struct RestorationView {
     pub member: Option<String>,
     /// The snapshot from which etcd is restored. Null if the restore only replaces one member.
     pub snapshot: Option<SnapshotView>,
-    /// A sentence that says which data the restore loses.
+    /// A sentence that says which data is lost when etcd is restored.
     pub loss: Option<String>,
     /// The number of etcd revisions that the restore loses; null if unknown.
     pub lost_revisions: Option<u64>,
@@ -58,9 +58,8 @@ pub struct StageView {
 pub struct InstructionView {
     /// The command with its arguments.
     pub run: Option<Vec<String>>,
-    /// When the operator can stop repeating the command. With `succeeds`, the operator repeats the
-    /// command until it succeeds. With `prints-nothing`, the operator repeats it until it succeeds
-    /// without output. Null if the command runs only once.
+    /// How long to repeat the command. `succeeds` means until it succeeds. `prints-nothing` means
+    /// until it succeeds without output. Null if the command runs only once.
     pub until: Option<&'static str>,
     /// The description of a manual task; null if the instruction is a command.
     pub r#do: Option<String>,

@@ -67,8 +67,8 @@ pub struct RolloutView {
     /// if there is nothing to clean up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub left_behind: Vec<String>,
-    /// Warnings for the operator; omitted if there are none. A warning reports a problem that does
-    /// not block the rollout now, or a change such as a restored file.
+    /// Warnings for the operator. Omitted if there are none. Some describe a problem that does not
+    /// block the rollout at present. Others describe a change by Liftlock, such as a restored file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The time at which the rollout last made progress or last received an operator's command.
@@ -312,9 +312,9 @@ impl RolloutView {
         self.raised() == self.total()
     }
 
-    /// Returns whether the rollout will do nothing more by itself. Returns true if the rollout has
-    /// ended, or if it has halted and no node holds a lease. Returns false between two stops of a
-    /// path, because the next stop starts automatically.
+    /// Returns true if the rollout will do nothing more by itself: either it has ended, or it has
+    /// halted and no node holds a lease. Between two stops of a path the result is false, because
+    /// the next stop starts automatically.
     pub fn is_at_rest(&self) -> bool {
         match self.phase {
             // Even in a halted rollout, a worker that holds a lease continues until its work is
@@ -337,8 +337,8 @@ impl RolloutView {
         is_due && !self.is_at_rest()
     }
 
-    /// Returns the reason why the rollout waits. Returns `None` if the rollout does not wait, or if
-    /// it cannot continue until an operator acts.
+    /// Returns why the rollout is waiting. Returns `None` if it is not waiting, or if it needs an
+    /// operator's action.
     pub fn waits(&self) -> Option<&str> {
         self.reason.as_deref().filter(|_| self.phase == RolloutPhase::Running)
     }

@@ -127,8 +127,8 @@ impl RolloutView {
         }
         let mut nodes = self.nodes.iter();
         match self.phase {
-            // Connected nodes never wait for their turn, because they are all prepared at once. So
-            // look for a disconnected node.
+            // All connected nodes are prepared at once, so only a disconnected node can still be
+            // waiting.
             RolloutPhase::Preparing => nodes.find(|node| node.phase == NodePhase::Pending && !node.connected),
             RolloutPhase::Running => nodes.find(|node| {
                 matches!(node.phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::ToRetry)
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn status_shows_which_systemd_unit_outlived_its_lease() {
+    fn status_names_the_systemd_unit_that_still_runs_after_the_lease_has_ended() {
         let waits = |minutes| {
             let last_output = left_running("liftlock-kubeadm.service");
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })

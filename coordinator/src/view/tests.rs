@@ -739,7 +739,7 @@ fn progress_log_lists_each_change_of_the_rollout_once() {
 }
 
 #[test]
-fn progress_output_explains_a_halt_that_was_not_caused_by_a_node() {
+fn progress_output_explains_a_halt_even_if_no_node_failed() {
     let reason = "the hook `silence-alerts` failed".to_owned();
     let pending = node("cp2", v1::Role::ControlPlane, v1::NodePhase::Prepared);
     let log = texts(None, &v1::Rollout { reason, ..rollout(v1::RolloutPhase::Halted, pending) }.into());

@@ -79,10 +79,12 @@ pub enum Work {
 }
 
 impl Work {
-    /// Returns the [`Work`] variant that describes a rollback.
-    /// - `undoes_finished` is true if the node has completed all its steps, or if the rollback runs
-    ///   [`Share::rollback_steps`].
-    /// - `on_failure` is true if the plan rolls back the whole cluster after a failure.
+    /// Returns the kind of rollback.
+    ///
+    /// `undoes_finished` is true if the node has completed all its steps, or if the rollback runs
+    /// [`Share::rollback_steps`].
+    ///
+    /// `on_failure` is true if the plan's failure policy is to roll back the whole cluster.
     pub fn rollback(undoes_finished: bool, on_failure: bool) -> Self {
         match (undoes_finished, on_failure) {
             (false, _) => Self::UndoUnfinished,

@@ -15,7 +15,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Makes the tree of these leaves.
+    /// Builds a Merkle tree from `leaves`.
     pub fn of(leaves: impl Iterator<Item = Vec<u8>>) -> Self {
         let mut levels: Vec<Vec<Hash>> = vec![leaves.map(|content| leaf(&content)).collect()];
         while let Some(level) = levels.last().filter(|level| level.len() > 1) {

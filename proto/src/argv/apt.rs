@@ -58,9 +58,8 @@ pub fn apt_hold(packages: &[&str]) -> Argv {
     [argv(&["apt-mark", "hold"]), argv(packages)].concat()
 }
 
-/// The options that are passed to every installation. They make apt keep the operator's
-/// configuration files. They also let apt change held packages. That is intended, because the
-/// command names the exact version to install.
+/// The options for every `apt` installation. They keep the operator's configuration files. They
+/// also allow changes to held packages, because the command names the exact version to install.
 fn apt_options() -> Argv {
     argv(&[
         "--yes",

@@ -124,8 +124,8 @@ pub fn preflight_check_name(text: &str) -> bool {
 /// The name that stands for all preflight checks in `--ignore-preflight-errors`.
 const ALL: &str = "all";
 
-/// Returns whether kubeadm ignores errors of the preflight check `check` when
-/// `--ignore-preflight-errors` lists `names`. kubeadm compares the names case-insensitively
+/// Returns whether kubeadm ignores errors of the preflight check `check`. `names` is the list in
+/// `--ignore-preflight-errors`. kubeadm compares the names case-insensitively
 /// (`ValidateIgnorePreflightErrors`).
 pub fn ignores(names: &[String], check: &str) -> bool {
     names.iter().any(|name| name.eq_ignore_ascii_case(check) || name.eq_ignore_ascii_case(ALL))
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn only_kubeadm_1_32_or_newer_gets_the_option_that_skips_add_ons() {
+    fn only_kubeadm_1_32_or_newer_gets_the_option_to_skip_addons() {
         let without = |kubeadm: Argv, minor| {
             let kubeadm = without_addons(kubeadm, KubernetesVersion::new(1, minor, 3), &["kube-proxy"]);
             kubeadm.join(" ")

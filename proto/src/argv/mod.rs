@@ -78,7 +78,7 @@ pub trait PackageCommands: Send + Sync {
 }
 
 /// Returns the commands of a package manager. Returns `None` if kubeadm, kubelet and kubectl are
-/// installed as plain files.
+/// installed without a package manager.
 pub fn package_commands(manager: PackageManager) -> Option<&'static dyn PackageCommands> {
     match manager {
         PackageManager::Apt => Some(&Apt),

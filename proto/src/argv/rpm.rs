@@ -49,7 +49,7 @@ pub fn rpm_check(file: &str) -> Argv {
 
 /// `rpm --erase`: removes exact package versions such as `kubeadm-1.30.4-150500.1.1`. An
 /// interrupted rpm transaction can leave two versions of a package installed. Use this command only
-/// to remove one of two such versions. rpm keeps the files that belong to both versions.
+/// to remove one of them. rpm keeps the files that both versions share.
 pub fn rpm_erase(packages: &[String]) -> Argv {
     [argv(&["rpm", "--erase", "--nodeps", "--noscripts", "--notriggers"]), packages.to_vec()].concat()
 }

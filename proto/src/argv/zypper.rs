@@ -40,9 +40,9 @@ impl RpmCommands for Zypper {
         argv(&["zypper", "--version"])
     }
 
-    /// Makes zypper read the repository files in `folder` and keep its cache in the separate folder
-    /// `cache`. zypper identifies a cache by the repository's name, and this name is the same for
-    /// all minor versions. Without a separate folder, these repositories would share one cache.
+    /// Makes zypper read the repository files in `folder` and keep its cache in `cache`. The cache
+    /// needs its own folder, because zypper names each cache after its repository. The repositories
+    /// of all minor versions have the same name, so they would otherwise share one cache.
     fn with_repositories(&self, mut argv: Argv, folder: &str, cache: &str) -> Argv {
         argv.splice(1..1, [format!("--reposd-dir={folder}"), format!("--cache-dir={cache}")]);
         argv

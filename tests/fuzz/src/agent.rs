@@ -28,8 +28,8 @@ use liftlock_proto::version::KubernetesVersion;
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 
-/// The hash of the cluster's CA. The agent's configuration contains this hash, which the agent uses
-/// when it checks signatures.
+/// The hash of the cluster's CA, as set in the agent's configuration. The agent uses it when
+/// checking signatures.
 pub const CLUSTER_CA: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 
 /// The maximum number of times that the agent is polled for one fuzz input. The simulated time

@@ -1,4 +1,4 @@
-//! Someone who is signed in to the coordinator's web page.
+//! Simulates a signed-in user of the coordinator's web page.
 
 use anyhow::{Context as _, Result, ensure};
 use http::{Method, Response, StatusCode};

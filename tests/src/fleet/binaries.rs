@@ -23,7 +23,7 @@ pub struct Binaries {
     pub liftlock: Utf8PathBuf,
     /// The program `liftlock-agent`.
     pub agent: Utf8PathBuf,
-    /// The program that contains all fake programs of the stand-in nodes, such as kubeadm.
+    /// The single binary behind all fake commands on the stand-in nodes, such as the fake kubeadm.
     pub standin: Utf8PathBuf,
 }
 

@@ -89,8 +89,8 @@ pub struct Terms {
     /// The number of seconds after which a lease expires unless it is renewed. Set a short time if
     /// the test waits for a lease to expire.
     pub lease_ttl: Option<u32>,
-    /// The number of seconds for which an agent waits for an unavailable Kubernetes API. Set a
-    /// short time if the test expects a step to fail with this timeout.
+    /// How many seconds an agent waits while the Kubernetes API is unavailable. If a test expects a
+    /// step to hit this timeout, set a low value.
     pub api_timeout: Option<u32>,
     /// Whether each agent is configured with a command that replaces its node's whole operating
     /// system.

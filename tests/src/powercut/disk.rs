@@ -122,9 +122,9 @@ impl Recording {
     /// Returns the distinct disk states that a power cut can leave. Simulates a cut before and
     /// after each system call.
     ///
-    /// A [`Mixture`] decides which unsynced data survives a cut. Each cut is tried with every fixed
-    /// mixture and with some random mixtures; their number is `mixtures`. If there are more than
-    /// `limit` states, returns an evenly spread sample.
+    /// A [`Mixture`] decides which unsynced data survives a cut. Each cut is tried with all fixed
+    /// mixtures and some random ones. The argument `mixtures` is the number of random ones. If
+    /// there are more than `limit` states, returns an evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();
         let mut seen = BTreeSet::new();

@@ -116,8 +116,8 @@ enum Entered {
     Sync {
         descriptor: u64,
     },
-    /// A system call that creates, renames or removes a file or folder. The `Call` is recorded if
-    /// the system call succeeds.
+    /// A system call that creates, renames or removes a file or folder. It is recorded only if it
+    /// succeeds.
     Names(Call),
 }
 
@@ -258,8 +258,8 @@ impl Tracer {
         self.files.get(&status.ino()).map(|file| Call::SyncFile(*file))
     }
 
-    /// Returns the file to which a file descriptor refers. Only the recorded files and the
-    /// [`acknowledgements`] file count. For any other file, returns `None`.
+    /// Returns the file that `descriptor` refers to, if it is a recorded file or the
+    /// [`acknowledgements`] file. Otherwise returns `None`.
     fn open_file(&self, thread: Pid, descriptor: u64) -> Option<OpenFile> {
         let link = descriptor_link(thread, descriptor);
         let path = fs::read_link(&link).ok()?;

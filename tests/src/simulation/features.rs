@@ -1,6 +1,9 @@
-//! Optional features that a simulated rollout may use: a package repository for each minor version,
-//! add-ons, the replacement of each host's whole system, hooks of the coordinator, and alerts from
-//! Prometheus.
+//! Optional features of a simulated rollout:
+//! - one package repository for each minor version
+//! - add-ons
+//! - replacing each node's operating system
+//! - the coordinator's hooks
+//! - Prometheus alerts
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -53,8 +53,9 @@ struct NodeLaws {
     journal: Option<JournalSeen>,
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
-    /// The last plan for which the node was backed up. Later leases of this plan reuse the backup,
-    /// so a change during their backup step does not violate `Invariant::BackupFirst`.
+    /// The plan for which the node was last backed up. Later leases of this plan reuse that backup.
+    /// So they may change the node during their backup step without violating
+    /// `Invariant::BackupFirst`.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -76,9 +77,9 @@ struct JournalSeen {
 
 /// The prefix that the paths of all backups share.
 const BACKUPS: &str = "/etc/kubernetes/tmp/liftlock-";
-/// The prefix of the path of every export. An export is the set of files that an agent saves before
-/// the node's system is replaced. If a lease starts again, the agent removes its export and makes a
-/// new one.
+/// The path prefix that all exports share. An export is the set of files that an agent saves before
+/// the node's operating system is replaced. If the steps of a lease start again, the agent makes a
+/// new export in place of the old one.
 const EXPORTS: &str = "/mnt/persistent/liftlock/";
 
 /// When a node's operating system is replaced, the simulated cluster writes this entry to its
@@ -152,8 +153,8 @@ impl Invariants {
         }
     }
 
-    /// Records that an agent reports the end of its lease. From then on it may change nothing under
-    /// this lease.
+    /// Records that an agent has reported the end of its lease. After that, the agent must not
+    /// change anything under this lease.
     pub(super) fn gives_up(&self, node: &str, token: u64) {
         let mut state = self.lock();
         state.tell(|| format!("{node} reports the end of lease {token}"));
@@ -203,8 +204,8 @@ impl Invariants {
         }
     }
 
-    /// Records whether a node is importing its saved data. The data was saved before the node's
-    /// system was replaced. The import runs on the new system, before the agent starts.
+    /// Records whether a node is importing the data that it saved before its operating system was
+    /// replaced. The import runs on the new system, before the agent starts.
     pub(super) fn imports(&self, node: &str, imports: bool) {
         self.lock().node(node).imports = imports;
     }
@@ -495,7 +496,7 @@ fn removes(change: &str, start: &str) -> bool {
 }
 
 impl NodeLaws {
-    /// Whether the agent is in the middle of a lease that has not expired.
+    /// Whether the agent holds a lease that has neither ended nor expired.
     fn may_act(&self, now: Duration) -> bool {
         self.journal.as_ref().is_some_and(|journal| {
             !journal.ended && self.held_until.get(&journal.token).is_some_and(|until| *until > now)

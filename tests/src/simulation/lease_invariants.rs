@@ -1,7 +1,7 @@
-//! Checks the leases in the store against the invariants after every commit. These invariants say
-//! how many nodes may have a lease at the same time, which nodes these may be, and what must happen
-//! before each lease. The checks use only the policy and the cluster of the simulated run, and not
-//! the coordinator's code.
+//! After every commit, checks that the stored leases obey the invariants. The invariants say how
+//! many nodes may hold a lease at once, which nodes may hold one, and what must happen before each
+//! lease. The checks do not use the coordinator's code. They use only the simulated run's policy
+//! and cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -63,8 +63,8 @@ pub(super) struct LeaseInvariants {
     entries: Vec<NodeEntry>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
-    /// The pools that are finished and have the setting `pause_after`. The rollout stays paused
-    /// while this set contains a pool. The set is cleared when an operator resumes the rollout.
+    /// The finished pools that have `pause_after` set. They keep the rollout paused until an
+    /// operator resumes it. Resuming empties this set.
     owed: BTreeSet<usize>,
     /// The time at which the simulation started.
     began: Duration,
@@ -356,8 +356,8 @@ impl LeaseInvariants {
     }
 
     /// Returns whether this node has a failure that the failure budget does not cover. The budget
-    /// covers only failed upgrades of workers that are not canaries. It covers at most
-    /// `failure_budget` of these failures.
+    /// covers only failed worker upgrades, and at most `failure_budget` of them. It never covers a
+    /// canary.
     fn is_beyond_the_failure_budget(&self, entry: &NodeEntry) -> bool {
         let bearable = |entry: &NodeEntry| {
             matches!(entry.state, NodeState::Failed { purpose: Purpose::Raise, .. })

@@ -164,8 +164,8 @@ impl Network {
         Ok((heard, renewals))
     }
 
-    /// Sets whether the coordinator accepts connections. If `listens` is false, the coordinator has
-    /// ended, and all its connections are closed.
+    /// Sets whether the coordinator accepts connections. Passing `false` simulates a coordinator
+    /// that has exited, and closes all its connections.
     pub(super) fn listen(&self, listens: bool) {
         let mut state = lock(&self.state);
         state.listens = listens;

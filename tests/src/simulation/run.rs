@@ -70,7 +70,7 @@ pub struct Ended {
     pub struck: BTreeMap<&'static str, u64>,
     /// The first violation of an invariant.
     pub violation: Option<Violation>,
-    /// The log of everything that happened in the run, if it was requested.
+    /// The full log of the run. Empty unless the log was requested.
     pub story: Vec<String>,
 }
 
@@ -111,8 +111,8 @@ struct Simulation<'a> {
     events: u64,
     /// The state of each node at the start.
     pictures: BTreeMap<String, Picture>,
-    /// The state of the nodes at the start of each stop after the first. The key is the number of
-    /// the stop's rollout.
+    /// The state of the nodes when each stop begins, except for the first stop. Keyed by the number
+    /// of the stop's rollout.
     at_stops: BTreeMap<u64, AtStop>,
     seen_commits: u64,
 }
@@ -145,7 +145,7 @@ struct Operator {
     refused: String,
     /// The time at which the simulated operator checks the rollout again.
     looks_at: Duration,
-    /// The first outcome of the rollout, recorded when it ends or halts for the first time.
+    /// The rollout's outcome when it first ends or halts.
     rest: Option<Outcome>,
     retries: u32,
     rollbacks: u32,
@@ -404,8 +404,8 @@ impl<'a> Simulation<'a> {
         self.invariants.tell(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
     }
 
-    /// Returns the last static pod manifest that was written or moved on the node `name`. Only
-    /// changes that a power cut could still undo count. Returns `None` if there is no such change.
+    /// Returns the most recently written or moved static pod manifest on the node `name`, or
+    /// `None`. Considers only changes that a power cut could still undo.
     fn manifest_in_flight(&self, name: &str) -> Option<String> {
         let world = self.twin.world();
         let unsynced = world.machine(name)?.unsynced.iter();
@@ -685,9 +685,10 @@ impl<'a> Simulation<'a> {
         true
     }
 
-    /// Returns true if an agent's message must be hidden from the coordinator. The deliberate bug
-    /// `Sabotage::OldFirst` forges a lease, and messages about that lease are hidden. If the agent
-    /// asks to renew the forged lease, this function answers in place of the coordinator.
+    /// Returns true if an agent's message must be hidden from the coordinator.
+    ///
+    /// The deliberate bug `Sabotage::OldFirst` forges a lease. The coordinator must not see
+    /// messages about that lease, so this function answers the agent's renewal requests itself.
     fn listens_to_no(&self, node: &str, said: Option<&Said>) -> bool {
         if self.old_first() != Some(node) {
             return false;
@@ -851,10 +852,9 @@ impl<'a> Simulation<'a> {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
                     self.operator.refused = why.join("; ");
                     self.invariants.tell(|| format!("no plan is made: {}", self.operator.refused));
-                    // The simulation first uses the facts that the agents sent at startup. If an
-                    // outage affected these facts, every plan is refused. So request new facts
-                    // after 30 minutes without a plan. (The real `liftlock plan` always requests
-                    // new facts.)
+                    // The agents sent their facts at startup. If an outage affected those facts,
+                    // every plan is refused. So if there is still no plan after 30 minutes, request
+                    // new facts. (The real `liftlock plan` always requests new facts.)
                     if self.now > self.began + Duration::from_mins(30) {
                         keeper.request_facts();
                     }
@@ -1036,8 +1036,8 @@ impl<'a> Simulation<'a> {
             }
             let mut why =
                 if self.twin.world().api_is_up() { self.why_not_as_it_was(&name) } else { Vec::new() };
-            // Ignore differences in cluster-wide objects. The upgrade of the control planes has
-            // changed them, and the rollback of a skipped worker does not restore them.
+            // Ignore differences in cluster-wide objects. These objects changed when the control
+            // planes were upgraded. Rolling back a skipped worker does not restore them.
             why.retain(|why| {
                 !["coredns:", "kube-proxy:", "kubeadm-config:"].iter().any(|of_all| why.starts_with(of_all))
             });

@@ -23,7 +23,8 @@ pub struct Schedule {
     pub cordoned: Option<String>,
     /// What the rollout does to the nodes.
     pub wanted: Wanted,
-    /// Package repositories, add-ons, hooks and alerts.
+    /// The optional features in this simulated run: package repositories, add-ons, hooks and
+    /// alerts.
     pub around: Features,
     /// What happens after a failure.
     pub on_failure: OnFailure,
@@ -88,7 +89,7 @@ pub enum Misfortune {
     },
     /// The coordinator is restored from a copy of its store.
     CoordinatorRestored {
-        /// The copy contains all commits up to and including the commit with this number.
+        /// The number of the last commit that the copy contains.
         copy: u64,
         /// The time at which the copy is restored, measured from the start of the simulation.
         at: Duration,
@@ -294,9 +295,9 @@ impl Schedule {
             1 | 2 => OnFailure::RollBackCluster,
             _ => OnFailure::Halt,
         };
-        // Decide whether workers are upgraded in parallel. Use a separate random sequence, so that
-        // the main sequence does not shift. This way, recorded seeds for one-worker clusters still
-        // produce the same schedules.
+        // Decide whether workers are upgraded in parallel. Use a separate random number generator,
+        // so that the main generator's sequence does not shift. Recorded seeds for one-worker
+        // clusters then still produce the same schedules.
         let side_by_side = workers > 1 && Random::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,

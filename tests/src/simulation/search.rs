@@ -174,7 +174,7 @@ pub fn simulate(
     })
 }
 
-/// Returns the schedule with only those faults that are necessary to violate `invariant`.
+/// Removes every fault that is not needed to violate `invariant`, and returns the shorter schedule.
 pub fn shortest(
     schedule: &Schedule,
     invariant: Invariant,

@@ -35,7 +35,8 @@ struct State {
     copies: BTreeMap<u64, Entries>,
     /// The planned faults that are triggered by a commit.
     misfortunes: Vec<Misfortune>,
-    /// How long the coordinator stays down. Set only if the coordinator has crashed at a commit.
+    /// How long the coordinator stays down after it crashed at a commit. `None` if there was no
+    /// such crash.
     dead: Option<std::time::Duration>,
     /// How long the store stays full; `None` if the store has room.
     full: Option<std::time::Duration>,
@@ -179,8 +180,8 @@ impl State {
         states.collect()
     }
 
-    /// Takes the first planned fault for which `wanted` is true, and returns it. Also records that
-    /// the fault has occurred.
+    /// Removes and returns the first planned fault that matches `wanted`. Also records that the
+    /// fault has occurred.
     fn strike(
         &mut self,
         invariants: &Invariants,

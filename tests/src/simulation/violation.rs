@@ -22,7 +22,7 @@ pub enum Invariant {
     /// A worker gets a lease too early: its pool's canaries are not all upgraded yet, or their soak
     /// time is not over.
     CanaryFirst,
-    /// A worker gets a lease although some control plane is not upgraded yet.
+    /// Violated if a worker gets a lease before all control planes are upgraded.
     ControlPlanesFirst,
     /// Violated if a worker gets a lease during a planned pause between pools. The pause lasts
     /// until an operator resumes the rollout.
@@ -37,7 +37,7 @@ pub enum Invariant {
     /// A node gets a lease although the `before-plan` hook or the node's `before-node` hook has not
     /// succeeded yet.
     HookFirst,
-    /// A node gets a lease while an alert fires or Prometheus does not answer.
+    /// Violated if a node gets a lease while an alert fires or while Prometheus does not answer.
     AlertsHeard,
     /// `liftlock edit` changes a part of the rollout that it must not change. It may change only
     /// the maintenance windows, alerts and hooks.
@@ -49,7 +49,7 @@ pub enum Invariant {
     /// A control plane joins or leaves, and as a result etcd loses its quorum or has two members
     /// with the same name.
     Quorum,
-    /// A node leaves before its replacement is Ready.
+    /// A node leaves the cluster before its replacement is Ready.
     NewBeforeOld,
     /// A new lease reuses a fencing token, or has a lower token than a lease that has already
     /// started.
@@ -63,7 +63,7 @@ pub enum Invariant {
     LapsedLease,
     /// Violated if a node is changed before the journal entry for that change is on disk.
     IntentFirst,
-    /// A node is changed before its backup exists.
+    /// Violated if a node is changed before its backup exists.
     BackupFirst,
     /// A backup is removed while its node still holds a lease, or before all nodes are upgraded.
     BackupsStay,

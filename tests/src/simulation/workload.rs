@@ -1,6 +1,9 @@
-//! The four kinds of simulated rollouts. The first is a plain upgrade by one minor version. The
-//! second is an upgrade with worker pools and many settings. The third is a path with two stops.
-//! The fourth replaces a node with another machine.
+//! The four kinds of simulated rollouts:
+//!
+//! - a plain upgrade by one minor version
+//! - an upgrade with worker pools and many settings
+//! - a path with two stops
+//! - the replacement of a node with another machine
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -69,8 +72,7 @@ pub enum Wanted {
 /// these workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pools {
-    /// The pools in the order of their upgrade. The last one has all workers that no other pool
-    /// selects.
+    /// The pools, in upgrade order. The last pool contains all remaining workers.
     pub pools: Vec<PoolTerms>,
     /// The pool and zone of each worker, `w1` first.
     pub workers: Vec<Standing>,
@@ -225,9 +227,9 @@ fn pools(raise: Schedule, random: &mut Random) -> Schedule {
     Schedule { control_planes: 1, workers, wanted, on_failure, cordoned, max_unavailable: 1, ..raise }
 }
 
-/// Moves one worker from another pool into each named pool that is empty. The coordinator would
-/// refuse an empty named pool. `named` is the number of named pools. The default pool comes after
-/// them and may stay empty.
+/// Fills each empty named pool with one worker from another pool, because the coordinator refuses
+/// empty named pools. `named` is the number of named pools. The default pool is the last pool and
+/// may stay empty.
 fn leave_no_pool_empty(standings: &mut [Standing], named: usize) {
     let standing_in = |standings: &[Standing], pool| standings.iter().filter(|one| one.pool == pool).count();
     for pool in 0..named {

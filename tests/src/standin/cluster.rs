@@ -86,8 +86,7 @@ pub struct Machine {
 /// A running cluster. It stops when it is dropped; the caller deletes its folder.
 #[derive(Debug)]
 pub struct Cluster {
-    // These tasks are dropped first, so that none of them reads the nodes while the nodes are
-    // dropped.
+    // Declared first, so that these tasks are dropped before the nodes that they read.
     _turns: Running,
     _balancer: Running,
     machines: BTreeMap<String, Machine>,
@@ -194,8 +193,8 @@ impl Cluster {
             state,
         };
         cluster.wait_until_ready().await?;
-        // CoreDNS starts only now, when all nodes are Ready. Otherwise both of its pods would run
-        // on the node that happens to be Ready first.
+        // Start CoreDNS only after all nodes are Ready. Otherwise both of its pods would run on the
+        // first Ready node.
         cluster.add_workload(Workload {
             name: "coredns".to_owned(),
             namespace: "kube-system".to_owned(),

@@ -9,7 +9,7 @@ use crate::standin::api::eviction::{condition, count, is_ready, is_terminating, 
 use crate::standin::kubelet::status;
 use crate::standin::objects::{Key, Objects, text};
 
-/// A Deployment, reduced to what a drain needs.
+/// A simplified Deployment. It has only the fields that a drain needs.
 #[derive(Debug, Clone)]
 pub struct Workload {
     /// The workload's name. It is also the value of each pod's `app` label, and the name of each
@@ -136,7 +136,7 @@ fn hold(objects: &Objects, component: &str, holder: &str) {
     objects.put(&Key::new("leases", "kube-system", component), lease);
 }
 
-/// Writes into each budget's status how many disruptions it allows, as the disruption controller
+/// Updates the number of allowed disruptions in each budget's status, as the disruption controller
 /// does.
 pub fn count_budgets(objects: &Objects) {
     for budget in objects.list("poddisruptionbudgets", None) {

@@ -39,7 +39,7 @@ pub enum Point {
     ReplaceStarted,
 }
 
-/// What a program does when it reaches an armed fault.
+/// What a stand-in program does when it reaches a fault that a test has set up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
@@ -104,7 +104,7 @@ impl Fault {
         Ok(())
     }
 
-    /// The PID of the process that reached the point at which this fault is injected.
+    /// The PID of the process that triggered this fault.
     pub fn process(&self) -> Result<nix::unistd::Pid> {
         let number = fs::read_to_string(&self.reached)
             .with_context(|| format!("no program reached the fault {}", self.armed))?;

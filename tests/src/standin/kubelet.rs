@@ -190,8 +190,8 @@ impl Kubelet {
                 self.report(now);
             }
         }
-        // Call `run_api` even if `run_etcd` fails. `run_etcd` can fail because etcd's address is
-        // still in use, and an old API server must stop in that case too.
+        // Call `run_api` even if `run_etcd` fails, for example because etcd's address is still in
+        // use. An old API server must be stopped in any case.
         let (etcd, api) = (self.run_etcd(), self.run_api());
         self.runtime.set_containers(self.containers());
         etcd.and(api)
@@ -215,9 +215,8 @@ impl Kubelet {
         self.tree.at("/etc/kubernetes/kubelet.conf").exists()
     }
 
-    /// The key under which the stand-in kubelet stores its own list of pods in the stand-in
-    /// cluster. While the kubelet runs, clients can read this list through `proxy`, a subresource
-    /// of the Node.
+    /// The key of this kubelet's pod list in the stand-in cluster. While the kubelet runs, clients
+    /// can read the list through the subresource `nodes/proxy`.
     fn own_answer(&self) -> Key {
         Key::new("nodes/proxy", "", &self.facts.name)
     }

@@ -269,7 +269,7 @@ impl NodeTree {
         Ok(())
     }
 
-    /// Creates the basic files of the operating system, which a machine has before it becomes a
+    /// Creates the basic operating system files. A machine has these files even before it becomes a
     /// node.
     pub(crate) fn lay_system(&self, program: &Utf8Path) -> Result<()> {
         for folder in [
@@ -294,8 +294,7 @@ impl NodeTree {
         write_whole(&self.at(&format!("/usr/lib/standin/{package}")), &format!("{package_version}\n"))
     }
 
-    /// Carries out one of kubeadm's actions. This method handles the actions that affect only this
-    /// node's files.
+    /// Carries out a kubeadm action that affects only this node's files.
     pub(crate) fn apply(&self, facts: &NodeFacts, action: &Action) -> Result<()> {
         let at = |path: &Utf8Path| self.at(path.as_str());
         let make_folder = |path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);

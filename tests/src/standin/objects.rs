@@ -71,8 +71,7 @@ struct State {
 /// What [`Objects::decide`] does with an object.
 #[derive(Debug)]
 pub enum Decision {
-    /// The stored object does not change. The variant's field is the value that is returned to the
-    /// client.
+    /// Leaves the stored object unchanged, and returns this value to the client.
     Leave(Value),
     /// The object is created or replaced.
     Put(Value),
@@ -285,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fake_api_server_loses_no_concurrent_update_of_an_object() {
+    fn fake_api_server_applies_all_concurrent_updates_to_an_object() {
         let objects = Objects::default();
         let key = Key::new("nodes", "", "w1");
         objects.put(&key, json!({"spec": {"count": 0}}));

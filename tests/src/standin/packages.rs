@@ -1,5 +1,5 @@
-//! dpkg's status file and apt's package lists on a stand-in node, and the repository from which the
-//! node gets its packages.
+//! The packages of a stand-in node: dpkg's status file, apt's package lists, and the package
+//! repository.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -46,7 +46,8 @@ impl RpmDatabase {
     }
 }
 
-/// The repository file of dnf and zypper, as in Kubernetes' documentation.
+/// Returns the content of the `.repo` file for dnf and zypper. It follows the Kubernetes
+/// documentation.
 pub fn repo_file(minor: u16) -> String {
     format!(
         "[kubernetes]\nname=Kubernetes\nbaseurl=http://packages.example/core:/stable:/v1.{minor}/rpm/\nenabled=1\n\

@@ -46,9 +46,9 @@ pub enum Ask {
     Restart(String),
     /// Reads all unit files again, as `systemctl daemon-reload` does.
     Reload,
-    /// Restarts the machine, as `systemctl reboot` does. No service runs after the restart. A
-    /// stand-in machine always reboots into a newly installed system, and the kubelet of that
-    /// system has no configuration yet.
+    /// Restarts the machine, like `systemctl reboot`. A stand-in machine always reboots into a
+    /// newly installed system. No service runs after the restart, and the kubelet has no
+    /// configuration yet.
     Reboot,
 }
 

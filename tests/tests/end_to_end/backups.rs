@@ -127,8 +127,8 @@ async fn old_backups_are_pruned_only_after_a_successful_upgrade() {
     // be listed.
     let list = listed(&fleet, "w1").await;
     assert_eq!(list["backups"].as_array().unwrap().last().unwrap()["name"], newest.file_name().unwrap());
-    // The 16 newest journals must remain. One old journal must remain too, because it belongs to
-    // the same plan as the backup that was kept.
+    // The 16 newest journals must remain. One older journal must remain too, because its plan still
+    // has a backup.
     let left = journals.read_dir_utf8().unwrap().map(|entry| entry.unwrap().file_name().to_owned());
     let left: Vec<String> = left.collect();
     let of = |plan: &str| left.iter().filter(|name| name.starts_with(plan)).count();
@@ -175,7 +175,7 @@ async fn etcd_restore_is_refused_until_the_data_loss_is_accepted() {
 
 // Invariant: ETCD-4
 #[tokio::test]
-async fn restore_of_one_etcd_member_needs_no_snapshot() {
+async fn single_etcd_member_can_be_restored_without_a_snapshot() {
     let fleet = Fleet::start(&Shape::new(3, 0)).await.unwrap();
     let replace = ["etcd", "restore", "--node", "cp2"];
     let refused = fleet.cli(&[&replace[..], &["--accept", "data-loss"]].concat()).await.unwrap();

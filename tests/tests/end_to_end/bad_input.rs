@@ -204,7 +204,7 @@ async fn agents_and_operators_cannot_use_each_others_grpc_service() {
 async fn certificate_issued_by_another_coordinator_is_refused() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let other = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
-    // An operator with a certificate from the coordinator `other` calls the coordinator of `fleet`.
+    // Call the coordinator of `fleet` as an operator whose certificate comes from another fleet.
     let foreign =
         fleet.cli_as(&other.operator_identity(), &["nodes", "--coordinator", &fleet.url()]).await.unwrap();
     assert!(foreign.code != 0 && foreign.stderr.contains("certificate"), "{}", foreign.stderr);

@@ -57,7 +57,7 @@ async fn coordinator_restored_from_a_backup_finishes_the_upgrade() {
 
 // Invariant: BACKUP-6
 #[tokio::test]
-async fn restore_of_an_invalid_backup_does_not_change_the_coordinator() {
+async fn invalid_backup_is_refused_and_the_coordinator_stays_unchanged() {
     let mut fleet = small_fleet().await;
     let (file, state) = (fleet.folder().join("saved"), format!("--state-dir={}", fleet.coordinator_state()));
     run(&fleet, &["backup", "--output", file.as_str(), &state]).await;

@@ -64,7 +64,7 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
 
 /// The forecast reports downtime, pods that fit on no other node, and unmanaged pods.
 #[tokio::test]
-async fn forecast_warns_about_downtime_and_insufficient_capacity_and_unmanaged_pods() {
+async fn forecast_reports_downtime_unschedulable_pods_and_unmanaged_pods() {
     let fleet = small_fleet().await;
     workload_on(&fleet, "w2", "w1", 1).await;
     let names: Vec<String> = fleet.cluster.objects.list("pods", Some("default")).iter().map(name).collect();

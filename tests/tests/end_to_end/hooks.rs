@@ -19,8 +19,8 @@ fn with_hooks(hooks: &str) -> String {
     document(&format!("  hooks:\n{hooks}"))
 }
 
-/// Returns a script for the hook `note`. The script writes a line each time it starts, and then
-/// keeps running as long as the file `hold` exists.
+/// Returns a script for the hook named `note`. Each time the script starts, it appends a line to a
+/// file. It then waits as long as a file named `hold` exists.
 fn note(fleet: &Fleet) -> String {
     let folder = fleet.folder();
     format!(

@@ -135,7 +135,7 @@ async fn error_for_an_invalid_list_of_nodes_says_what_to_do() {
 
 /// An upgrade of the package must not enable the service.
 #[tokio::test]
-async fn deb_package_enables_the_agent_service_when_it_is_installed_but_not_when_it_is_upgraded() {
+async fn deb_package_enables_the_agent_service_on_installation_but_not_on_upgrade() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     let (programs, calls) = fake_systemctl(own);

@@ -12,7 +12,7 @@ use crate::{Printed, TO, fails, raised, run_json, small_fleet, tree, until_conne
 const STEP: &str = "kubeadm-upgrade-apply";
 
 #[tokio::test]
-async fn command_output_is_complete_after_an_agent_was_killed() {
+async fn killing_an_agent_loses_no_command_output() {
     let mut fleet = small_fleet().await;
     let point = Point::KubeadmBetweenRenames("kube-apiserver".to_owned());
     let fault = upgrade_until(&fleet, "cp1", &point).await;

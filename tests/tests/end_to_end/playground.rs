@@ -1,5 +1,5 @@
-//! Tests that the commands printed by `cargo demo --hold` work in another terminal, and that the
-//! demo leaves nothing behind when it ends.
+//! Tests `cargo demo --hold`. The commands that it prints must work in another terminal. The demo
+//! must leave nothing behind when it ends.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::v1::{NodePhase, Rollout, RolloutPhase};

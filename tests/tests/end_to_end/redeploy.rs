@@ -28,7 +28,7 @@ fn replacing() -> Policy {
     Policy { redeploy: true, ..policy_for_one_worker() }
 }
 
-/// Waits until a host's system is replaced, and starts the programs of the new system.
+/// Waits until a host's operating system is replaced. Then starts the programs of the new system.
 async fn start_new_system(fleet: &mut Fleet, name: &str) {
     if let Err(error) = fleet.start_new_system(name, LIMIT).await {
         panic!("{error:#}\n{}\n{}", status(fleet).await, fleet.last_words());
@@ -132,7 +132,7 @@ async fn host_replacement_continues_after_an_interruption() {
 }
 
 // Invariant: HOST-2
-/// The node must still work after its replacement command has failed.
+/// If the command that replaces the operating system fails, the node must still work.
 #[tokio::test]
 async fn rollout_halts_if_the_operating_system_of_a_node_cannot_be_replaced() {
     let mut fleet = fleet(&Shape::new(1, 1)).await;
@@ -188,8 +188,8 @@ async fn protected_paths_survive_repeated_operating_system_replacements() {
     for _stop in ["v1.30.4", "v1.31.2"] {
         for name in nodes {
             start_new_system(&mut fleet, name).await;
-            // Remove this file before the next stop, because `start_new_system` waits for the file
-            // to appear.
+            // `start_new_system` waits for this file to appear. Remove the file, so that the
+            // function waits again at the next stop.
             fs::remove_file(tree(&fleet, name).at("/etc/os-release")).unwrap();
         }
     }

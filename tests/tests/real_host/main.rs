@@ -568,7 +568,7 @@ async fn agent_does_not_read_the_members_of_an_external_etcd() {
 }
 
 #[tokio::test]
-async fn error_names_the_missing_key_of_the_etcd_client() {
+async fn etcd_client_reports_which_key_file_is_missing() {
     let place = Place::new(1, 0).await;
     fs::remove_file(place.tree("cp1").at("/etc/kubernetes/pki/etcd/healthcheck-client.key")).unwrap();
     let error = place.host("cp1").etcd.members().await.unwrap_err().to_string();

@@ -161,7 +161,7 @@ fn seal_shop(node: &NodeTree) {
 
 /// This test edits files in `/root`, where the upgrade cannot write.
 #[tokio::test]
-async fn protected_file_is_not_restored_if_the_upgrade_could_not_have_changed_it() {
+async fn protected_file_is_not_restored_if_the_upgrade_has_no_write_access_to_it() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();
@@ -230,7 +230,7 @@ async fn protected_files_are_restored_with_all_their_properties() {
 #[tokio::test]
 async fn protected_file_gets_its_original_owner_back() {
     if !rustix::process::geteuid().is_root() {
-        // Only root may change the owner of a file.
+        // Skip the test: only root can change the owner of a file.
         return;
     }
     let node = Sealed::new(everything).await;

@@ -285,9 +285,9 @@ fn step_is_skipped_if_its_work_is_already_done() {
 // Invariant: CRASH-2
 #[test]
 fn agent_finishes_its_steps_after_a_crash_at_any_journal_write() {
-    // Crash once at each append to the journal. `at` is the number of the append, counted from 0.
-    // Each step appends one record before it runs (`at` is even), and one after it has made its two
-    // changes (`at` is odd). The last append records the end of the lease.
+    // Simulate a crash at each journal write in turn. `at` numbers the writes from 0. A step writes
+    // one record before it runs (even `at`) and one after its two changes (odd `at`). The last
+    // write records the end of the lease.
     for at in 0..=2 * STEPS.len() {
         for fault in FAULTS {
             let bench = Bench::new(Behaviour::default());
@@ -364,7 +364,7 @@ fn step_changes_nothing_after_its_lease_has_expired() {
     let stopped = bench.run(header(7)).done().unwrap().unwrap_err();
     assert!(matches!(stopped, Stopped::LeaseLost(_)), "{stopped}");
     assert_eq!((bench.effects(), bench.events()), (1, vec!["etcd-snapshot started 1".to_owned()]));
-    // If the coordinator grants the lease again with the same token, the lease continues.
+    // If the coordinator grants the lease again with the same token, the steps continue.
     assert_eq!(bench.ended(header(7)).failure, None);
     assert_eq!(bench.effects(), 6);
 }
@@ -382,7 +382,7 @@ fn no_step_runs_while_the_disk_is_full() {
 }
 
 #[test]
-fn second_lease_uses_the_node_state_that_the_first_lease_captured() {
+fn second_lease_reuses_the_rollback_data_of_the_first() {
     let bench = Bench::new(Behaviour { fail: all(1), ..Behaviour::default() });
     assert!(bench.ended(header(7)).failure.is_some());
     bench.journals().close(&header(7).plan, FencingToken(7)).unwrap();

@@ -12,7 +12,7 @@ use crate::host::trees::{Entry, Kind, Moment, Name, Stamp};
 /// `XATTR_LIST_MAX`).
 const LARGEST: usize = 64 << 10;
 
-/// Describes a file or folder, with the metadata from `status`.
+/// Builds the `Entry` of a file or folder from its `stat` result.
 #[allow(clippy::useless_conversion, reason = "`st_nlink` has 32 bits on some platforms")]
 pub(super) fn entry(status: &Stat, kind: Kind, xattrs: BTreeMap<Name, Name>) -> Entry {
     Entry {
@@ -85,8 +85,8 @@ pub(super) fn apply(file: impl AsFd, entry: &Entry) -> Result<()> {
     fs::futimens(&file, &times(entry))
 }
 
-/// Returns the timestamps to set on a restored file or folder: the modification time from `entry`,
-/// and a value that leaves the access time unchanged.
+/// Returns the timestamps for a restored file or folder. The modification time comes from `entry`.
+/// The access time stays unchanged.
 pub(super) fn times(entry: &Entry) -> Timestamps {
     let Moment(seconds, nanoseconds) = entry.stamp.modified;
     Timestamps {

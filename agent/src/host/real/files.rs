@@ -253,9 +253,9 @@ impl RandomAccess for Opened {
     }
 }
 
-/// A temporary file in the same folder as the target file. Its name starts with a dot, because the
-/// kubelet ignores such files in its manifests folder. Every attempt to write the target uses the
-/// same temporary name. So a file that a crash left behind is replaced on the next attempt.
+/// A temporary file in the same folder as the target file. Its name starts with a dot, so the
+/// kubelet ignores it in the manifests folder. The name is the same for every attempt to write the
+/// target. So if a crash leaves the file behind, the next attempt replaces it.
 struct Part {
     path: Utf8PathBuf,
     folder: OwnedFd,

@@ -1,4 +1,4 @@
-//! Implements the traits of the host for real machines.
+//! Implements the host traits for real machines.
 
 mod attributes;
 mod beneath;

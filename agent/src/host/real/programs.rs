@@ -13,7 +13,7 @@ use super::clean_output;
 use super::units::signal_name;
 use crate::host::{HostError, HostResult, Layout};
 
-/// How many of a failed command's last output lines are included in the error.
+/// If a command fails, the error includes this many lines from the end of its output.
 pub(super) const LAST_LINES: usize = 10;
 
 #[derive(Debug, Clone)]

@@ -31,7 +31,8 @@ use crate::host::{HostError, HostResult};
 /// threads took 4.8 s.
 const MOST_THREADS: usize = 16;
 
-/// How many files a thread takes at once. Small batches let several threads read one large folder.
+/// How many files a thread takes from the queue at once. The number is small, so that several
+/// threads can share the work in one large folder.
 const BATCH: usize = 16;
 
 /// The size of each thread's read buffer in bytes. BLAKE3 is fast only if it gets more than a few
@@ -108,8 +109,8 @@ struct Queue {
     failure: Option<HostError>,
 }
 
-/// The progress of a folder scan ([`Survey`]): the jobs that have not run yet, and the entries that
-/// finished jobs have found. Each job examines one folder, or reads some of a folder's files.
+/// The progress of a folder scan ([`Survey`]). It holds the pending jobs and the entries found so
+/// far. Each job examines one folder, or reads some of a folder's files.
 #[derive(Default)]
 struct Yield {
     jobs: Vec<Job>,

@@ -27,7 +27,7 @@ pub(super) const SOURCE: OFlags =
 pub(super) const NEW: OFlags =
     OFlags::WRONLY.union(OFlags::CREATE).union(OFlags::EXCL).union(OFlags::CLOEXEC);
 
-/// A file or folder, identified by a handle to its parent folder and by its name.
+/// A file or folder, identified by its name and a handle to its parent folder.
 #[derive(Clone, Copy)]
 pub(super) struct Spot<'a> {
     /// The open parent folder, which contains the entry `name`.
@@ -188,9 +188,8 @@ fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()
     walk_from(Spot { folder: folder.as_fd(), name, path }, device, mounts, visit)
 }
 
-/// Calls `visit` for everything below `at`, and then for `at` itself. Enters only folders on the
-/// file system whose device number is `device`. If `device` is `None`, the device number of `at` is
-/// used.
+/// Calls `visit` for everything below `at`, and then for `at` itself. Enters folders on only one
+/// file system: the one with the device number `device`, or by default the one that contains `at`.
 fn walk_from(at: Spot<'_>, device: Option<u64>, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
     let Spot { folder, name, path } = at;
     // Another process on the node may remove a file or folder after it was listed. This is not an

@@ -63,9 +63,8 @@ impl UnitLog {
             inotify::add_watch(&events, path.as_str(), WatchFlags::MODIFY)?;
             Readable::new(events)
         };
-        // Start the inotify watch before the first read of the log, so that no write is missed. A
-        // write between the start of the watch and the first read causes at most one needless
-        // wake-up.
+        // Start the inotify watch before reading the log, so that no write is missed. If a write
+        // happens in between, it causes at most one needless wake-up.
         let events = watch()
             .inspect_err(
                 |error| tracing::warn!(%path, %error, "cannot watch the log of a command with inotify; the agent polls the log every {LOOK:?} instead"),
@@ -83,8 +82,8 @@ impl UnitLog {
         })
     }
 
-    /// Makes this reader save a copy of the unit's whole log, including future output. The copy is
-    /// stored on the node.
+    /// Makes this reader copy the unit's whole log to a file on the node. Future output is copied
+    /// too.
     pub(super) fn keep(&mut self, kept: Kept) {
         self.kept = Some(kept);
     }

@@ -32,13 +32,13 @@ const STOP_SECONDS: u64 = 30;
 /// failures are expected: during an upgrade of its own package, systemd re-executes itself and
 /// briefly does not answer. The pause between the requests gets longer each time.
 const ANSWERS_MISSED: u32 = 10;
-/// The first pause when the agent polls systemd. The pause is short, because systemd needs only a
-/// moment to notice that a process has exited. Later pauses grow up to [`LONGEST_PAUSE`].
+/// The first pause between two polls of systemd. It is short, because systemd quickly notices that
+/// a process has exited. Later pauses grow up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
-/// The extension of an empty marker file. The file is stored beside a systemd unit's log. It means
-/// that the unit's command runs without a lease, because the command does not disturb the node.
+/// The extension of an empty marker file next to a systemd unit's log. The marker means that the
+/// unit's command does not disturb the node, and so runs without a lease.
 const UNDISTURBING: &str = "undisturbing";
 
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Result,MainPID,ExecMainCode,ExecMainStatus,\
@@ -53,7 +53,7 @@ pub(super) struct Units {
     outputs: Outputs,
 }
 
-/// Why the agent is allowed to run a command. For example, the agent may hold a lease.
+/// The agent's permission to run a command, such as a lease.
 #[derive(Clone, Copy)]
 pub(super) enum Allowed<'a> {
     /// The agent has a lease.
@@ -264,8 +264,8 @@ impl Units {
     /// Starts to record the output of a step's command in a file on the node. If recording fails,
     /// the command still runs.
     ///
-    /// The argument `there` describes the command's systemd unit. It holds the state that the agent
-    /// saw when it first queried the unit.
+    /// The argument `there` is the state of the command's systemd unit when the agent first queried
+    /// it.
     async fn keep_output(
         &self,
         log: &mut UnitLog,

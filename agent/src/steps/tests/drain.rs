@@ -306,7 +306,7 @@ fn drain_survives_a_short_api_outage() {
 }
 
 #[test]
-fn finished_drain_becomes_incomplete_if_a_new_pod_arrives_on_the_node() {
+fn drain_no_longer_counts_as_done_after_a_new_pod_arrives() {
     let mut leased = worker(&[("app", |_| {})]);
     assert_eq!(leased.check(&drain_step()).unwrap(), Observed::Absent);
     assert_eq!(leased.carry(&drain_step()), End::Done);

@@ -82,7 +82,7 @@ fn leftover_etcd_image_tag_is_removed_from_kubeadm_config() {
 }
 
 #[test]
-fn etcd_upgrade_can_run_twice() {
+fn etcd_upgrade_steps_can_safely_be_repeated() {
     for leased in each() {
         run_twice("etcd", leased);
     }

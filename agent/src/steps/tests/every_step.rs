@@ -27,8 +27,8 @@ pub(super) fn same(leased: &Leased, picture: &Picture, when: &str) {
     assert!(differences.is_empty(), "{when}:\n{}", differences.join("\n"));
 }
 
-/// Runs all steps on a copy of the simulated node. Returns the node's state before each step, as a
-/// separate copy.
+/// Returns one copy of the simulated node for each step. Each copy has the node's state just before
+/// that step. `leased` itself is not changed.
 pub(super) fn before_each(leased: &Leased) -> Vec<Leased> {
     let mut leased = leased.fork();
     (0..leased.steps.len())
@@ -90,8 +90,8 @@ fn completed_steps_do_not_run_again() {
         leased.carry_all();
         let changes = leased.changes();
         for step in leased.steps.clone() {
-            // Skip the `drain` step, because it is no longer complete: a later step
-            // (`restore-schedulability`) has uncordoned the node.
+            // Skip `drain`. Its effect is gone, because the later step `restore-schedulability` has
+            // uncordoned the node.
             if step.name() != "drain" {
                 assert_eq!(leased.carry(&step), End::Done, "{kind}: {}", step.name());
             }
@@ -122,8 +122,8 @@ fn every_step_can_safely_be_undone_twice() {
     }
 }
 
-/// Runs the steps repeatedly and injects one fault per run. Each fault in `faults` is tried before
-/// each change to the node.
+/// Runs the steps repeatedly, with one injected fault per run. The runs cover every combination of
+/// a fault in `faults` and a change to the node. The fault happens just before that change.
 ///
 /// After each run, calls `then` with the interrupted node, the step's index and a description of
 /// the fault.
@@ -158,8 +158,8 @@ pub(super) fn struck_everywhere(
     }
 }
 
-/// Interrupts the lease's steps with each fault at every possible point. Checks that the steps then
-/// continue, and give the same result as without a fault. Returns the number of injected faults.
+/// Injects each fault at every possible point in the steps of a lease. Checks that the steps then
+/// continue and reach the same result as without a fault. Returns the number of injected faults.
 pub(super) fn continue_after_faults(kind: &str, leased: &Leased) -> usize {
     let mut undisturbed = leased.fork();
     undisturbed.carry_all();
@@ -182,8 +182,8 @@ fn node_upgrade_completes_after_a_fault_at_any_point() {
     }
 }
 
-/// Interrupts the lease with each of the `faults`. Then discards the state that the steps have
-/// captured, grants a new lease, and checks that the new lease upgrades the node.
+/// Interrupts the steps of the lease with each of the `faults`. Then discards the captured state
+/// and grants a new lease. Checks that the node is upgraded under the new lease.
 pub(super) fn retry_after_faults(kind: &str, leased: &Leased, faults: &[(Fault, Meanwhile)]) {
     let mut undisturbed = leased.fork();
     undisturbed.carry_all();

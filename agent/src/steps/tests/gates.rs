@@ -53,7 +53,7 @@ fn quorum_gate_times_out_and_names_the_unavailable_etcd_member() {
 }
 
 #[test]
-fn etcd_alarm_closes_the_quorum_gate_at_once() {
+fn etcd_quorum_gate_fails_immediately_if_etcd_has_an_alarm() {
     let mut leased = first_of(3);
     leased.twin.world().etcd_alarms.push("NOSPACE on cp2".to_owned());
     let started = leased.twin.world().now();

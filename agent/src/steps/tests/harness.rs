@@ -236,7 +236,8 @@ impl Leased {
         self.meddle(|machine| machine.disk.put(path, manifest, 0o600));
     }
 
-    /// Changes the API server's manifest so that it names another folder for certificates.
+    /// Adds a flag to the API server's manifest. The flag names a certificate in `folder`, so the
+    /// agent treats `folder` as the certificate folder.
     pub(super) fn name_certificates(&self, folder: &str) {
         let command = "    - kube-apiserver\n";
         let flag = format!("--kubelet-client-certificate={folder}/apiserver-kubelet-client.crt");
@@ -424,8 +425,8 @@ impl Leased {
         self.twin.world().redeploy.is_some() && self.meddle(|machine| !machine.disk.exists(FENCE.into()))
     }
 
-    /// Creates a lease whose plan replaces the host's operating system. The agent's configuration
-    /// and the plan name the same command for this replacement.
+    /// Creates a lease whose plan replaces the host's operating system. The command in the plan
+    /// matches the one in the agent's configuration.
     pub(super) fn redeploying(twin: &Twin, node: &'static str, role: Role) -> Self {
         twin.world().redeploy = Some(Arc::new(redeploy::replacement()));
         let mut leased = Self::new(twin, node, role);
@@ -443,8 +444,8 @@ impl Leased {
         leased
     }
 
-    /// Gives the node a new lease, as after `liftlock retry`. The new lease keeps the states that
-    /// steps captured under earlier leases.
+    /// Gives the node a new lease, as `liftlock retry` does. Any state that steps saved during
+    /// earlier leases is kept.
     pub(super) fn lease_again(&mut self, token: u64) {
         self.lease = Arc::new(Lease::new(FencingToken(token), Duration::MAX));
         self.meddle(|machine| machine.disk.put(FENCE, fence::encode(FencingToken(token)), 0o600));

@@ -13,7 +13,8 @@ use crate::twin::{Fault, Meanwhile, Twin};
 pub(super) const OUT: &str = "lb-out";
 pub(super) const IN: &str = "lb-in";
 
-/// Adds these hooks to the node's configuration and to its lease.
+/// Adds the hooks in `before` and `after` to the node's configuration and to the steps of its
+/// lease.
 pub(super) fn name(leased: &mut Leased, before: &[&str], after: &[&str]) {
     let names: Vec<&str> = before.iter().chain(after).copied().collect();
     leased.twin.world().hooks = Arc::new(configuration(&names));

@@ -123,9 +123,9 @@ fn each_step_of_a_node_replacement_can_run_twice() {
 }
 
 // Invariant: REPLACE-6
-/// The test injects faults before each change that the lease makes.
+/// The test injects faults before each change to the node.
 #[test]
-fn interrupted_join_or_removal_of_a_node_can_always_be_continued() {
+fn adding_or_removing_a_node_can_continue_after_any_interruption() {
     for (kind, leased) in one_of_each() {
         assert!(continue_after_faults(kind, &leased) > 0, "{kind}");
     }
@@ -177,7 +177,7 @@ fn install_another_etcd(twin: &Twin) -> &'static str {
     data
 }
 
-/// The machine is a worker and has an etcd that kubeadm did not install.
+/// The machine joins as a worker. It already has an etcd that kubeadm did not install.
 #[test]
 fn data_of_an_unrelated_etcd_survives_kubeadm_join_and_reset() {
     let twin = with_machine();

@@ -1,5 +1,5 @@
-//! Tests of the steps in the simulated cluster. `every_step` checks what must hold for every step;
-//! the other files check single rules.
+//! Tests of the steps in the simulated cluster. The module `every_step` checks the rules that apply
+//! to all steps. The other modules check specific rules.
 
 mod addons;
 mod drain;

@@ -91,8 +91,10 @@ fn disk_space_estimate_includes_etcd_data_wherever_it_is_stored() {
         leased.mount("/etc", 0);
         leased.mount("/srv", 0);
         let why = refused(&leased, &step);
-        // The 160 MiB are 32 MiB for manifests and other small files, 64 MiB for copies of
-        // protected files, and 64 MiB for etcd's log in the trial restore.
+        // The 160 MiB consist of:
+        // - 32 MiB for manifests and other small files
+        // - 64 MiB for copies of protected files
+        // - 64 MiB for etcd's log during the trial restore of the snapshot
         let backups = format!("{} MiB for /etc/kubernetes/tmp", 160 + 8 * copies);
         says(&why, &[&backups, "256 MiB for /srv/etcd"]);
     }

@@ -172,7 +172,7 @@ fn invalid_protection_rule_stops_the_upgrade_before_any_change() {
 }
 
 #[test]
-fn missing_or_damaged_record_of_protected_paths_is_reported() {
+fn verification_fails_if_the_saved_state_of_protected_paths_is_missing_or_damaged() {
     let mut leased = worker();
     assert_eq!(leased.carry(&leased.step("back-up-node")), End::Done);
     says(&leased.fail("verify-protected-paths"), &["has no record of the protected paths"]);

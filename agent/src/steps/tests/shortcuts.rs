@@ -24,8 +24,8 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_the_static_pod_manifest() {
     let mut as_before = leased.fork();
     let captured = json!({"endUselessApiServer": true, "deleteOutdatedMirrorPods": true});
     leased.captured.insert("kubeadm-upgrade-apply".to_owned(), captured);
-    // A journal of an earlier Liftlock release does not contain `deleteOutdatedMirrorPods`. The
-    // missing setting counts as false.
+    // Earlier Liftlock releases did not write `deleteOutdatedMirrorPods` to the journal. If this
+    // setting is missing, it counts as false.
     let captured = json!({"endUselessApiServer": true});
     as_before.captured.insert("kubeadm-upgrade-apply".to_owned(), captured);
     let ((leased, short), (as_before, long)) = (upgrade(leased), upgrade(as_before));

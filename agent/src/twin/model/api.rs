@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 
 use super::patches::merge;
 
-/// The kinds of objects that every API server serves. Each entry has the API path of the kind's
-/// group and version, the plural name, the kind, and whether its objects are namespaced.
+/// The kinds of objects that every API server serves. Each entry is a tuple: API path, plural name,
+/// kind, and whether the objects are namespaced.
 pub const SERVED: [(&str, &str, &str, bool); 5] = [
     ("/api/v1", "configmaps", "ConfigMap", true),
     ("/api/v1", "namespaces", "Namespace", false),
@@ -99,8 +99,8 @@ fn conflicts(path: &str, now: &Value, applied: &Value, wanted: &Value, found: &m
     }
 }
 
-/// Removes a field from `object` if the previously applied configuration (`applied`) contains the
-/// field and the new configuration (`wanted`) does not.
+/// Removes from `object` the fields that are in the old configuration (`applied`) but not in the
+/// new one (`wanted`).
 fn forget(object: &mut Value, applied: &Value, wanted: &Value) {
     let (Value::Object(object), Value::Object(applied)) = (object, applied) else { return };
     for (name, applied) in applied {

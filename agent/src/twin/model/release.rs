@@ -43,8 +43,8 @@ pub const STATIC_PODS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-m
 pub struct Release(pub KubernetesVersion);
 
 impl Release {
-    /// The tags of the etcd, `CoreDNS` and pause images. A minor that is not in [`IMAGES`] yet gets
-    /// the tags of the newest known minor.
+    /// The tags of the etcd, `CoreDNS` and pause images. If [`IMAGES`] does not list this minor
+    /// version yet, returns the tags of the newest listed version.
     fn companions(self) -> (&'static str, &'static str, &'static str) {
         let known = IMAGES.iter().rfind(|(minor, ..)| *minor <= self.0.minor);
         let (_, etcd, coredns, pause) = *known.unwrap_or(&IMAGES[0]);

@@ -46,7 +46,7 @@ pub struct State {
     pub cluster: Option<Cluster>,
 }
 
-/// The cluster, as kubeadm reads it on a control plane.
+/// The cluster state that kubeadm sees on a control plane.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     /// The image of each API server, by node.
@@ -80,7 +80,7 @@ pub fn upgrade(arguments: &[&str], state: &State) -> Vec<Action> {
 }
 
 impl State {
-    /// The Kubernetes release that the `ConfigMap` kubeadm-config names.
+    /// The Kubernetes release that is set in the `ConfigMap` kubeadm-config.
     fn cluster_release(&self) -> Result<Release, String> {
         let version = setting(&self.configuration, "kubernetesVersion").unwrap_or_default();
         version.parse().map(Release).map_err(|error| format!("{error}"))
@@ -112,7 +112,7 @@ impl State {
     }
 }
 
-/// One of kubeadm's folders for temporary files and copies.
+/// The path of one of kubeadm's working folders in /etc/kubernetes/tmp.
 fn temporary(kind: &str, time: &str) -> Utf8PathBuf {
     Utf8Path::new("/etc/kubernetes/tmp").join(format!("kubeadm-{kind}-{time}"))
 }

@@ -21,7 +21,7 @@ const LARGEST: usize = 256 * 1024 * 1024;
 /// The files that were collected so far.
 pub(super) struct Archive {
     tar: Builder<GzEncoder<Vec<u8>>>,
-    /// The folder in the archive that contains all files.
+    /// The archive's top folder. It contains all files.
     folder: String,
     /// The modification time of all files, in seconds since the Unix epoch.
     at_s: u64,

@@ -61,8 +61,8 @@ pub(super) struct Examination {
     /// What the coordinator reports about itself. `None` if the coordinator does not answer, or if
     /// its version is too old to make this report.
     pub(super) coordinator: Option<CheckCoordinatorResponse>,
-    /// The exit code that `liftlock doctor` uses when no coordinator answers. Other subcommands use
-    /// the same code in that situation. `None` if a coordinator has answered.
+    /// The exit code of `liftlock doctor` if no coordinator has answered; otherwise `None`. The
+    /// other subcommands use the same code when no coordinator answers.
     failure: Option<Exit>,
 }
 

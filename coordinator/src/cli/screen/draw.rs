@@ -23,8 +23,8 @@ const BAR: usize = 10;
 /// longer explanation is cut off; `liftlock status` shows all of it.
 const REASON: usize = 5;
 
-/// The number of lines that are reserved below the table of nodes, for command output and events.
-/// If the page has fewer than 20 lines, half of the page is reserved instead, and command output
+/// The number of lines reserved for command output and events, below the table of nodes. A page
+/// with fewer than 20 lines reserves half of its lines instead. On such a page, command output
 /// takes precedence over events.
 const DETAILS: usize = 10;
 
@@ -82,7 +82,7 @@ fn head(rollout: &RolloutView, now: Timestamp, paint: Paint, most: usize) -> Vec
 }
 
 /// Shortens `lines` to at most `most` lines. If any were removed, `mark` replaces the last
-/// remaining line.
+/// remaining line. A single remaining line is never replaced.
 fn cut(lines: &mut Vec<Line<'static>>, most: usize, mark: &'static str) {
     if lines.len() > most {
         lines.truncate(most);

@@ -80,7 +80,7 @@ pub(super) enum Page {
     /// The page that shows the nodes, the command output of the selected node, and the newest
     /// events.
     Nodes,
-    /// The whole output of the selected node's newest command.
+    /// The full output of the latest command on the selected node.
     Log {
         /// How far the operator has scrolled up: the number of lines that are hidden below the
         /// screen.

@@ -17,7 +17,7 @@ use crate::cli::logs::Source;
 use crate::cli::screen::model::Piece;
 use crate::view::history::{HistoryEventView, HistoryView};
 
-/// The time between two polls for events, and between two polls for command output.
+/// How long the view pauses after each poll for events or for command output.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The number of events that the view requests from the coordinator. It is enough to fill more than

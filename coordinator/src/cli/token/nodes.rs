@@ -25,8 +25,8 @@ use crate::view::counted;
 use crate::view::time::{clock, moment};
 use crate::view::tokens::{JoinCommandView, JoinCommandsView};
 
-/// Creates a token for each node, and prints the command with which the node's agent enrols.
-/// Revokes any token that cannot be printed, because nobody could use that token.
+/// Creates a token for each node, and prints the node's enrolment command. If printing fails,
+/// revokes the unprinted tokens, because nobody could use them.
 pub(super) async fn invite(
     desk: &Desk,
     NodeList(nodes): NodeList,

@@ -54,8 +54,7 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Whether the time of the first signature is so far ahead of `now_ms` that a clock must be
-    /// wrong.
+    /// Whether the first signature is dated so far after `now_ms` that a clock must be wrong.
     pub fn is_from_the_future(&self, now_ms: u64) -> bool {
         self.proposed_at_ms > now_ms.saturating_add(CLOCK_SKEW_MS)
     }

@@ -102,8 +102,8 @@ fn follows(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
             (*delete_unmanaged_pods, *delete_empty_dir_data) == (policy.delete_unmanaged_pods, policy.delete_empty_dir_data)
                 && (!allow_only_schedulable_node || policy.accepts(DRAIN_ONLY_NODE))
                 // For a control plane, `on_blocked` must be `Pause`. For a worker, any value is
-                // allowed: an annotation of its Node can choose `force` regardless of the policy,
-                // and the plan shows this choice to the operator.
+                // allowed, because a Node annotation can override the policy with `force`. The
+                // operator sees this override in the plan.
                 && (*on_blocked == OnBlocked::Pause || !planned.role.is_control_plane())
         }
         Step::Redeploy { version, allow_api_outage, .. } => {

@@ -7,9 +7,9 @@ use liftlock_proto::version::KubernetesVersion;
 use crate::core::cluster::Addons;
 use crate::core::plan::situation::{Candidate, Situation};
 
-/// Chooses the set of add-ons to apply, and returns its name. A set named after the full target
-/// version (`v1.31.2`) is preferred to a set named after its minor (`v1.31`). Returns `None` if no
-/// control plane has either set, or if the plan upgrades no control plane.
+/// Returns the name of the add-on set to apply. Looks first for a set named after the full target
+/// version (`v1.31.2`), then after its minor version (`v1.31`). Returns `None` if no control plane
+/// has either set, or if the plan upgrades no control plane.
 pub fn set_of(situation: &Situation<'_>) -> Option<String> {
     let raises = situation.to_raise().any(Candidate::control_plane);
     let target = situation.target;

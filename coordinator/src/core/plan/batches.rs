@@ -7,8 +7,8 @@ use liftlock_proto::plan::{Plan, PlannedNode};
 
 use crate::core::plan::pools::pool_of;
 
-/// Returns the nodes in the order in which they get their leases. The nodes are split into groups,
-/// and the nodes of a group can be drained at the same time.
+/// Splits the nodes into groups that can be drained at the same time. The nodes stay in the order
+/// in which they get their leases.
 pub fn batches(plan: &Plan) -> Vec<&[PlannedNode]> {
     let mut batches = Vec::new();
     let mut canaries_left: BTreeMap<&str, usize> = plan

@@ -27,9 +27,8 @@ pub struct EtcdMinor {
     /// Describes what can go wrong if a member is upgraded to this minor version from a release
     /// older than `wants`. Error messages contain this text.
     pub otherwise: &'static str,
-    /// An intermediate etcd release. If a member is too old for a direct upgrade, Liftlock first
-    /// upgrades the member to this release. The image of this release is in Kubernetes' own
-    /// registry.
+    /// An intermediate etcd release for members that are too old for a direct upgrade. Liftlock
+    /// upgrades them to this release first. Its image is in the Kubernetes registry.
     pub before: EtcdRelease,
     /// The first Kubernetes minor version that requires this minor version of etcd. In that
     /// Kubernetes version and later ones, kubeadm passes etcd a flag that older etcd versions
@@ -37,11 +36,11 @@ pub struct EtcdMinor {
     needed_from: Option<u16>,
 }
 
-/// The etcd minor versions that have a prerequisite: before the upgrade, every member must run at
-/// least a certain patch release of the previous minor version.
+/// The etcd minor versions that have a prerequisite. Every member must first reach a minimum patch
+/// release of the previous minor version.
 ///
-/// The releases 3.5.32 and 3.6.13 serve as intermediate steps of such upgrades.
-/// <https://github.com/kubernetes/k8s.io/pull/9672> added their images to Kubernetes' registry.
+/// Liftlock uses 3.5.32 and 3.6.13 as intermediate releases. Their images were added to the
+/// Kubernetes registry in <https://github.com/kubernetes/k8s.io/pull/9672>.
 static MINORS: [EtcdMinor; 2] = [
     // The value of the field `wants` comes from https://etcd.io/blog/2025/zombie_members_upgrade/
     //
@@ -67,8 +66,8 @@ static MINORS: [EtcdMinor; 2] = [
 ];
 
 impl EtcdMinor {
-    /// The newest etcd minor in `MINORS` that was introduced with this Kubernetes version or an
-    /// earlier one. `None` if there is no such minor.
+    /// The newest etcd minor version in `MINORS` that was introduced in or before this Kubernetes
+    /// version. `None` if there is none.
     pub fn of(version: KubernetesVersion) -> Option<&'static Self> {
         MINORS.iter().rev().find(|minor| minor.comes_with <= version.minor)
     }

@@ -63,7 +63,7 @@ pub struct Room {
     pub pods: u32,
     /// Whether the node is Ready and not cordoned.
     pub schedulable: bool,
-    /// The node's labels: `disk=ssd`
+    /// The node's labels, each in the form `disk=ssd`.
     pub labels: BTreeSet<String>,
     /// The node's taints that keep pods away. Each taint is identified by a number that is unique
     /// in the cluster.
@@ -97,7 +97,7 @@ pub struct Budget {
     pub healthy: u32,
     /// The number of pods that must stay healthy.
     pub needed: u32,
-    /// Whether pods that are not ready may always be evicted.
+    /// Whether the budget always allows the eviction of unready pods.
     pub unhealthy_may_go: bool,
 }
 
@@ -143,8 +143,8 @@ pub struct Forecast {
     pub findings: Vec<Finding>,
     /// The number of pods with scheduling rules that the forecast ignores, such as affinities.
     pub bound_otherwise: u32,
-    /// The machines that will join but whose CPU and memory are unknown. Drains are simulated only
-    /// if this list is empty.
+    /// The new machines whose CPU and memory are unknown. Drains are simulated only if this list is
+    /// empty.
     pub unmeasured: Vec<NodeName>,
 }
 
@@ -153,7 +153,7 @@ pub struct Forecast {
 pub struct Finding {
     /// The node that is drained.
     pub node: NodeName,
-    /// The target version of the stop at which the node is drained.
+    /// The node is drained during the upgrade to this version.
     pub to_version: KubernetesVersion,
     /// The kind, namespace and name of the affected workload: `Deployment shop/cart`
     pub workload: String,
@@ -170,8 +170,8 @@ pub enum What {
     Blocked {
         /// What the agent does when the drain's time limit is reached.
         on_blocked: OnBlocked,
-        /// The predicted state of the blocked pods' disruption budgets during the drain. A pod with
-        /// two budgets is always blocked, because the API server refuses to evict it.
+        /// The disruption budgets of the blocked pods, as predicted for the time of the drain. A
+        /// pod with two budgets is always blocked, because the API server refuses to evict it.
         budgets: Vec<Budget>,
     },
     /// The drain refuses to start.

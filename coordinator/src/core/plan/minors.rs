@@ -8,7 +8,7 @@ use serde::Deserialize;
 static TABLE: LazyLock<Minors> =
     LazyLock::new(|| toml::from_str(include_str!("minors.toml")).unwrap_or_default());
 
-/// The table of all known minors.
+/// The table of all known Kubernetes minor versions.
 pub fn minors() -> &'static Minors {
     &TABLE
 }
@@ -53,7 +53,7 @@ pub struct Minor {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unread {
-    /// The last pre-release that the table covers: `v1.38.0-beta.0`
+    /// The last pre-release that the table covers, such as `v1.38.0-beta.0`.
     pub after: String,
     /// The changes that were announced for this minor version and that no gate checks.
     pub announced: String,
@@ -203,7 +203,7 @@ impl Minors {
         self.rows.iter().find(|row| row.minor == minor)
     }
 
-    /// The first minor version that has a requirement matching the predicate `what`.
+    /// The first minor version with a requirement for which `what` returns true.
     pub fn first_to_require(&self, what: fn(&Requirement) -> bool) -> Option<u16> {
         self.rows.iter().find(|row| row.requires.iter().any(what)).map(|row| row.minor)
     }
@@ -231,8 +231,8 @@ impl Minors {
 }
 
 impl Minor {
-    /// The minor version of the etcd that kubeadm installs, such as `3.4`. An earlier etcd minor
-    /// cannot read data that this version has written.
+    /// The etcd minor version that kubeadm installs, such as `3.4`. Older minor versions of etcd
+    /// cannot read its data.
     pub fn etcd_minor(&self) -> Option<&str> {
         let (second_dot, _) = self.images.etcd.match_indices('.').nth(1)?;
         self.images.etcd.get(..second_dot)
@@ -265,7 +265,7 @@ mod tests {
     /// versions N-1 and N+1 both removed kubelet flags. The entry for version N must then list
     /// removed kubelet flags too, or state that there are none.
     #[test]
-    fn minor_version_has_removal_entries_if_both_neighbours_have_them() {
+    fn table_covers_a_kind_of_removal_for_a_minor_version_if_both_neighbours_list_it() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {

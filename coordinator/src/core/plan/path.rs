@@ -191,8 +191,8 @@ pub fn make_etcd_stop(
             let situation = Situation::new(report, cluster.kubeadm_config_version).sparing(&everybody);
             plan_for_etcd(&situation.under(catalogue), release, policy)
         }
-        // Either no control plane has reported its facts, or it is unknown which etcd release must
-        // be installed. `make_stop` returns the refusals that explain the problem.
+        // No control plane has reported its facts, or the required etcd release is unknown.
+        // `make_stop` returns refusals that explain the problem.
         _ => make_stop(report, next, None, policy, catalogue),
     }
 }
@@ -222,9 +222,9 @@ pub fn gates_on_the_way(
         let (mut worst, mut messages) = (Verdict::Passed, Vec::new());
         let mut told = BTreeSet::new();
         for (approach, situation, causes) in &mut situations {
-            // If a stop is impossible, the path does not reach the target version. Only the gate
-            // `unknown-minor` can still be checked for that version, because this gate does not
-            // depend on the stops.
+            // If a stop is impossible, the path ends before the target version. The gate
+            // `unknown-minor` does not depend on the stops. So it is the only gate that can still
+            // be checked for the target version.
             if gate.name == gates::UNKNOWN_MINOR.name
                 && let Some(situation) = approach.beyond(target)
             {
@@ -250,11 +250,11 @@ pub fn gates_on_the_way(
     gates::all().map(on_the_way).collect()
 }
 
-/// The workers that keep their version at this stop.
+/// The workers that keep their version at this stop. `after` is the version of the next stop.
 ///
-/// - If the workers will later be replaced by other machines, all workers keep their version.
+/// - If other machines will later replace the workers, all workers keep their version.
 /// - If the policy lets workers skip stops, a worker keeps its version unless its kubelet would be
-///   too old for the next stop. `after` is the version of the next stop.
+///   too old for `after`.
 fn spared(report: &ClusterReport, after: Option<KubernetesVersion>, policy: &Policy) -> BTreeSet<NodeName> {
     if strategy::replaces_workers(policy) {
         return surge::workers(report);
@@ -427,8 +427,8 @@ fn lags(node: &NodeReport, present: KubernetesVersion) -> bool {
         || node.kubelet_version().is_some_and(|version| is_too_old(version, next))
 }
 
-/// Whether the node's kubelet or its control plane components are older than `present`, the version
-/// of the cluster's control plane.
+/// Whether the node has a kubelet or a control plane component that is older than `present`.
+/// `present` is the version of the cluster's control plane.
 fn is_behind(node: &NodeReport, present: KubernetesVersion) -> bool {
     let control_plane = node.agent.as_ref().and_then(|agent| agent.control_plane_version);
     control_plane.into_iter().chain(node.kubelet_version()).any(|version| version < present)
@@ -447,7 +447,7 @@ impl Halt {
         version
     }
 
-    /// The exact version of the stop.
+    /// Returns the exact Kubernetes version for this stop of the upgrade path.
     fn version(
         self,
         report: &ClusterReport,

@@ -141,8 +141,8 @@ pub fn plan_for_etcd(
     let mut refusals: Vec<Refusal> =
         gates::GATES.into_iter().flat_map(|gate| gate.refusals(situation, policy, &mut causes)).collect();
     refusals.retain(|refusal| !refusal.is_accepted(policy));
-    // The agents must report whether kubeadm-config pins the etcd version. Without that report,
-    // refuse the plan: the agents are too old to run its steps.
+    // Refuse the plan if the agents do not report whether kubeadm-config pins the etcd version.
+    // Such agents are too old to run the plan's steps.
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",

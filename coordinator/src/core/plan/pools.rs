@@ -62,8 +62,8 @@ pub(super) struct Rank<'a> {
 }
 
 impl<'a> Arrangement<'a> {
-    /// Puts the cluster's nodes in order and assigns the workers to pools. A worker that several
-    /// pools select belongs to the first of them.
+    /// Puts the cluster's nodes in order and assigns the workers to pools. If a worker matches
+    /// several pools, it belongs to the first one.
     pub(super) fn of(situation: &'a Situation<'_>, workers: &Workers) -> Self {
         let pooled = workers.arranges();
         let selectors = Selectors::of(workers);
@@ -90,7 +90,7 @@ impl<'a> Arrangement<'a> {
             *sizes.entry(pool).or_default() += 1;
             let setting = workers.pools.get(pool).and_then(|pool| pool.on_blocked);
             on_blocked.extend(setting.map(|setting| (node.name, setting)));
-            // The worker that runs the coordinator is upgraded alone, after all pools.
+            // If the coordinator runs on a worker, that worker is upgraded alone, after all pools.
             if !runs_the_coordinator {
                 let place = Place { pool: selectors.name(pool).to_owned(), zone: zone.map(str::to_owned) };
                 places.insert(node.name, place);

@@ -7,12 +7,12 @@ use liftlock_proto::plan::{Plan, PlannedNode, Policy, Role};
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
-/// The name of the gate that is closed if the upgrade of a control plane would make the API
-/// unavailable, for example because etcd has only one or two members. An operator can accept this
-/// gate.
+/// The name of the gate for API outages. The gate is closed if upgrading a control plane would make
+/// the API unavailable, for example because etcd has only one or two members. An operator can
+/// accept this gate.
 pub const API_OUTAGE: &str = "api-outage";
-/// The name of the gate that is closed if the only schedulable node would be drained. An operator
-/// can accept this gate.
+/// This gate is closed if the upgrade would drain the only schedulable node. An operator can accept
+/// the gate.
 pub const DRAIN_ONLY_NODE: &str = "drain-only-node";
 
 /// The steps that prepare a node before it gets its lease. All nodes run these steps at the same
@@ -26,9 +26,9 @@ pub fn prepare(role: Role, version: KubernetesVersion) -> Vec<Step> {
     ]
 }
 
-/// Adds a step that switches the node's package repository. The new repository is the one for the
-/// minor release of `version`. The switch is needed only if each minor release has its own
-/// repository. If no step installs a package, nothing is added.
+/// Adds a step that switches the node to the package repository for the minor release of `version`.
+/// The switch is needed only if each minor release has its own repository. If no step installs a
+/// package, nothing is added.
 ///
 /// The new step comes right before the first package installation. A rollback undoes steps in
 /// reverse order, so it restores all packages before it switches the repository back.

@@ -24,9 +24,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// Returns the refusal for a path that would let the workers skip `version`. The catalogue requires
-/// every node to stop at this version. But some strategies replace the workers with new machines,
-/// and this happens only after the last stop.
+/// Returns the refusal for a path on which the workers would skip `version`, although the catalogue
+/// requires every node to stop there. This happens if the strategy replaces the workers, because
+/// they are replaced only after the last stop.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,

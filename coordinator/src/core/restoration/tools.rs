@@ -7,8 +7,8 @@ use liftlock_proto::image::{repository, tag};
 
 use super::{Instruction, run};
 
-/// The tag of an etcd image that contains etcdutl. The images from 3.6.0 to 3.6.4 lack this tool.
-/// The first later release that kubeadm uses is 3.6.6.
+/// The tag of an etcd image that contains etcdutl. The images from 3.6.0 to 3.6.4 lack this tool,
+/// and 3.6.6 is the next release that kubeadm uses.
 const WITH_ETCDUTL: &str = "3.6.6-0";
 
 /// The place where etcd's tools are found on a node.
@@ -149,7 +149,8 @@ fn skips_revisions(release: EtcdRelease) -> bool {
     }
 }
 
-/// Whether Kubernetes' image of this etcd release contains the tool for restoring snapshots.
+/// Whether the Kubernetes project's image for this etcd release includes the tool that restores
+/// snapshots.
 fn is_whole_image(release: EtcdRelease) -> bool {
     release.minor != 6 || release.patch >= 5
 }
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn program_and_flags_for_restoring_a_snapshot_depend_on_the_etcd_version() {
+    fn etcd_version_determines_which_command_restores_a_snapshot() {
         for (text, program, skips) in [
             ("3.4.26", "etcdctl", false),
             ("3.4.27", "etcdctl", true),

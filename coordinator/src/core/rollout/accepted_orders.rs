@@ -5,8 +5,8 @@ use liftlock_proto::name::NodeName;
 use super::point_of_no_return::why_not_the_cluster;
 use super::{Event, Intent, NodeState, Phase, Rollout, TransitionError};
 
-/// The coordinator checks at most this many failed nodes for a possible rollback. With a large
-/// failure budget, hundreds of nodes may have failed.
+/// The maximum number of failed nodes for which the coordinator checks whether a rollback is
+/// possible. There is a limit because a large failure budget can allow hundreds of failed nodes.
 const NODES: usize = 10;
 
 /// The commands that the rollout would accept from an operator now.

@@ -21,7 +21,7 @@ const OWN: &str = "liftlock";
 /// The maximum number of alerts that are listed in one message.
 const NAMED: usize = 3;
 
-/// How many characters of a label are shown.
+/// The maximum number of characters to show for one label.
 const SHOWN: usize = 80;
 
 /// Decides which firing alerts delay the rollout. By default, every alert delays the rollout unless

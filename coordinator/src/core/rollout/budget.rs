@@ -199,13 +199,12 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Finds a node that should be retried before the node `planned`. Both nodes must be in the
-    /// same pool, but their zones may differ. The retried node must be in the same zone as all
-    /// current lease holders.
+    /// Finds a node to retry before `planned` is upgraded. The node must be in the pool of
+    /// `planned`, and in the zone of all current lease holders. `planned` may be in another zone.
     ///
-    /// A node that awaits a retry is already unavailable, so the retry does not reduce
-    /// availability. That node counts against the pool's `maxUnavailable`, so it can block
-    /// `planned`. If each node waited for the other, the rollout would deadlock.
+    /// The retry goes first to avoid a deadlock: a node that awaits a retry counts against
+    /// `maxUnavailable`, so it can block `planned`. The retry does not reduce availability, because
+    /// the node is already unavailable.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })

@@ -28,8 +28,8 @@ pub enum Decision {
         /// The node's name.
         node: NodeName,
     },
-    /// The node holds a lease. If its agent has reconnected, the keeper sends this lease again,
-    /// with the same fencing token.
+    /// The node already holds a lease. If its agent has reconnected, the coordinator sends the
+    /// lease again with the same fencing token.
     Resume {
         /// The node that holds the lease.
         node: NodeName,

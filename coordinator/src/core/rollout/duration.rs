@@ -59,16 +59,15 @@ impl Expected {
         Self { medians: medians(policy, earlier), assumed_ms: drain_ms.saturating_add(ASSUMED_MS) }
     }
 
-    /// How long the upgrade of a node with this role is expected to take, in milliseconds. This is
-    /// the median duration of earlier upgrades. Without earlier upgrades, it is the drain's time
-    /// limit plus half an hour.
+    /// The expected time to upgrade a node with this role, in milliseconds. It is the median of
+    /// earlier upgrades. If there were none, it is the drain timeout plus 30 minutes.
     pub fn lease_ms(&self, role: Role) -> u64 {
         self.medians.get(&(role, Part::Raise)).map_or(self.assumed_ms, |median| median.lease_ms)
     }
 
-    /// The median duration of earlier leases, in milliseconds. Only leases with the same node role
-    /// and the same kind of work (such as upgrading or joining) as `planned` count. `None` if there
-    /// was no such lease.
+    /// The median duration of earlier, similar leases, in milliseconds. A lease is similar if it
+    /// matches `planned` in the node's role and in the kind of work, such as upgrading or joining.
+    /// `None` if there was no similar lease.
     pub fn median_ms(&self, planned: &PlannedNode) -> Option<u64> {
         self.medians.get(&(planned.role, planned.part())).map(|median| median.lease_ms)
     }
@@ -94,8 +93,8 @@ pub fn durations<'a>(path: &Path, earlier: impl IntoIterator<Item = &'a Rollout>
     Durations { roles: known, total_ms }
 }
 
-/// Returns the soak time of this plan in milliseconds: how long the new nodes are observed
-/// afterwards. Returns 0 unless the plan moves all pods to new nodes.
+/// Returns the plan's soak time, in milliseconds: how long the new nodes are observed after all
+/// pods have moved to them. Returns 0 if the plan does not move all pods to new nodes.
 fn new_nodes_ms(plan: &Plan) -> u64 {
     let soak_seconds = plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
     if moves_pods_first(plan) { u64::from(soak_seconds).saturating_mul(1000) } else { 0 }

@@ -36,9 +36,8 @@ impl Rollout {
         let mut states = self.nodes.iter();
         for batch in batches(&self.plan) {
             let batch: Vec<_> = batch.iter().zip(states.by_ref()).collect();
-            // The nodes of a batch are upgraded at the same time. If one of these nodes already
-            // holds a lease, the batch has started. This loop adds only the durations of batches
-            // that have not started.
+            // Skip the batches that have already started. A batch's nodes are upgraded at the same
+            // time, so the batch has started if any of them holds a lease.
             let has_started = batch.iter().any(|(_, state)| state.lease().is_some());
             if let Some((planned, _)) = batch.iter().find(|(_, state)| waits(state))
                 && !has_started
@@ -88,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn estimated_end_of_a_rollout_is_not_in_the_past_after_a_pause() {
+    fn time_spent_in_a_pause_delays_the_estimated_end_of_the_rollout() {
         let upgraded = [granted("w1", 1), ended_at("w1", 1, None, 40)];
         let rollout = after(&pooled(&["w1@w", "w2@w"], vec![pool("w", 1)], 0), &upgraded);
         let expected = Expected::of(&rollout.plan.policy, [&rollout]);

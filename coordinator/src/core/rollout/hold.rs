@@ -122,8 +122,8 @@ impl Hold {
         self.in_files("will not be upgraded")
     }
 
-    /// A message that says which files prevent the upgrade of a node, why, and what to do. `what`
-    /// is the phrase that follows the node's name, such as `will not be upgraded`.
+    /// A message about files that prevent a node's upgrade. It names the files, the reason and the
+    /// fix. It starts with the node's name and then `what`, such as `will not be upgraded`.
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
@@ -234,9 +234,9 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
     roles.into_iter().map(refusal).collect()
 }
 
-/// Estimates when an upgrade path would start and end. Assumes that its leases run one after the
-/// other, and only within the maintenance windows. Returns `None` if there are no windows, or if a
-/// lease does not fit into any window.
+/// Estimates when an upgrade path would start and end. Assumes that the nodes are upgraded one
+/// after the other, and only within the maintenance windows. Returns `None` if there are no
+/// windows, or if no window is long enough for a node's upgrade.
 pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Option<String> {
     let (mut at, mut first, mut used) = (now, None, Vec::new());
     for planned in path.plans().flat_map(|plan| &plan.nodes) {

@@ -104,7 +104,7 @@ pub struct Progress {
 pub struct Run {
     /// What the hook calls.
     pub target: Target,
-    /// The number of the hook's last call, counted from 1.
+    /// The sequence number of the hook's most recent call. The first call has number 1.
     pub number: u32,
     /// The time at which the hook's last call started or failed, in milliseconds since the Unix
     /// epoch.
@@ -363,7 +363,7 @@ impl Rollout {
         moments
     }
 
-    /// Whether at least one node of the pool is upgraded and none is left to upgrade.
+    /// Whether the pool has at least one upgraded node, and no node that still needs an upgrade.
     fn pool_has_ended(&self, pool: &str) -> bool {
         let of_pool = || self.nodes().filter(|(planned, _)| pool_of(planned) == Some(pool));
         of_pool().any(|(_, state)| state.is_raised())
@@ -376,7 +376,7 @@ impl Rollout {
             || self.hooks.values().any(|progress| *progress != Progress::default())
     }
 
-    /// Records that the call of a hook starts.
+    /// Records the start of a hook call.
     pub(super) fn begin_hook(
         &mut self,
         moment: &Moment,

@@ -14,8 +14,8 @@ use super::Rollout;
 use crate::core::cluster::ClusterReport;
 use crate::core::cluster::edits::{RewrittenFile, RewrittenFiles, plain};
 
-/// From this Kubernetes minor version on, kubeadm updates `CoreDNS` and kube-proxy together with
-/// the last control plane. Earlier versions update them together with the first control plane.
+/// From this Kubernetes minor version on, kubeadm updates `CoreDNS` and kube-proxy when it upgrades
+/// the last control plane. Earlier versions update them when the first control plane is upgraded.
 const ADDONS_LAST: u16 = 28;
 
 impl Rollout {
@@ -47,9 +47,9 @@ impl Rollout {
         Self { known_files, ..self }
     }
 
-    /// Lists the settings that the node's upgrade would lose. Includes only settings that an
-    /// operator has changed since the rollout started. Each entry names the setting and its file:
-    /// `--controllers=* in /etc/kubernetes/manifests/…`.
+    /// Lists the settings that an operator has changed since the rollout started and that the
+    /// node's upgrade would overwrite. Each entry names the setting and its file: `--controllers=*
+    /// in /etc/kubernetes/manifests/…`.
     pub fn late_edits(&self, planned: &PlannedNode, report: &ClusterReport) -> Vec<String> {
         let Some(known) = self.known_files.get(&planned.name) else { return Vec::new() };
         let none = RewrittenFiles::new();
@@ -100,7 +100,7 @@ mod tests {
         report.agent_mut(node).findings.rewritten.insert(path.to_owned(), file);
     }
 
-    /// A cluster in which cp3 has one setting that the upgrade does not keep.
+    /// A cluster in which the upgrade would overwrite one setting on cp3.
     fn cluster() -> ClusterReport {
         let mut report = cluster_at(30);
         for node in ["cp1", "cp3"] {

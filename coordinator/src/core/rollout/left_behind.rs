@@ -86,9 +86,10 @@ impl Rollout {
         }
     }
 
-    /// Describes the unfinished work that an abort leaves on a joining machine. There are two
-    /// cases. In the first, the machine may have joined only partly. In the second, a new control
-    /// plane has joined, but the node that it replaces has not left.
+    /// Describes the work that an abort leaves unfinished on a joining machine. There are two
+    /// cases:
+    /// - The machine may have joined only partly.
+    /// - The machine has joined as a control plane, but the old node has not left yet.
     fn half_joined(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         let joined = state.is_raised();

@@ -41,10 +41,11 @@ pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
     }
 }
 
-/// Returns the steps and the purpose to send to a node's agent with its lease. Usually an agent
-/// rolls back by undoing the steps in its journal. But some rollbacks need a separate list of
-/// steps. Such a list is sent with `Purpose::Raise` instead of `Purpose::RollBack`, so that the
-/// agent runs the steps instead of undoing them.
+/// Returns the steps and the purpose for a node's lease.
+///
+/// In a rollback, the agent usually undoes the steps in its journal. But some rollbacks have their
+/// own steps. The agent must run those steps, not undo them. So they are sent with `Purpose::Raise`
+/// instead of `Purpose::RollBack`.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match steps_back(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
@@ -86,8 +87,8 @@ impl Rollout {
         self.plan.nodes.iter().find(|planned| planned.part() == Part::End)
     }
 
-    /// The reason why this node must wait for another node; `None` if it need not wait. No node
-    /// leaves before all new machines have joined. No Node or etcd member is removed before its
+    /// Why this node must wait for another node, or `None` if it need not wait. Old nodes leave
+    /// only after all new machines have joined. A Node or etcd member is removed only after its
     /// machine has left.
     pub(super) fn too_early(&self, planned: &PlannedNode) -> Option<String> {
         let before = match planned.part() {

@@ -29,14 +29,14 @@ const SEAL: usize = 16;
 pub struct PathProgress {
     /// The number of this plan's stop in the upgrade path. The first stop is 1.
     pub stop: u32,
-    /// The stops that follow, the next one first.
+    /// The remaining stops of the path, in order.
     pub onward: Vec<Stop>,
     /// The state of the next stop.
     pub next: Next,
 }
 
-/// A future stop of an upgrade path, with a summary of the stop's plan. If the stop is planned
-/// again, the summary is enough to show how the new plan differs from the old one.
+/// A future stop of an upgrade path, with a summary of its plan. If the stop is planned again
+/// later, this summary is used to show what has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stop {

@@ -12,7 +12,7 @@ use super::{Intent, NodeState, Rollout};
 pub enum Phase {
     /// The nodes download packages and images. No lease has been granted yet.
     Preparing,
-    /// Nodes get leases for their upgrade, as many at a time as the pool's budget allows.
+    /// The nodes get leases and are upgraded. A pool's budget limits how many are upgraded at once.
     Running,
     /// An operator paused the rollout, or the plan pauses it after a pool.
     Paused,
@@ -25,7 +25,8 @@ pub enum Phase {
     },
     /// An operator aborted the rollout, and a node still holds a lease.
     Aborting,
-    /// Every node is upgraded, and the rollout to the next stop of the path has not started.
+    /// Every node in the plan of the current stop is upgraded. The rollout for the next stop has
+    /// not started yet.
     BetweenStops,
     /// Final: every node runs the target version.
     Raised,
@@ -33,7 +34,7 @@ pub enum Phase {
     Aborted,
     /// Nodes are rolled back one at a time, in the reverse order of the plan.
     RollingBack,
-    /// Final: every changed node was rolled back.
+    /// Every changed node was rolled back. The rollout has ended.
     RolledBack,
 }
 impl Rollout {

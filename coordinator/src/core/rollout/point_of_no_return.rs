@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn plan_cannot_be_rolled_back_if_the_first_control_plane_was_upgraded_by_an_earlier_plan() {
+    fn rollback_is_impossible_if_an_earlier_plan_upgraded_the_first_control_plane() {
         let rest = [("cp2", Role::ControlPlane), ("w1", Role::Worker)];
         assert_eq!(point_of_no_return(&plan("v1.19.7", "v1.20.2", &rest)), PointOfNoReturn::Behind);
     }

@@ -1,5 +1,4 @@
-//! Decides where a node continues when it is retried: with its preparation, its upgrade or its
-//! rollback.
+//! Decides which phase a retried node continues with: preparation, upgrade or rollback.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Purpose};

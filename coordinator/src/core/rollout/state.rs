@@ -77,7 +77,7 @@ pub enum Intent {
     Run,
     /// Let the nodes that hold a lease finish their work, then wait.
     Pause,
-    /// Let the nodes that hold a lease finish, then end the rollout.
+    /// Let the nodes that hold a lease finish their work, then end the rollout.
     Abort,
 }
 
@@ -106,9 +106,9 @@ pub enum NodeState {
         earlier: Progress,
         /// The purpose of the lease.
         purpose: Purpose,
-        /// The files that kubeadm will overwrite, as they were at the start of the lease. If the
-        /// upgrade would lose a later edit to these files, the agent refuses the upgrade. An empty
-        /// map disables this check.
+        /// The files that kubeadm will overwrite, as they were when the lease began. If one of
+        /// these files is edited later and the edit would be lost, the agent refuses the upgrade.
+        /// An empty map disables this check.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
     },
@@ -334,8 +334,7 @@ impl Rollout {
         }
     }
 
-    /// Sets the rollout's position in its path. The position consists of the rollout's own stop and
-    /// the stops that follow.
+    /// Sets the rollout's place in its upgrade path: the current stop and the remaining stops.
     #[must_use]
     pub fn on(self, path: PathProgress) -> Self {
         Self { path, ..self }

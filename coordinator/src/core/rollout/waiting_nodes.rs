@@ -13,8 +13,7 @@ impl Rollout {
     pub fn not_started(&self) -> Path {
         let Plan { id, hash, from_version, to_version, nodes: _, policy, pools } = &*self.plan;
         let nodes = self.nodes().filter(|(_, state)| waits(state)).map(|(planned, _)| planned.clone());
-        // Omit the `canary` setting of each pool whose upgrade has already started. This also omits
-        // the pool's soak time.
+        // If a pool's upgrade has already started, omit its canaries and their soak time.
         let has_started = |pool: &PlannedPool| {
             let mut states = self.nodes().filter(|(planned, _)| pool_of(planned) == Some(pool.name.as_str()));
             states.any(|(_, state)| !waits(state) && *state != NodeState::Gone)

@@ -198,8 +198,8 @@ impl fmt::Display for Window {
 }
 
 impl Window {
-    /// The period during which this window is open, if it opens on this day. `None` if it does not
-    /// open on this day, or if a daylight saving change skips the whole period.
+    /// The period for which this window opens on `day`. `None` if the window does not open on that
+    /// day, or if a daylight saving change skips the whole period.
     fn opening_on(&self, day: DateTime) -> Option<Opening> {
         if !self.days.iter().any(|open| open.is_of(day)) {
             return None;
@@ -228,8 +228,8 @@ impl Opening {
     }
 }
 
-/// Returns the periods in which a maintenance window is open, from now until [`DAYS_AHEAD`] days
-/// ahead, the earliest first. Includes a period that has already begun but has not ended.
+/// Returns the open periods of the maintenance windows in the next [`DAYS_AHEAD`] days, earliest
+/// first. A period that is open now is included.
 pub fn openings(windows: &[Window], now: Timestamp) -> Vec<Opening> {
     let mut all: Vec<Opening> = Vec::new();
     for window in windows {

@@ -16,8 +16,8 @@ pub(super) enum Happens {
     Prepared(usize, bool),
     /// The coordinator grants a lease to the node that is next.
     Granted,
-    /// The coordinator tries to grant a lease with this `Purpose` to the node at this position in
-    /// the plan.
+    /// The coordinator tries to grant a lease with this `Purpose` to a node. The number is the
+    /// node's position in the plan.
     Tried(usize, Purpose),
     /// A node's lease ends. The number is the node's position in the plan. The flag is true if the
     /// lease fails.

@@ -157,8 +157,8 @@ fn status_explains_how_to_enrol_a_revoked_node_again() {
     assert!(!coordinator.node("cp1").revoked);
 }
 
-/// Makes the first agent report that a Node was deleted; `gone` is the Node's name. Then lets the
-/// keeper check which nodes have left the cluster.
+/// Makes the first agent report that the Node named `gone` was deleted. Then lets the keeper check
+/// which nodes have left the cluster.
 fn delete(coordinator: &Coordinator, agents: &[Agent], gone: &str) {
     agents[0].reports(coordinator, |facts| {
         facts.cluster.as_mut().unwrap().nodes.retain(|node| node.name != gone);

@@ -1,5 +1,5 @@
-//! Tests of upgrades of agents. Until an upgraded agent has connected again, its node gets no lease
-//! and no other agent is upgraded.
+//! Tests of agent upgrades. The coordinator waits for an upgraded agent to reconnect. In the
+//! meantime, it grants that node no lease and upgrades no other agent.
 
 use super::*;
 
@@ -50,7 +50,7 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
 /// After one agent is upgraded, the next agent's upgrade is refused until the first agent has
 /// reconnected or an operator has revoked its certificate.
 #[test]
-fn another_agent_is_upgraded_only_after_the_last_upgraded_agent_has_reconnected() {
+fn agent_upgrade_is_refused_until_the_previously_upgraded_agent_has_reconnected() {
     let coordinator = Coordinator::new();
     let token = coordinator.enrolled("cp1");
     let cp1 = coordinator.connect("cp1");

@@ -17,7 +17,7 @@ fn enrol_machine(coordinator: &Coordinator, node: &str) -> v1::EnrollRequest {
 }
 
 #[test]
-fn expired_certificate_is_renewed_for_a_spare_machine_but_not_for_a_deleted_node() {
+fn spare_machine_can_renew_an_expired_certificate_but_a_deleted_node_cannot() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let control_plane = coordinator.connect("cp1");
     let (spare, deleted) = (enrol_machine(&coordinator, "w7"), enrol_machine(&coordinator, "w1"));

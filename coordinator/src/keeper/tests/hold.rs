@@ -65,8 +65,8 @@ fn lease_stays_active_after_the_maintenance_window_closes() {
 fn next_node_waits_if_its_upgrade_would_outlast_the_maintenance_window() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
-    // Advance to a time at which the window closes in less than 40 min. The keeper has no earlier
-    // leases to estimate from, so it assumes that the upgrade of a control plane takes 40 min.
+    // Advance the clock until less than 40 min of the window remain. The coordinator has no earlier
+    // leases for an estimate, so it assumes 40 min to upgrade a control plane.
     coordinator.look_at("2026-11-29T02:20:01Z");
     assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Leased);
     agents[0].ends(&coordinator, 1, "");

@@ -67,8 +67,8 @@ fn next_node_waits_until_a_failed_hook_is_retried_successfully() {
     let failed = "the hook before before cp1 has failed: exit status 7";
     assert_has(&reason, &[failed, "every minute", "liftlock edit"]);
     assert_eq!(coordinator.keeper.wanted_hook(), None, "the hook is not called again at once");
-    // Ask repeatedly until the pause after the failed call is over. Time passes because the test's
-    // clock advances whenever it is read.
+    // After a failed call, the hook is retried only after a pause. Poll until the pause is over.
+    // The test's clock advances each time it is read.
     let called_again = (0..200).find_map(|_| coordinator.keeper.wanted_hook()).unwrap();
     assert!(coordinator.keeper.hook_begins(&called_again).unwrap());
     assert!(!coordinator.keeper.hook_begins(&called_again).unwrap(), "the call has already started");

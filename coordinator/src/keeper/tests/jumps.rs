@@ -1,5 +1,5 @@
-//! Tests in which the system time changes or the coordinator is down for a while. Soak times must
-//! keep their length, and maintenance windows must keep their time of day.
+//! Tests in which the system time changes or the coordinator is down for a while. Neither may
+//! change how long a soak lasts, or at what time of day a maintenance window opens and closes.
 
 use liftlock_proto::workers::{Canary, Workers};
 
@@ -74,8 +74,8 @@ fn maintenance_windows_use_the_new_time_after_the_system_clock_is_changed() {
     coordinator.look_at("2026-11-29T12:00:00Z");
     assert_eq!(agents[0].grants(), []);
     assert_eq!(coordinator.held_until(), "2026-12-05T21:00:00Z");
-    // Shortly after the maintenance window has ended, set the clock back by an hour. The window is
-    // then open again, with enough time left for a lease of 40 minutes.
+    // The maintenance window has just ended. Set the clock back by an hour, so that the window is
+    // open again and a 40-minute lease still fits.
     coordinator.look_at("2026-11-29T03:10:00Z");
     assert_eq!(agents[0].grants(), []);
     coordinator.look_at("2026-11-29T02:10:00Z");
@@ -86,7 +86,7 @@ fn maintenance_windows_use_the_new_time_after_the_system_clock_is_changed() {
 /// The maintenance window closes while cp1 holds a lease, and then the coordinator restarts. cp1
 /// keeps its lease, but the next node must wait until the window opens again.
 #[test]
-fn lease_survives_a_coordinator_restart_outside_the_maintenance_window() {
+fn node_keeps_its_lease_if_the_coordinator_restarts_after_the_maintenance_window_has_closed() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
     coordinator.clock.set("2026-11-29T12:00:00Z");

@@ -152,7 +152,7 @@ fn node_with_an_unreadable_file_waits_until_the_file_is_repaired() {
 }
 
 #[test]
-fn coordinator_asks_a_worker_for_new_facts_until_its_unreadable_file_is_repaired() {
+fn coordinator_keeps_requesting_a_workers_facts_while_a_file_is_unreadable() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     let coordinator = coordinator.with(Keeper::asking_between_nodes);
     let mut agents = coordinator.connect_all();

@@ -252,7 +252,7 @@ fn multi_stop_upgrade_halts_if_the_plan_for_the_next_stop_has_changed() {
 }
 
 #[test]
-fn halted_path_can_be_resumed_after_the_problem_is_fixed() {
+fn halted_upgrade_path_can_be_resumed_after_the_problem_is_fixed() {
     let mut journey = Journey::waiting();
     journey.unready = Some("w1");
     journey.all_speak();
@@ -330,7 +330,7 @@ fn multi_stop_upgrade_survives_a_coordinator_crash_at_any_store_commit() {
 }
 
 #[test]
-fn rollout_stored_by_an_older_liftlock_has_one_stop() {
+fn stored_rollout_from_an_older_liftlock_is_read_as_an_upgrade_with_a_single_stop() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     coordinator.apply();

@@ -74,7 +74,7 @@ pub struct ResourceFollower {
     /// The API server has asked the coordinator to send no requests until this time. `None` if it
     /// has not asked for a pause.
     left_alone_until: Option<Instant>,
-    /// The last failed attempt to start the upgrade of each `UpgradePlan` object. The key is the
+    /// For each `UpgradePlan` object, the last failed attempt to start its upgrade. The key is the
     /// object's uid.
     attempts: BTreeMap<String, Attempts>,
     /// The messages that the last check of the `UpgradePlan` objects produced for operators.
@@ -208,9 +208,9 @@ impl ResourceFollower {
                     Err(why) => Acceptance::Waiting(format!("{waits}: {why}")),
                 };
             }
-            // Another rollout is active, so this object is not checked until that rollout has
-            // ended. If the object was refused earlier, its status keeps the refusal until then,
-            // even if the coordinator restarts.
+            // Another rollout is active, so do not check this object until that rollout ends.
+            // Meanwhile, an earlier refusal stays in the object's status, even if the coordinator
+            // restarts.
             return object.before.refusal(object.generation).unwrap_or(Acceptance::Waiting(waits));
         }
         let attempts = self.attempts.entry(object.uid.clone()).or_default();
@@ -253,8 +253,8 @@ impl ResourceFollower {
         let status = Status::of(acceptance, rollout.as_ref(), object.generation, &object.before, now_ms);
         let (Some(whole), Some(api)) = (object.with_status(&status), &self.api) else { return None };
         let earlier = self.written.get(&object.uid).filter(|(earlier, _)| earlier.says_the_same(&status));
-        // Another coordinator may have started the rollout. That coordinator then reports the
-        // progress. So write the status only once, and do not overwrite later changes.
+        // If another coordinator started the rollout, that coordinator reports the progress. In
+        // that case, write the status only once, so that its updates are not overwritten.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
                 "another program keeps changing the status of upgradeplan {}: make sure that only one coordinator \
@@ -298,8 +298,8 @@ impl ResourceFollower {
     }
 }
 
-/// Returns [`Acceptance::Refused`] if a closed gate prevented the upgrade from starting. Returns
-/// `None` for any other reason.
+/// Returns [`Acceptance::Refused`] if the upgrade did not start because of a closed gate. Otherwise
+/// returns `None`.
 fn refused(why: &NotBegun) -> Option<Acceptance> {
     let NotBegun::Refused(refusals) = why else { return None };
     let rule = refusals.first()?.rule.to_owned();

@@ -32,8 +32,8 @@ pub(super) struct Object {
 }
 
 impl Object {
-    /// Parses one item of the API server's answer to a list request. Fails if required metadata is
-    /// missing or invalid.
+    /// Parses one `UpgradePlan` object from a list that the API server returned. Fails if required
+    /// metadata is missing or invalid.
     pub(super) fn read(listed: Value) -> Result<Self, String> {
         let text = |name: &str| {
             let text = listed.pointer(&format!("/metadata/{name}")).and_then(Value::as_str);
@@ -70,9 +70,9 @@ impl Object {
     }
 }
 
-/// Parses an `UpgradePlan` object as a document, and returns the document with its hash. Of the
-/// object's metadata, only the name is used, because labels and annotations belong to the tools
-/// that deploy the object.
+/// Parses an `UpgradePlan` object as a document, and returns the document with its hash. Ignores
+/// all metadata except the name, because labels and annotations belong to the tools that deploy the
+/// object.
 fn document(listed: &Value) -> Result<(UpgradePlan, String), String> {
     let mut fields: Map<String, Value> = listed.as_object().cloned().unwrap_or_default();
     fields.remove("status");

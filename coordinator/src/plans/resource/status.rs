@@ -16,7 +16,8 @@ const LONGEST_MESSAGE: usize = 8192;
 pub(super) struct Status {
     /// The generation of the spec that this status describes.
     observed_generation: i64,
-    /// The state of the object or its rollout, for people. Programs should read the conditions.
+    /// A human-readable state of the object or its rollout. Programs should read the conditions
+    /// instead.
     phase: Phase,
     /// The id of the plan that is or was rolled out. You can pass this id to `liftlock get`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -141,7 +142,7 @@ pub(super) enum Acceptance {
     BegunElsewhere,
     /// The object's upgrade cannot start yet. The text says why.
     Waiting(String),
-    /// The document cannot be parsed, or gates refuse the upgrade.
+    /// The document cannot be parsed, or a closed gate prevents the upgrade.
     Refused {
         /// The name of the first gate that prevents the upgrade, such as `api-outage`. If the name
         /// was read from the object's status, it is in camel case, such as `ApiOutage`.
@@ -205,7 +206,7 @@ impl Before {
             .then(|| Acceptance::Refused { rule: accepted.reason.clone(), why: accepted.message.clone() })
     }
 
-    /// Returns whether, according to this status, the upgrade has ended, successfully or not.
+    /// Whether this status says that the upgrade has ended, with or without success.
     pub(super) fn ended(&self) -> bool {
         self.condition(Kind::Succeeded).is_some_and(|succeeded| succeeded.status != Is::Unknown)
     }
@@ -428,10 +429,11 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     }
 }
 
-/// Makes the condition `Ready`, which `kubectl wait --for=condition=Ready` reads. Flux and other
-/// tools that use kstatus need `Ready`, `Reconciling` and `Stalled`. Without these conditions, they
-/// would treat an object as complete as soon as the coordinator has observed its generation
-/// (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
+/// Builds the condition `Ready`, which `kubectl wait --for=condition=Ready` reads.
+///
+/// Tools that use kstatus, such as Flux, need the conditions `Ready`, `Reconciling` and `Stalled`.
+/// Otherwise these tools treat an object as complete as soon as the coordinator has observed its
+/// generation (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
 fn ready(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     let (fulfilled, reason, message) = succeeded(acceptance, phase);
     if fulfilled == Is::True {

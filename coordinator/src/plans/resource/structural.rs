@@ -130,8 +130,8 @@ fn either(ways: &[Value]) -> Map<String, Value> {
     node
 }
 
-/// Lists the fixed strings that one alternative of `oneOf` or `anyOf` allows. Empty if the
-/// alternative is not limited to fixed values.
+/// Returns the strings that one branch of a `oneOf` or `anyOf` allows. Empty if the branch has
+/// neither `const` nor `enum`.
 fn texts(way: &Value) -> Vec<Value> {
     match (way.get("const"), way.get("enum")) {
         (Some(text), _) => vec![text.clone()],

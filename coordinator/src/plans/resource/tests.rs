@@ -314,11 +314,11 @@ fn told() -> BTreeMap<String, Value> {
 }
 
 // Invariant: PLAN-6
-/// Checks which status Flux and Argo CD report for the sample `UpgradePlan` objects from [`told`].
-/// The test reads the recorded answers of both tools from `tests/fixtures/real/gitops`.
+/// Checks the status that Flux and Argo CD report for sample `UpgradePlan` objects. The function
+/// [`told`] builds the samples. The tools' answers are recorded in `tests/fixtures/real/gitops`.
 ///
-/// The answers for Flux come from kstatus, the part of cli-utils that Flux uses. The answers for
-/// Argo CD come from running the health check with Lua 5.1, as Argo CD does.
+/// Flux's answers were recorded with kstatus, the library in cli-utils that Flux uses. Argo CD's
+/// answers were recorded by running the health check in Lua 5.1, as Argo CD does.
 #[test]
 fn flux_and_argo_cd_report_success_only_when_every_node_is_upgraded() {
     let recorded = |text: &str| serde_json::from_str::<BTreeMap<String, Value>>(text).unwrap();
@@ -382,8 +382,8 @@ fn unchanged_status_is_not_written_again() {
     };
     let first = of(v1::RolloutPhase::Preparing, &Before::default(), NOW_MS);
     let written = object(&json!({"toVersion": "v1.20.2"})).with_status(&first).unwrap();
-    // The coordinator's update contains the same metadata that it read earlier. This lets the API
-    // server report a conflict if another program has changed the object in the meantime.
+    // The coordinator writes the metadata back unchanged. This lets the API server report a
+    // conflict if another program has changed the object since the coordinator read it.
     assert_eq!(written["metadata"], listed(&json!({}))["metadata"]);
     let known = Object::read(written.clone()).unwrap();
     assert_eq!(known.with_status(&of(v1::RolloutPhase::Preparing, &known.before, NOW_MS + 60_000)), None);
@@ -398,7 +398,7 @@ fn unchanged_status_is_not_written_again() {
 }
 
 #[test]
-fn invalid_parts_of_the_status_of_an_upgradeplan_are_ignored() {
+fn invalid_parts_of_an_upgradeplan_status_are_ignored() {
     let status = json!({
         "observedGeneration": 3,
         "conditions": [

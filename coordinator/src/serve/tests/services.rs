@@ -536,7 +536,7 @@ async fn number_of_calls_is_limited_only_for_unauthenticated_clients() {
 
 // Invariant: ACCESS-6
 #[tokio::test]
-async fn open_streams_are_closed_when_their_operator_is_revoked() {
+async fn revoking_a_token_closes_the_open_streams_of_its_user() {
     let served = Served::start().await;
     let watch = async |identity: &Identity| {
         let mut health = HealthClient::new(served.dial(identity).await);

@@ -7,7 +7,8 @@ use liftlock_proto::name::FencingToken;
 
 use super::*;
 
-/// A control plane, three workers of one pool in two zones, and a worker of another pool.
+/// One control plane and four workers. Three workers are in one pool, spread over two zones. The
+/// fourth is in another pool.
 const NODES: [&str; 5] = ["cp1", "w1", "w2", "w3", "w4"];
 
 fn bounds() -> Bounds {
@@ -64,8 +65,8 @@ struct Forged {
 }
 
 impl Forged {
-    /// Starts a rollout with these limits. Every worker is prepared, and the control plane is
-    /// upgraded.
+    /// Starts a rollout with these limits. In its initial state, the control plane is already
+    /// upgraded and all workers are prepared.
     fn under(bounds: Bounds) -> Self {
         let mut forged = Self { leases: LeaseInvariants::new(bounds, Duration::ZERO), now: Duration::ZERO };
         forged.leases.begin(NODES.map(str::to_owned).into());
@@ -85,8 +86,8 @@ impl Forged {
         self.commit(vec![(node, state)], None)
     }
 
-    /// Returns the invariants that would be broken if the node changed to `state`. The node keeps
-    /// its current state.
+    /// Returns the invariants that would be broken if the node changed to `state`. Does not
+    /// actually change the node.
     fn would(&self, node: usize, state: NodeState) -> Vec<Invariant> {
         let mut other = Self { leases: self.leases.clone(), now: self.now };
         other.then(node, state)

@@ -153,7 +153,7 @@ impl Selection {
     }
 }
 
-/// Decodes a value of a query, such as `metadata.name%3Dcp1`.
+/// Decodes a percent-encoded value from a URL's query string, such as `metadata.name%3Dcp1`.
 fn percent_decoded(text: &str) -> String {
     let text = text.replace('+', " ");
     let mut parts = text.split('%');

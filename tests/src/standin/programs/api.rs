@@ -69,7 +69,8 @@ impl Api {
         self.request(Method::GET, path, Vec::new())
     }
 
-    /// Merges these fields into an object, or creates the object from them.
+    /// Merges these fields into an object. If the object does not exist, creates it with these
+    /// fields.
     pub(super) fn put(&self, path: &str, fields: &Value) -> Result<()> {
         let body = serde_json::to_vec(fields)?;
         match self.request(Method::PATCH, path, body.clone()) {

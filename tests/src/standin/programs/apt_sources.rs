@@ -35,8 +35,8 @@ fn index(call: &Call, minor: u16) -> Utf8PathBuf {
 
 /// Imitates `apt-get update`. Returns false if a repository does not answer.
 ///
-/// If none of apt's sources is specific to a minor version, a single repository serves all
-/// versions. The parameter `otherwise` is the URL that the output shows for that repository.
+/// If apt has no per-minor repositories, one repository serves all versions. The output then shows
+/// `otherwise` as its URL.
 pub(super) fn update(call: &Call, otherwise: &str) -> Result<bool> {
     let minors = minors(call)?;
     if minors.is_empty() {

@@ -77,7 +77,8 @@ fn makecache(call: &Call) -> Result<()> {
     Ok(())
 }
 
-/// The available packages: those in the cache or, without a cache, those in the repository.
+/// The available packages. They are read from the cache if there is one, and otherwise from the
+/// repository.
 fn known(call: &Call) -> Result<Repository> {
     let lines = repositories(call)?;
     let mut known = Repository::default();

@@ -115,8 +115,8 @@ async fn rollback_of_an_upgraded_node_needs_a_signature_even_after_an_agent_cras
     see("the closed journal", || closed().is_some()).await;
     fleet.kill_agent("w1").unwrap();
 
-    // Simulate a crash right after the agent wrote the journal's last record. After that record,
-    // the agent renamed the journal and set `isDone` in signed-lease.json. Undo these two changes.
+    // Simulate a crash right after the agent wrote the journal's last record. To do so, undo the
+    // agent's two later changes: renaming the journal, and setting `isDone` in signed-lease.json.
     let (journal, last) = (closed().unwrap(), state.join("signed-lease.json"));
     fs::rename(&journal, journal.with_extension("journal")).unwrap();
     let done = fs::read_to_string(&last).unwrap();

@@ -31,7 +31,7 @@ async fn path_ends(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn signed_upgrade_path_stays_valid_when_agent_and_coordinator_restart() {
+async fn plan_signature_stays_valid_after_restarting_an_agent_and_the_coordinator() {
     let mut fleet =
         Fleet::start_on(&two_stops(1, 2), Terms { signatures: 1, ..Terms::default() }).await.unwrap();
     let fault = pause_at(&fleet, "w1", &Point::KubeadmStarted);

@@ -414,8 +414,8 @@ impl<'a> Simulation<'a> {
     }
 
     /// Reports each workload that has no ready pod left, with the cause. `gone` lists the pods that
-    /// were evicted together. `before` is the result of [`Self::ready_before`] before that
-    /// eviction.
+    /// were evicted together. `before` holds each workload's number of ready pods before the
+    /// eviction (see [`Self::ready_before`]).
     fn tell_downtime(&self, met: &mut Vec<Met>, gone: &[usize], before: &BTreeMap<&str, u32>) {
         for group in gone.iter().filter_map(|&id| self.group(id)) {
             if !group.controlled {
@@ -433,7 +433,7 @@ impl<'a> Simulation<'a> {
 }
 
 /// Returns why the plan's policy forbids deleting these pods, or `None` if the policy allows it. A
-/// drain does not start if it needs a forbidden deletion.
+/// drain does not start if it would have to delete such a pod.
 fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     if !group.controlled && !policy.delete_unmanaged_pods {
         Some(Forbidden::Unmanaged)

@@ -63,8 +63,7 @@ fn leads_there(situation: &Situation<'_>) -> bool {
     present != Some(situation.target) || situation.to_raise().next().is_some()
 }
 
-/// Suggests alternatives to a refused target version. The alternatives are the nearest versions
-/// that the catalogue approves.
+/// If a target version is refused, suggests the nearest versions that the catalogue approves.
 fn allowed(situation: &Situation<'_>) -> String {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     match (situation.catalogue().nearest(situation.target, present).as_slice(), present) {

@@ -1,5 +1,5 @@
-//! Gates that check for expired certificates. They also check for certificates that expire soon and
-//! that the upgrade will not renew.
+//! Gates for expired certificates. They also catch certificates that expire soon, unless the
+//! upgrade renews them.
 
 use liftlock_proto::name::NodeName;
 

@@ -14,8 +14,8 @@ use crate::core::plan::sequence;
 /// Such a database may become full during the upgrade.
 const FULL_PERCENT: u64 = 80;
 
-/// The arguments with which `etcdctl` defragments one member after the other. The default time
-/// limit of 5 s is too short for a large database.
+/// The `etcdctl` arguments for defragmenting all members, one at a time. The default time limit of
+/// 5 s is too short for a large database.
 const DEFRAGMENT: &str = "defrag --cluster --command-timeout=5m";
 
 /// Refuses a cluster with an external etcd. Neither kubeadm nor Liftlock upgrades such an etcd or
@@ -108,8 +108,10 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
 
 /// Refuses an upgrade unless etcd's versions meet these conditions:
 ///
-/// - The members run at most two different versions, at most one minor apart.
-/// - Every member is new enough to upgrade to the etcd of the target Kubernetes version.
+/// - The members run no more than two different versions. These are at most one minor version
+///   apart.
+/// - Every member is new enough to be upgraded to the etcd version that comes with the target
+///   Kubernetes version.
 /// - If the operator has pinned an etcd version, the new kubeadm can start that version.
 pub(super) static VERSION: Gate = Gate {
     name: "etcd-version",

@@ -3,10 +3,10 @@
 //! kubeadm is stricter than the version skew policy of Kubernetes. Before 1.29, kubeadm refuses to
 //! upgrade a control plane while any kubelet is more than one minor version behind.
 //!
-//! A kubelet that connects through a load balancer may reach an older API server. The upgrade to
-//! 1.31 is known to break such kubelets, so a gate looks for them. The gate applies only to the
-//! upgrade to 1.31. Otherwise it would always be closed: before 1.33, kubeadm makes every kubelet
-//! use the load balancer.
+//! Through a load balancer, a kubelet may reach an older API server. This is known to break
+//! kubelets during the upgrade to 1.31, so a gate checks for it in that upgrade only. A check in
+//! every upgrade would always fail, because kubeadm before 1.33 makes every kubelet use the load
+//! balancer.
 
 use liftlock_proto::version::KubernetesVersion;
 
@@ -107,7 +107,7 @@ fn kubeadm_allows(target: KubernetesVersion) -> u16 {
     if target.minor >= 29 { 3 } else { 1 }
 }
 
-/// Whether this kubelet is too old for upgrading the control plane to the version `target`.
+/// Whether this kubelet is too old to allow an upgrade of the control plane to `target`.
 pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) -> bool {
     target.minor.saturating_sub(kubelet.minor) > kubernetes_allows(kubelet).min(kubeadm_allows(target))
 }

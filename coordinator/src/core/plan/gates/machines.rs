@@ -68,8 +68,8 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
     })
 }
 
-/// Whether the release `version` is older than the release `than`. Suffixes such as `-rc.1` are
-/// ignored. Returns `None` if one of the two is not a release.
+/// Whether `version` is older than `than`. Ignores suffixes such as `-rc.1`. Returns `None` if
+/// either text is not a version number.
 fn older(version: &str, than: &str) -> Option<bool> {
     let numbers = |text: &str| -> Option<Vec<u32>> {
         let release = text.split(['-', '+', '~']).next()?;
@@ -109,10 +109,10 @@ pub(super) static CGROUP_V1: Gate = Gate {
     look: Look::Plan(cgroup_v1),
 };
 
-/// The kubeadm check that fails on cgroup v1.
+/// The name of kubeadm's preflight check that rejects cgroup v1.
 const SYSTEM_VERIFICATION: &str = "SystemVerification";
 
-/// The first minor whose kubelet and kubeadm refuse cgroup v1.
+/// The first Kubernetes minor version in which the kubelet and kubeadm refuse cgroup v1.
 fn first_without_cgroup_v1() -> Option<u16> {
     minors().first_to_require(|requirement| matches!(requirement, Requirement::CgroupV2 { .. }))
 }

@@ -25,8 +25,8 @@ pub(super) static STRAY_MANIFEST: Gate = Gate {
     }),
 };
 
-/// Refuses to upgrade a node if its agent cannot read a file that kubeadm overwrites. The agent
-/// could not preserve the operator's settings in that file, so the upgrade would fail.
+/// Refuses to upgrade a node if its agent cannot read a file that kubeadm overwrites. The upgrade
+/// would fail, because the agent would be unable to preserve the operator's settings in that file.
 pub(super) static UNREADABLE_FILE: Gate = Gate {
     name: UNREADABLE,
     about: "the agents can read every file that an upgrade overwrites",

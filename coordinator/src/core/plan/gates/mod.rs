@@ -133,7 +133,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Creates a finding that says that the gate's condition is false.
+    /// Creates the finding for a gate whose condition is false.
     fn closed(message: impl Into<String>) -> Self {
         Self { node: None, message: message.into(), unread: None, fatal: false }
     }
@@ -185,7 +185,7 @@ impl Candidate<'_> {
 /// refer to that gate instead of repeating the error.
 pub type Causes = BTreeMap<String, &'static str>;
 
-/// The possible results of a gate, the best first.
+/// The possible results of a gate, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     /// The condition holds.
@@ -329,9 +329,9 @@ impl Gate {
                 message = format!("{message}; to accept this, use --accept {}", self.name);
             }
             let refusal = Refusal { rule: self.name, message, acceptable };
-            // If this refusal explains why a fact is unknown, record the gate's name. Later gates
-            // can then refer to this gate instead of repeating the explanation. Skip accepted
-            // refusals, because the plan does not show them.
+            // Remember which gate explains why a fact is unknown. Later gates then refer to that
+            // gate instead of repeating the explanation. Skip accepted refusals, because the plan
+            // does not show them.
             if let Some(cause) = unread.filter(|_| !refusal.is_accepted(policy)) {
                 causes.entry(cause).or_insert(self.name);
             }

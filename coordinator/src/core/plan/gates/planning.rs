@@ -1,7 +1,6 @@
-//! Gates that have no check of their own, because the planning code already checks their
-//! conditions. If such a condition is not met, the plan is refused.
-//! [`gates_on_the_way`](crate::core::plan::path::gates_on_the_way) converts these refusals into
-//! findings of the gates.
+//! Gates that have no check of their own. The planner checks their conditions, and refuses the plan
+//! if a condition is not met. [`gates_on_the_way`](crate::core::plan::path::gates_on_the_way) turns
+//! each such refusal into a finding of the matching gate.
 
 use super::{Consent, Gate, Look, When};
 use crate::core::plan::refusal;

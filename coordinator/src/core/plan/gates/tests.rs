@@ -307,7 +307,7 @@ fn refusal_names_the_node_and_its_problem() {
 }
 
 #[test]
-fn closed_gate_lists_the_cordoned_nodes_if_no_other_node_can_take_evicted_pods() {
+fn gate_suggests_uncordoning_nodes_if_evicted_pods_have_nowhere_to_go() {
     let mut report = cluster_at(30);
     let gate = sequence::DRAIN_ONLY_NODE;
     report.object_mut("w1").unschedulable = true;
@@ -377,7 +377,8 @@ fn upgrade_of_the_only_control_plane_causes_an_api_outage_even_with_external_etc
     assert_eq!(refusals(2), [""; 0], "the other API server answers");
 }
 
-/// Old versions of kubeadm wait for a ready `CoreDNS` pod. Without such a pod, their upgrade fails.
+/// Old versions of kubeadm wait until a `CoreDNS` pod is ready. If none becomes ready, `kubeadm
+/// upgrade` fails.
 #[test]
 fn operator_can_accept_the_coredns_gate_unless_kubeadm_waits_for_coredns() {
     let down = |minor| {
@@ -524,7 +525,7 @@ fn error_for_an_invalid_api_server_flag_shows_the_allowed_values() {
 }
 
 #[test]
-fn use_of_a_removed_api_version_closes_a_gate_that_the_operator_can_accept() {
+fn operator_can_accept_the_use_of_a_removed_api_version() {
     let mut report = cluster_at(24);
     let asked = |api: &str, removed_in| RequestedApi { api: api.to_owned(), removed_in };
     report.api_server_mut("cp2").deprecated = vec![
@@ -592,8 +593,8 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
         edit(file, "--authorization-mode", "Node,Webhook,RBAC", fate, instead)
     };
     let mut report = cluster_at(30);
-    // An agent that reports `edits` also reports `drift`, because older coordinators do not know
-    // the field `edits`.
+    // The agent reports `drift` in addition to `edits`, because older coordinators do not know the
+    // field `edits`.
     report.agent_mut("cp2").drift = Ok(vec![Drift { path: "x".to_owned(), lines: Vec::new() }]);
     let edits = vec![edit(Fate::Kept, ""), edit(Fate::Replaced, "Node,RBAC")];
     report.agent_mut("cp2").findings.edits = Some(Ok(edits));
@@ -632,7 +633,7 @@ fn gate_ignores_a_flag_that_the_upgrade_will_overwrite() {
 }
 
 #[test]
-fn only_gates_about_health_are_checked_again_before_each_node() {
+fn only_health_gates_are_rechecked_before_each_node_is_upgraded() {
     let mut report = cluster_at(30);
     let closed = |report: &ClusterReport| closed(report, Role::Worker, &Policy::default());
     assert_eq!(closed(&report), None);

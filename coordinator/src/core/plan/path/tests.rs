@@ -91,7 +91,7 @@ fn path_is_refused_if_an_intermediate_minor_is_unavailable() {
 }
 
 #[test]
-fn unknown_target_minor_version_is_the_first_reason_given_for_refusing_a_plan() {
+fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
     let report = report(3, 2, minor(35, 7));
     for (target, words) in [
         (minor(99, 0), "v1.99 removes: this version of Liftlock supports versions up to v1.37; choose v1.37"),
@@ -178,7 +178,7 @@ fn path_to_an_older_or_unavailable_version_is_refused() {
 }
 
 #[test]
-fn modified_plan_in_an_upgrade_path_no_longer_matches_its_hash() {
+fn hash_check_detects_a_modified_plan_in_an_upgrade_path() {
     let mut path = path(&report(3, 2, minor(19, 7)), minor(21, 2));
     assert_eq!(path.unsealed(), None);
     path.onward[0].nodes.swap(0, 1);
@@ -357,7 +357,7 @@ proptest! {
     }
 }
 
-/// The verdict and the findings of one gate, over all stops of the path to `target`.
+/// One gate's verdict and findings for the whole upgrade path to `target`.
 fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> (Verdict, Vec<String>) {
     let all = gates_on_the_way(report, target, &Policy::default(), &OPEN);
     let (_, verdict, messages) = all.into_iter().find(|(asked, ..)| asked.name == gate).unwrap();

@@ -204,7 +204,7 @@ fn node_problem_is_reported_even_without_facts_about_the_cluster() {
 }
 
 #[test]
-fn refusal_shows_the_error_if_a_connected_agent_cannot_reach_the_api_server() {
+fn plan_refusal_shows_why_an_agent_cannot_reach_the_api_server() {
     let mut report = report(3, 2);
     report.cluster = None;
     let why = "cannot list the Nodes (https://10.0.0.1:6443): no answer within 15s";

@@ -180,8 +180,8 @@ fn silent(old: &NodeName, node: &NodeReport) -> Refusal {
     }
 }
 
-/// Checks the rest of the cluster before some nodes are replaced. Returns refusals if the remaining
-/// nodes have problems. Also returns a refusal if the cluster does not run the version `target`.
+/// Before nodes are replaced, checks the rest of the cluster. Returns refusals if the other nodes
+/// have problems, or if the cluster does not run the version `target`.
 pub(super) fn others(
     report: &ClusterReport,
     cluster: &ControlPlaneReport,
@@ -279,8 +279,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     refusals
 }
 
-/// Chooses the control plane that removes Nodes and etcd members. Takes the first control plane
-/// that is connected, reaches its API server and is not listed in `others_than`.
+/// Chooses the control plane that will remove Node objects and etcd members. This is the first
+/// control plane that is connected, can reach its API server and is not in `others_than`.
 pub(super) fn actor<'a>(report: &'a ClusterReport, others_than: &[&NodeName]) -> Option<&'a NodeName> {
     let can =
         |agent: &AgentReport| agent.connected && agent.control_plane && agent.control_plane_version.is_some();
@@ -374,11 +374,11 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
     })
 }
 
-/// Checks that every new machine can take over pods from the node `planned`. Returns the reason if
-/// a machine cannot.
+/// Checks that every new machine can take over pods from the node `planned`. If a machine cannot,
+/// returns the reason.
 ///
-/// Before the retry of a failed node, only this check runs. The other checks of [`closed_before`]
-/// could report problems caused by the failed node itself.
+/// This is the only check that runs before a failed node is retried. The other checks in
+/// [`closed_before`] could report problems that the failed node itself has caused.
 pub fn closed_again(
     report: &ClusterReport,
     planned: &PlannedNode,
@@ -414,9 +414,9 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     })
 }
 
-/// Returns a reason if a newly joined machine cannot take pods because its Node was deleted. The
-/// Node does not come back by itself: a kubelet registers its Node only when it starts
-/// (`registerWithAPIServer` in `kubelet_node_status.go`).
+/// Returns an error message if the Node of a newly joined machine was deleted. The machine then
+/// cannot take pods. The Node does not come back by itself, because a kubelet registers its Node
+/// only at startup (`registerWithAPIServer` in `kubelet_node_status.go`).
 pub fn lost(report: &ClusterReport, with: &NodeName) -> Option<String> {
     report.object(with).is_none().then(|| {
         format!(

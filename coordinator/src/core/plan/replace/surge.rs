@@ -135,10 +135,9 @@ fn machines(
     } else {
         workers.with.iter().filter_map(find).cloned().collect()
     };
-    // In a blue-green upgrade, all old nodes and new machines run at the same time. So this
-    // strategy needs a new machine for each old node, unless the operator lists the machines. A
-    // surge upgrade needs only one new machine: after a worker has been replaced, the worker's
-    // machine can rejoin the cluster and replace the next worker.
+    // A blue-green upgrade runs the old and new nodes side by side. It needs one new machine per
+    // old node, unless the operator lists the machines. A surge upgrade needs only one new machine,
+    // because each replaced machine can rejoin and replace the next worker.
     let beside = workers.strategy == Strategy::BlueGreen && workers.with.is_empty();
     let needed = if beside { old.len() } else { 1 };
     if given.len() >= needed {

@@ -67,7 +67,7 @@ fn alert_delays_the_rollout_unless_it_is_filtered_out() {
 /// The rollout waits if Prometheus cannot be queried. The test also checks that long alert names
 /// and long lists of alerts are shortened in messages.
 #[test]
-fn failed_query_for_alerts_delays_the_rollout() {
+fn rollout_waits_if_alerts_cannot_be_queried() {
     let unknown = AlertFilter::default().alarm(&Err("it does not answer".to_owned())).unwrap().to_string();
     assert!(unknown.contains("until the coordinator can check for alerts: it does not answer"), "{unknown}");
     let all_of = |alerts: Vec<Alert>| AlertFilter::default().alarm(&Ok(alerts)).unwrap().to_string();

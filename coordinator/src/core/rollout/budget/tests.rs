@@ -98,7 +98,7 @@ fn disconnected_worker_does_not_delay_other_workers_of_its_pool() {
 }
 
 #[test]
-fn halted_rollout_lets_running_node_upgrades_finish() {
+fn node_upgrades_in_progress_can_finish_after_the_rollout_halts() {
     let both = after(
         &pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0),
         &[granted("w1", 1), granted("w2", 2)],
@@ -155,7 +155,7 @@ fn failed_control_plane_or_canary_halts_the_rollout_despite_the_failure_budget()
     assert!(matches!(canary.phase(), Phase::Halted { .. }));
 }
 
-/// Two canaries among four workers, with a soak time of 60 s.
+/// Returns a rollout with four workers. Two of them are canaries, with a soak time of 60 s.
 fn soaking() -> Rollout {
     let canary = Some(Canary { nodes: 2, soak_seconds: 60 });
     pooled(&["w1@w/a", "w2@w/a", "w3@w/a", "w4@w/a"], vec![PlannedPool { canary, ..pool("w", 4) }], 3)

@@ -24,7 +24,8 @@ fn one_each() -> Hooks {
     }
 }
 
-/// A control plane and two workers of one pool, all prepared.
+/// Returns a rollout with one control plane and two workers in the same pool. All nodes are
+/// prepared.
 fn ready(hooks: Hooks) -> Rollout {
     let nodes = ["n0", "n1@others", "n2@others"];
     pooled(&nodes, vec![pool("others", 2)], 0).conducted(Conduct { hooks, ..Conduct::default() })

@@ -82,7 +82,7 @@ fn back(rollout: &Rollout) -> Result<Rollout, TransitionError> {
     rollout.after(&Event::RollbackOrdered { node: None })
 }
 
-/// Runs the whole rollback and returns the nodes in the order of their leases.
+/// Runs the whole rollback, and returns the nodes in the order in which they got a lease.
 fn way_back(mut rollout: Rollout) -> Vec<String> {
     let mut leased = Vec::new();
     while let Some((node, purpose)) = due(&rollout).into_iter().next() {

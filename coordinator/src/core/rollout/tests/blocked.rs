@@ -56,7 +56,7 @@ fn control_plane_with_a_blocked_drain_is_not_skipped() {
 }
 
 #[test]
-fn rollout_halts_if_a_worker_with_a_blocked_drain_fails_to_roll_back() {
+fn rollout_halts_if_the_rollback_after_a_blocked_drain_fails() {
     let rollout = after(&first_worker_blocked(), &[granted_back("n1", 3), ended("n1", 3, Some("no disk"))]);
     assert_eq!(rollout.phase(), Phase::Halted { reason: "n1: no disk".to_owned() });
     let rollout = after(&rollout, &[retry("n1"), granted_back("n1", 4), ended("n1", 4, None)]);

@@ -36,8 +36,7 @@ fn happens() -> impl Strategy<Value = Happens> {
 }
 
 impl World {
-    /// Advances the rollout, with every lease succeeding, until the rollout ends or needs an
-    /// operator.
+    /// Advances the rollout until it ends or needs an operator. The steps of every lease succeed.
     fn carried_on(mut self) -> Self {
         for _ in 0..200 {
             let before = self.rollout.clone();

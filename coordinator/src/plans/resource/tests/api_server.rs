@@ -19,8 +19,8 @@ pub(super) struct State {
     /// Outdated versions of the objects. If this field is set, the server answers list requests
     /// with these versions instead of `objects`.
     pub(super) behind: Option<Vec<Value>>,
-    /// Errors that the server will send instead of its normal answers, in this order. Each entry is
-    /// an HTTP method and the error for a request with that method.
+    /// A queue of errors that the server will send instead of its normal answers. Each entry has an
+    /// HTTP method and the error to send for that method.
     pub(super) faults: VecDeque<(&'static str, String)>,
     /// The HTTP method of each request that the server has received.
     pub(super) asked: Vec<String>,
@@ -54,7 +54,7 @@ impl State {
         }
     }
 
-    /// The number of requests to write a status.
+    /// The number of status updates that the server has received.
     pub(super) fn writes(&self) -> usize {
         self.asked.iter().filter(|method| *method == "PUT").count()
     }

@@ -1,6 +1,6 @@
-//! Tests the cases in which another program writes to the same `UpgradePlan` object as the
-//! coordinator, or the API server refuses requests. The coordinator must neither lose an update nor
-//! repeat an update forever.
+//! Tests what happens if another program also writes to the coordinator's `UpgradePlan` object, or
+//! if the API server refuses requests. The coordinator must not lose an update or repeat it
+//! forever.
 
 use super::api_server::{ApiServer, refusal};
 use super::*;

@@ -6,7 +6,7 @@ use super::conflicts::{autumn, follower};
 use super::*;
 
 #[tokio::test]
-async fn each_state_change_of_an_upgrade_plan_object_creates_one_kubernetes_event() {
+async fn upgradeplan_object_gets_only_one_kubernetes_event_while_its_state_stays_the_same() {
     let server = ApiServer::start(vec![autumn()]).await;
     let mut follower = follower(&server);
     for _ in 0..3 {

@@ -4,7 +4,7 @@ use crate::core::plan::catalogue::OPEN;
 use crate::core::plan::path::make_path;
 use crate::core::plan::planning::{is_sealed, make_plan};
 
-/// A change that makes a cluster unsuitable for a replacement.
+/// A change to the cluster that prevents the replacement of a node.
 type Change = fn(&mut ClusterReport);
 
 /// Three control planes, two workers, and a machine n1 that has not joined.
@@ -103,7 +103,7 @@ fn node_object_of_a_dead_worker_is_deleted_after_its_replacement_has_joined() {
 /// A dead node's machine can be reinstalled and then join as the replacement for that node. The
 /// operator does not need to accept a gate for this.
 #[test]
-fn reinstalled_machine_can_rejoin_in_place_of_its_dead_node() {
+fn reinstalled_machine_can_replace_the_dead_node_of_the_same_name() {
     let mut report = report();
     dead(&mut report, "cp3");
     let agent = report.agent_mut("cp3");
