@@ -105,8 +105,8 @@ impl SnapshotProof {
         let Self { size, body, tail } = self;
         if size <= TRAILER as u64 || size % SECTOR != TRAILER as u64 {
             return Err(format!(
-                "its size of {size} bytes is invalid: a snapshot has a multiple of {SECTOR} bytes, plus a \
-                 32-byte digest"
+                "it has {size} bytes, but a complete snapshot consists of whole {SECTOR}-byte blocks \
+                 followed by a 32-byte digest"
             ));
         }
         let found = hex(&body.finalize());

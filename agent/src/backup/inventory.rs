@@ -105,7 +105,7 @@ impl Stored {
             Ok(Some(index)) => {
                 Err(format!("its index belongs to another backup (node {}, plan {})", index.node, index.plan))
             }
-            Ok(None) => Err("it was never finished: it has no index".to_owned()),
+            Ok(None) => Err("it was never finished: the backup has no index file".to_owned()),
             Err(error) => Err(error.to_string()),
         };
         let snapshot = host.files.exists(&folder.path().join(SNAPSHOT)).await?;

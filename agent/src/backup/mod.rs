@@ -219,9 +219,9 @@ impl Backup {
         Self::find(cx).await?.ok_or_else(|| {
             StepFailure::Refused(format!(
                 "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. \
-                 Restore the backup's folder, then run `liftlock retry {0}`. If the folder is lost, the \
-                 retry makes a new backup, unless a rollback has started. A new backup cannot undo the \
-                 changes made so far",
+                 Restore the backup's folder, then run `liftlock retry {0}`. If the folder is lost and no \
+                 rollback of {0} has started, the retry makes a new backup. The new backup cannot undo \
+                 what the upgrade has already changed",
                 cx.node,
                 cx.plan,
                 cx.host.layout.backups()

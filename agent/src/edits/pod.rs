@@ -142,8 +142,9 @@ fn compare_flags(
     added
 }
 
-/// Returns the strategic merge patch that turns `made` into `found`; `None` if they are equal.
-/// `field` is the path of these two values within the whole object.
+/// Compares two values of one field: the generated value (`made`) and the value on the node
+/// (`found`). Returns the strategic merge patch from the first to the second, or `None` if they are
+/// equal. `field` is the path of the field.
 ///
 /// Also adds the path and the new value of each changed field to `changes`. The new value of a
 /// removed field is null.

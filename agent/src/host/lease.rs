@@ -32,7 +32,7 @@ impl Permit {
 /// The lease ended, was refused, or could not be renewed. The agent must not start anything else.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this agent no longer holds lease {token} ({why}), so it has stopped its work. The journal lists the \
+    "this agent no longer holds lease {token} ({why}), so it starts nothing else. The journal lists the \
      steps that have already run"
 )]
 pub struct LeaseLost {

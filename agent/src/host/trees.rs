@@ -72,7 +72,7 @@ pub enum Content {
 /// digests.
 #[derive(Debug, Clone)]
 pub struct Survey {
-    /// The file or folder to scan. The path is absolute, and lies below the node's root folder.
+    /// The file or folder to scan. The path is absolute, and already starts with `Layout::root`.
     pub path: Utf8PathBuf,
     /// How deep the scan descends below `path`.
     pub depth: Depth,

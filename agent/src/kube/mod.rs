@@ -348,7 +348,7 @@ impl Kube for RealKube {
             Err(missed) => missed,
         };
         Err(HostError::Timeout {
-            what: format!("a leader of {component} (a renewed Lease in kube-system)"),
+            what: format!("a {component} to become the leader and renew its Lease in kube-system"),
             limit,
             seen: match (missed, first) {
                 (Missed::Unasked(error), _) => error.to_string(),

@@ -150,9 +150,9 @@ async fn require_space(cx: &Context, store: &Utf8Path, index: &Index) -> Result<
         largest.iter().take(3).map(|(size, path)| format!("{path} {} MiB", mebibytes(*size))).collect();
     Err(StepFailure::Refused(format!(
         "the files that the agent must save need {} MiB in {store}, but only {} MiB are free. The largest \
-         folders to save are {}. Free some space, or move these folders to a file system that the \
-         redeploy does not erase. List the moved folders under `keeps` in /etc/liftlock/agent.toml, and \
-         restart liftlock-agent. Then run `liftlock retry {}`",
+         folders to save are {}. Free some space, or move these folders to a file system that survives \
+         the replacement of this node's operating system. If you move them, list them under `keeps` in \
+         /etc/liftlock/agent.toml and restart liftlock-agent. Then run `liftlock retry {}`",
         mebibytes(need),
         mebibytes(free),
         largest.join(", "),

@@ -342,8 +342,8 @@ impl Import<'_> {
         }
     }
 
-    /// Makes room for the saved `entry`. If the file at `place` has a different type, moves that
-    /// file aside and returns `true`.
+    /// Moves the file at `place` aside if its file type differs from that of `entry`. Returns
+    /// whether the file was moved.
     async fn gave_way(&self, place: &Place, entry: &Entry) -> HostResult<bool> {
         let path = place.display();
         let there = self.host.trees.survey(Survey::at(&*path)).await?.root;

@@ -43,8 +43,8 @@ pub(crate) enum Refused {
     Differs(String),
     #[error(
         "this plan is outdated, because the node has already run a plan with a newer signature. Run \
-         `liftlock abort` and apply your plan again. If a wrong clock dated that signature in the future, \
-         first remove the file {LAST} from the agent's state folder (/var/lib/liftlock)"
+         `liftlock abort` and apply your plan again. If the date of that newer signature is wrong, first \
+         remove {LAST} from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
     #[error(

@@ -88,7 +88,7 @@ async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
         tracing::info!(
             added = ?marked.added,
             removed = ?marked.removed,
-            "updated the taint on a Node; this taint means that the Node is not upgraded yet"
+            "updated the taint that marks a Node as not yet upgraded"
         );
     }
     Ok(marked)

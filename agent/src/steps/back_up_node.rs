@@ -164,8 +164,8 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         cx.reporter.remark(
             cx.step,
             &format!(
-                "the agent cannot detect manual edits of the static pod manifests on {}, so the upgrade \
-                 would lose such edits: {why}",
+                "any edits of the static pod manifests on {} will be lost, because the agent cannot \
+                 detect them: {why}",
                 cx.node
             ),
         );

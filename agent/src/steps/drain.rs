@@ -116,8 +116,8 @@ impl Drain {
         let nodes = match patiently(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "this node cannot list Nodes ({why}), so the agent skips its check for another node \
-                     that can take the pods. The coordinator made the same check for the plan"
+                    "this node cannot list Nodes ({why}), so the agent does not check whether another \
+                     node can take the pods. The coordinator checked this when it made the plan"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());

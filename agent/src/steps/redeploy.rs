@@ -164,7 +164,7 @@ impl Redeploy {
                     return Err(self.still_here(cx, "the command has succeeded"));
                 }
                 Some(earlier) if earlier.seen.get(BOOT) != mark.seen.get(BOOT) => {
-                    return Err(self.still_here(cx, "the machine has rebooted"));
+                    return Err(self.still_here(cx, "the machine has rebooted since then"));
                 }
                 // Do not export again: the redeploy command may already have started to remove the
                 // host's files.
@@ -213,11 +213,11 @@ impl Redeploy {
         Ok(kubelet::stop_with_containers(cx).await?)
     }
 
-    fn still_here(&self, cx: &Context, progress: &str) -> StepFailure {
+    fn still_here(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
-            "{0} still runs the old operating system after `{1}`, although {progress}. The agent keeps \
-             its copy of the host's files. Check what the command did. Then run `liftlock retry {0}`, \
-             which saves the files again and reruns the command",
+            "`{1}` was started on {0} ({since}), but the old operating system is still running. The agent \
+             keeps the complete copy that it made of the host's files. Check what the command did. Then \
+             run `liftlock retry {0}`, which saves the files again and reruns the command",
             cx.node,
             self.command.join(" ")
         ))

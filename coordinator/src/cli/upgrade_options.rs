@@ -67,10 +67,10 @@ struct PolicyArgs {
     /// for the control planes, or if the catalogue of approved versions requires a stop there.
     #[arg(long, help_heading = "Policy")]
     workers_skip_stops: bool,
-    /// What to do when disruption budgets still block the drain of a worker after --drain-timeout:
-    /// pause (the worker counts as failed, and --on-failure decides what follows), skip (roll the
-    /// worker back and upgrade the others) or force (delete the pods that cannot be evicted).
-    /// `w3=force` applies only to the worker w3. Repeatable. [default: pause]
+    /// What to do when disruption budgets still block the drain of a worker after --drain-timeout.
+    /// `pause` counts the worker as failed, so --on-failure applies. `skip` rolls the worker back
+    /// and upgrades the others. `force` deletes the pods that cannot be evicted. `w3=force` applies
+    /// only to the worker w3. Repeatable. [default: pause]
     #[arg(long, help_heading = "Policy", value_name = "[NODE=]WHAT")]
     on_blocked: Vec<BlockedWord>,
     /// The control planes that the cluster should have after the upgrade. List as many as it has

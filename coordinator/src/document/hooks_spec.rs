@@ -198,8 +198,8 @@ impl TryFrom<HookWords> for HookSpec {
             (Some(name), None) => Target::Name(checked_name(name)?),
             (None, Some(_)) if on.is_some() => {
                 return Err(ValueError(
-                    "a hook with a `url` cannot have `on`, because the coordinator calls every URL: \
-                     remove the field `on`"
+                    "a hook with a `url` cannot have `on`, because URLs are always called by the \
+                     coordinator: remove `on`"
                         .to_owned(),
                 ));
             }

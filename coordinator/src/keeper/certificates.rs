@@ -195,9 +195,10 @@ impl Keeper {
         if after_revocation > now_s.saturating_add(LONGEST_WAIT) {
             let revoked = clock(moment(after_revocation.unsigned_abs().saturating_mul(1000)));
             return Err(KeeperError::NotNow(format!(
-                "{subject} cannot get a new certificate yet: its old certificates were revoked at \
-                 {revoked}, which is in the future on the coordinator's clock. If the clock is wrong, \
-                 correct it. Otherwise wait until that time, or create a token for a different name"
+                "{subject} cannot get a new certificate yet: its certificates were revoked at {revoked}, \
+                 and the coordinator's clock shows an earlier time. If the clock is wrong, correct it. \
+                 Otherwise wait until the clock reaches the time of the revocation, or create a token for \
+                 a different name"
             )));
         }
         let from_s = now_s.max(after_revocation);

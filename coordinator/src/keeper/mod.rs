@@ -403,7 +403,8 @@ impl Keeper {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => {
-                    tracing::error!(%error, "could not start the upgrade to the next version of the path");
+                    tracing::error!(%error, "could not start the next plan of an upgrade over several \
+                        versions");
                     return;
                 }
             }

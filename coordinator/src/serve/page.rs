@@ -64,8 +64,8 @@ pub(super) struct CertificateFiles {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PageError {
     #[error(
-        "cannot listen on {address} for browsers: {source}; free this port, or set another page-listen and run \
-         `systemctl restart liftlock`"
+        "cannot listen on {address} for the web page: {source}; free this port, or change the setting \
+         `page-listen` and run `systemctl restart liftlock`"
     )]
     Listen { address: SocketAddr, source: io::Error },
     #[error(

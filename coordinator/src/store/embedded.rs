@@ -219,7 +219,7 @@ fn compare(folder: &Path, db: &sled::Db, witness: &Witness) -> Result<u64, Store
     let known = number(folder, db, COMMITS)?.unwrap_or(0);
     match witness.read().map_err(|error| corrupt(format!("{}: {error}", folder.join("witness").display())))? {
         None if known == 0 => Ok(0),
-        None => Err(corrupt("the file with its commit counter, \"witness\", is missing".to_owned())),
+        None => Err(corrupt("the file \"witness\", which counts its commits, is missing".to_owned())),
         Some(seen) if known == seen || known == seen + 1 => Ok(known),
         Some(seen) if known < seen => {
             Err(corrupt(format!("{} of {seen} stored changes cannot be read", seen - known)))

@@ -81,8 +81,8 @@ pub enum Work {
 impl Work {
     /// Returns the kind of rollback.
     ///
-    /// `undoes_finished` is true if the node has completed all its steps, or if the rollback runs
-    /// [`Share::rollback_steps`].
+    /// `undoes_finished` says whether the rollback undoes a finished upgrade. Pass true if the node
+    /// has completed all its steps, or if the rollback runs [`Share::rollback_steps`].
     ///
     /// `on_failure` is true if the plan's failure policy is to roll back the whole cluster.
     pub fn rollback(undoes_finished: bool, on_failure: bool) -> Self {

@@ -1,4 +1,4 @@
-//! Runs the simulation of one schedule to its end. The simulation includes the agents, a
+//! Simulates one upgrade with one schedule of faults. The simulation includes the agents, a
 //! coordinator, their network and an operator. All of them run in one thread and in virtual time.
 
 use std::collections::BTreeMap;

@@ -115,7 +115,7 @@ async fn next_node_waits_while_an_alert_fires() {
 
 // Invariant: HOLD-6
 #[tokio::test]
-async fn waiting_rollout_continues_if_an_edit_opens_its_maintenance_window() {
+async fn operator_can_start_a_waiting_rollout_by_changing_the_maintenance_window() {
     let fleet = small_fleet().await;
     // During the whole test, the first window stays closed and the second window stays open.
     let (shut, open) = (document(&window(2)), document(&window(-1)));

@@ -155,7 +155,7 @@ fn api_server_restart_does_not_delay_evictions_if_the_cluster_uses_kube_proxy() 
 }
 
 #[test]
-fn drain_does_not_wait_for_a_leader_if_leader_election_is_off() {
+fn drain_does_not_wait_for_controllers_that_run_without_leader_election() {
     let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     leased.meddle(|machine| {
         machine.stuck.insert("kube-scheduler".to_owned());

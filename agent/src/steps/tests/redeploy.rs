@@ -169,7 +169,7 @@ fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
     assert!(
-        why.contains("still runs the old operating system") && why.contains("`liftlock retry w1`"),
+        why.contains("the old operating system is still running") && why.contains("`liftlock retry w1`"),
         "{why}"
     );
     assert_eq!(leased.count("start `/usr/local"), 1);

@@ -191,8 +191,8 @@ impl Catalogue {
                 None => Err(flaw(
                     text,
                     release.span(),
-                    "this entry has no effect, because Liftlock never upgrades this etcd release to the \
-                     next minor version: remove the entry",
+                    "this entry has no effect, because Liftlock does not know how to upgrade this release \
+                     of etcd to a newer minor version: remove the entry",
                 )),
             }
         });

@@ -200,10 +200,10 @@ pub fn make_etcd_stop(
 /// Checks every gate at every stop on the way to a target. Returns each gate with its worst verdict
 /// and its findings.
 ///
-/// If a gate makes [`make_path`] refuse the path, that gate is closed in the result. The result can
-/// have more closed gates than `make_path` reports. This happens if a stop is impossible, for
-/// example because its release is not available. `make_path` then reports only why the stop is
-/// impossible, but this function also checks the gates at that stop.
+/// This function reports every closed gate that [`make_path`] reports, and sometimes more. This
+/// happens if a stop is impossible, for example because its release is not available. `make_path`
+/// then reports only why the stop is impossible, but this function also checks the gates at that
+/// stop.
 ///
 /// If `make_path` refuses the path before it checks a gate, the gate can have the verdict `Unknown`
 /// and no findings. This happens, for example, if no control plane has reported.

@@ -48,8 +48,9 @@ impl HookUrls {
             return Ok(());
         }
         Err(format!(
-            "the coordinator's configuration does not allow this URL at {}: add the URL, or its \
-             beginning, to the list `hook-urls` in /etc/liftlock/coordinator.toml and restart liftlock",
+            "the coordinator's configuration does not allow this URL, which starts with {}: add the URL \
+             or a prefix of it to the list `hook-urls` in /etc/liftlock/coordinator.toml and restart \
+             liftlock",
             origin(url)
         ))
     }

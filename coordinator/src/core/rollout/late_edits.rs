@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn file_edited_during_one_stop_is_still_reported_at_the_next_stop() {
+    fn edited_file_is_still_reported_in_the_upgrade_to_the_next_minor_version() {
         let mut report = cluster();
         let first = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "cp3", MANIFEST, "b", &["--controllers=*", "--v=4"]);

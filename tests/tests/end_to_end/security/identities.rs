@@ -144,7 +144,7 @@ async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
 
 // Invariant: ACCESS-11
 #[tokio::test]
-async fn agents_reconnect_after_a_backup_with_the_old_ca_is_restored() {
+async fn agents_reconnect_if_a_restore_brings_back_the_old_ca() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let (state, saved) = (format!("--state-dir={}", fleet.coordinator_state()), fleet.folder().join("saved"));
     run(&fleet, &["backup", "--output", saved.as_str(), &state]).await;

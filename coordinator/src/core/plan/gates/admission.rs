@@ -55,7 +55,9 @@ pub(super) static LONE_WEBHOOK: Gate = Gate {
     look: Look::Cluster(|situation, cluster| {
         let webhooks = match &cluster.findings.admission {
             None => return Vec::new(),
-            Some(Err(why)) => return vec![Finding::unknown("which webhooks run on a single node", why)],
+            Some(Err(why)) => {
+                return vec![Finding::unknown("which webhooks have all their pods on the same node", why)];
+            }
             Some(Ok(admission)) => &admission.lone_webhooks,
         };
         let drained = webhooks

@@ -145,7 +145,7 @@ impl Finding {
     }
 
     /// Creates a finding for a gate that could not be checked because of the error `cause`. If the
-    /// same error affects several gates, only the first gate's refusal explains the error.
+    /// same error affects several gates, the error is printed only once, with the first gate.
     fn because(message: String, cause: &str) -> Self {
         Self { node: None, message, unread: Some(cause.to_owned()), fatal: false }
     }
