@@ -157,10 +157,10 @@ impl Peer {
         if missing.is_empty() {
             return Ok(());
         }
-        let rights = if missing.len() == 1 { "right" } else { "rights" };
+        let noun = if missing.len() == 1 { "right" } else { "rights" };
         Err(format!(
-            "{} lacks the {rights} {}, which this action requires: ask an operator for a token with the \
-             missing {rights}",
+            "{} lacks the {noun} {}, which this action requires: ask an operator for a token with the \
+             missing {noun}",
             self.subject,
             Scope::Rights(missing)
         ))
