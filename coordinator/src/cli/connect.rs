@@ -159,7 +159,7 @@ fn not_connected(coordinator: &CoordinatorUrl, error: &DialError) -> CliError {
     let coordinator = coordinator.clone();
     match find_cause(error) {
         Some(rustls::Error::InvalidCertificate(reason)) => {
-            CliError::CoordinatorNotTrusted { coordinator, why: reason.to_string() }
+            CliError::CoordinatorNotTrusted { coordinator, why: reason.clone() }
         }
         _ => CliError::Unreachable { coordinator, why: causes(error) },
     }

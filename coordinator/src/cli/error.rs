@@ -9,6 +9,7 @@ use liftlock_proto::convert::MessageError;
 use liftlock_proto::enrollment::EnrollmentError;
 use liftlock_proto::join_token::JoinTokenError;
 
+use rustls::CertificateError;
 use tonic::{Code, Status};
 
 use crate::backup::BackupError;
@@ -99,18 +100,16 @@ pub enum CliError {
          token"
     )]
     Lost(String),
-    /// The coordinator's certificate is not trusted. Either the CA in the user's identity did not
-    /// issue it, or it is not valid for the coordinator's address.
+    /// The coordinator's certificate is not trusted.
     #[error(
-        "cannot trust the certificate of the coordinator at {coordinator} ({why}): give --coordinator URL with a host \
-         name that is listed under `names` in the coordinator's /etc/liftlock/coordinator.toml. If the coordinator has a \
-         new CA, run `liftlock login` again"
+        "cannot trust the certificate of the coordinator at {coordinator} ({why}): {}",
+        certificate_advice(why)
     )]
     CoordinatorNotTrusted {
         /// The address to which `liftlock` tried to connect.
         coordinator: CoordinatorUrl,
         /// Why the TLS library rejects the coordinator's certificate.
-        why: String,
+        why: CertificateError,
     },
     /// The identity's certificate has expired.
     #[error(
@@ -243,9 +242,43 @@ pub(crate) fn is_cut(status: &Status) -> bool {
     status.code() == Code::Unavailable || status.source().is_some()
 }
 
+/// Says what the user can do if the coordinator's certificate is rejected for this reason.
+fn certificate_advice(why: &CertificateError) -> &'static str {
+    match why {
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            "give --coordinator URL with one of the host names that the coordinator's \
+             /etc/liftlock/coordinator.toml lists under `names`"
+        }
+        CertificateError::Expired
+        | CertificateError::ExpiredContext { .. }
+        | CertificateError::NotValidYet
+        | CertificateError::NotValidYetContext { .. } => {
+            "check the clocks of your machine and of the coordinator. If both are right, restart the \
+             coordinator"
+        }
+        _ => {
+            "the certificate is not from the CA that you trust. If the coordinator has a new CA, run \
+             `liftlock login` with a new token. Otherwise check that the address is your coordinator's"
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advice_for_an_untrusted_coordinator_depends_on_the_cause() {
+        for (why, advice) in [
+            (CertificateError::NotValidForName, "give --coordinator URL"),
+            (CertificateError::NotValidYet, "check the clocks"),
+            (CertificateError::UnknownIssuer, "run `liftlock login`"),
+        ] {
+            let coordinator = "https://lift.example".parse().unwrap();
+            let text = CliError::CoordinatorNotTrusted { coordinator, why }.to_string();
+            assert!(text.contains(advice), "{text}");
+        }
+    }
 
     #[test]
     fn grpc_status_codes_map_to_documented_exit_codes() {

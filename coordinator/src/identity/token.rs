@@ -30,6 +30,10 @@ pub struct TokenRecord {
     pub scope: Scope,
     /// SHA-256 of the secret, lower-case hexadecimal.
     pub secret_sha256: String,
+    /// The SHA-256 fingerprint of the CA that the token tells its client to trust. `None` if an
+    /// older version of Liftlock created the token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_sha256: Option<String>,
     /// The time at which the token expires, in milliseconds since the Unix epoch.
     pub expires_at_ms: u64,
     /// SHA-256 of the public key that was certified with the token, in lower-case hexadecimal.
@@ -111,7 +115,7 @@ impl TokenRecord {
     ) -> (JoinToken, Self) {
         let digits = hex(&random);
         let (id, secret) = digits.split_at(8);
-        let token = JoinToken { id: id.to_owned(), secret: secret.to_owned(), ca_sha256 };
+        let token = JoinToken { id: id.to_owned(), secret: secret.to_owned(), ca_sha256: ca_sha256.clone() };
         let secret_sha256 = hex(&Sha256::digest(secret));
         let (scope, used_for, signed_by, created_by) = (Scope::Unset, None, None, None);
         (
@@ -120,6 +124,7 @@ impl TokenRecord {
                 subject,
                 scope,
                 secret_sha256,
+                ca_sha256: Some(ca_sha256),
                 expires_at_ms,
                 used_for,
                 signed_by,

@@ -183,6 +183,26 @@ impl Keeper {
         Ok(self.commit(&mut state, change)?)
     }
 
+    /// Revokes the unused tokens that were created before the CA was replaced. Such a token tells
+    /// its client to trust only the old CA, so the client can no longer connect.
+    pub fn revoke_tokens_of_old_ca(&self) {
+        let (mut state, mut change, now_ms) = (self.lock(), Change::default(), self.clock.unix_ms());
+        for (id, token) in &state.saved.tokens {
+            let has_old_ca = token.ca_sha256.as_ref().is_some_and(|ca| ca != self.authority.fingerprint());
+            if has_old_ca && token.is_spare(now_ms) {
+                let text =
+                    format!("revoked the join token of {}, because the CA was replaced", token.subject);
+                change.history.push(about(token, self.record(HistoryKind::TokenRevoked, text)));
+                change.tokens.insert(id.clone(), TokenRecord { revoked: true, ..token.clone() });
+            }
+        }
+        if !change.tokens.is_empty() {
+            // The coordinator must start even if its disk is full. `commit` logs the failure, and
+            // the next start revokes the tokens.
+            let _ = self.commit(&mut state, change);
+        }
+    }
+
     /// Revokes the unused tokens that `user` has created. Otherwise `user` could log in again with
     /// such a token. Exception: users who revoke their own certificates keep their tokens for the
     /// next login.

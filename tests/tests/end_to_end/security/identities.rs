@@ -142,6 +142,38 @@ async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
     client.list_nodes(ListNodesRequest::default()).await.unwrap_err();
 }
 
+#[tokio::test]
+async fn forced_ca_rotation_revokes_unused_tokens_and_tells_users_to_log_in_again() {
+    let mut fleet = Fleet::start(&Shape::new(1, 0)).await.unwrap();
+    let state = format!("--state-dir={}", fleet.coordinator_state());
+    let otto = log_in(&fleet, &["--operator", "otto"]).await;
+    fleet.token(&["--operator", "before"]).await.unwrap();
+    run(&fleet, &["ca", "rotate", &state]).await;
+    restart_coordinator(&mut fleet).await;
+    fleet.token(&["--operator", "during"]).await.unwrap();
+    assert!(revoked_tokens(&fleet).await.is_empty());
+
+    run(&fleet, &["ca", "finish", "--force", &state]).await;
+    fleet.kill_coordinator().unwrap();
+    fleet.start_coordinator().await.unwrap();
+    let refused = fleet.cli_as(&otto, &["nodes"]).await.unwrap();
+    refused.stderr.must_contain(&["run `liftlock login` with a new token"]);
+    fleet.token(&["--operator", "after"]).await.unwrap();
+    fleet.kill_coordinator().unwrap();
+    fleet.start_coordinator().await.unwrap();
+    assert_eq!(revoked_tokens(&fleet).await, ["before", "during"]);
+}
+
+/// The names of the nodes and users whose tokens are revoked, in alphabetical order.
+async fn revoked_tokens(fleet: &Fleet) -> Vec<String> {
+    let listed = run(fleet, &["token", "list", "-o", "json"]).await;
+    let tokens: Vec<serde_json::Value> = serde_json::from_str(&listed).unwrap();
+    let revoked = tokens.iter().filter(|token| token["revoked"] == true);
+    let mut names: Vec<String> = revoked.map(|token| token["name"].as_str().unwrap().to_owned()).collect();
+    names.sort();
+    names
+}
+
 // Invariant: ACCESS-11
 #[tokio::test]
 async fn agents_reconnect_if_a_restore_brings_back_the_old_ca() {
