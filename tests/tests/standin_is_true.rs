@@ -1,4 +1,5 @@
-//! Compares the stand-ins with transcripts of the real programs, recorded on a real cluster.
+//! Compares the stand-ins with transcripts of the real programs, recorded on a real cluster. Also
+//! compares the steps in the agent's tests with the steps that the coordinator plans.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
@@ -11,6 +12,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use camino::{Utf8Path, Utf8PathBuf};
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use liftlock::core::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE, under_lease};
+use liftlock_agent::twin::sequence::steps_of;
+use liftlock_proto::plan::{Policy, Role};
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_tests::scratch;
 use liftlock_tests::standin::cluster::{Cluster, Shape};
@@ -777,4 +781,14 @@ async fn fake_api_server_answers_the_coordinator_like_the_real_one() {
     same_answer(&account, "api/upgradeplans-status-unversioned").await;
     same_answer(&account, "api/upgradeplans-spec-refused").await;
     same_answer(&account, "api/upgradeplans-nodes-refused").await;
+}
+
+#[test]
+fn agent_is_tested_with_the_steps_that_the_coordinator_plans() {
+    let version = KubernetesVersion::new(1, 31, 2);
+    let accepted = [API_OUTAGE, DRAIN_ONLY_NODE].map(str::to_owned).to_vec();
+    let policy = Policy { accepted, drain_timeout_seconds: 600, ..Policy::default() };
+    for role in [Role::FirstControlPlane, Role::ControlPlane, Role::Worker] {
+        assert_eq!(steps_of(role, version), under_lease(role, version, &policy, None), "{role:?}");
+    }
 }

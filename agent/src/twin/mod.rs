@@ -48,6 +48,7 @@ mod objects;
 mod packages;
 pub mod redeploy;
 mod runtime;
+pub mod sequence;
 mod trees;
 mod world;
 

@@ -440,7 +440,7 @@ fn lease_is_stored_before_it_is_sent() {
 
 // Invariant: LEASE-2
 #[test]
-fn no_lease_is_granted_if_the_coordinator_has_a_full_disk() {
+fn no_lease_is_granted_while_the_coordinators_disk_is_full() {
     let coordinator = Coordinator::new();
     let mut agents = coordinator.connect_all();
     coordinator.apply();
@@ -453,6 +453,12 @@ fn no_lease_is_granted_if_the_coordinator_has_a_full_disk() {
     assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Pending);
     assert_eq!(coordinator.keeper.lock().saved.rollouts, before.rollouts);
     assert_has(&coordinator.reason(), &["make room"]);
+
+    let coordinator = coordinator.restarted();
+    let mut agents = coordinator.connect_all();
+    agents[0].prepared(&coordinator);
+    let tokens: Vec<_> = agents[0].grants().iter().map(|grant| grant.fencing_token).collect();
+    assert_eq!(tokens, [1], "the disk has room again");
 }
 
 // Invariant: LEASE-6

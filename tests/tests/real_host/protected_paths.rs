@@ -228,11 +228,8 @@ async fn protected_files_are_restored_with_all_their_properties() {
 }
 
 #[tokio::test]
+#[ignore = "only root can change the owner of a file; .ci/run runs this test"]
 async fn protected_file_gets_its_original_owner_back() {
-    if !rustix::process::geteuid().is_root() {
-        // Skip the test: only root can change the owner of a file.
-        return;
-    }
     let node = Sealed::new(everything).await;
     let (before, key) = (node.picture(), node.at("/etc/cni/root/.ssh/authorized_keys"));
     std::os::unix::fs::chown(&key, Some(1), Some(1)).unwrap();

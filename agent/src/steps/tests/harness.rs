@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::FencingToken;
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
@@ -21,6 +20,7 @@ use crate::host::Space;
 use crate::host::lease::Lease;
 use crate::redeploy::import::import;
 use crate::steps::{preparation, runner};
+pub(super) use crate::twin::sequence::{drain_step, drain_with, steps_of};
 use crate::twin::{Machine, Meanwhile, Outcome, Picture, Shape, Twin, redeploy};
 
 pub(super) const FROM: KubernetesVersion = KubernetesVersion::new(1, 30, 4);
@@ -87,53 +87,6 @@ pub(super) enum End {
 
 pub(super) fn shape(control_planes: usize, workers: usize) -> Shape {
     Shape { control_planes, workers, version: FROM, offered: TO }
-}
-
-/// The steps that a coordinator plans for this role.
-pub(super) fn steps_of(role: Role, version: KubernetesVersion) -> Vec<Step> {
-    let ignore_preflight_errors = Vec::new();
-    let control_plane = role.is_control_plane();
-    let upgrade = if role == Role::FirstControlPlane {
-        Step::KubeadmUpgradeApply { version, ignore_preflight_errors }
-    } else {
-        Step::KubeadmUpgradeNode { version, ignore_preflight_errors, role }
-    };
-    let mut steps = Vec::new();
-    if control_plane {
-        steps.extend([Step::EtcdQuorumGate { allow_api_outage: true }, Step::EtcdSnapshot {}]);
-    }
-    steps.extend([
-        Step::BackUpNode { role },
-        Step::SealProtectedPaths {},
-        Step::InstallKubeadm { version },
-        upgrade,
-    ]);
-    if control_plane {
-        steps.push(Step::VerifyControlPlane { version });
-    }
-    steps.extend([
-        drain_step(),
-        Step::InstallKubelet { version },
-        Step::RestartKubelet { version },
-        Step::VerifyNode { version },
-        Step::RestoreSchedulability {},
-        Step::VerifyProtectedPaths {},
-    ]);
-    steps
-}
-
-pub(super) fn drain_step() -> Step {
-    drain_with(OnBlocked::Pause)
-}
-
-pub(super) fn drain_with(on_blocked: OnBlocked) -> Step {
-    Step::Drain {
-        timeout_seconds: 600,
-        delete_unmanaged_pods: false,
-        delete_empty_dir_data: false,
-        allow_only_schedulable_node: true,
-        on_blocked,
-    }
 }
 
 /// Returns one simulated node of each kind. Each node is ready to run the steps of its lease.

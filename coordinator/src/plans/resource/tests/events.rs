@@ -6,7 +6,7 @@ use super::conflicts::{autumn, follower};
 use super::*;
 
 #[tokio::test]
-async fn upgradeplan_object_gets_only_one_kubernetes_event_while_its_state_stays_the_same() {
+async fn each_change_of_state_creates_one_kubernetes_event() {
     let server = ApiServer::start(vec![autumn()]).await;
     let mut follower = follower(&server);
     for _ in 0..3 {
@@ -28,8 +28,18 @@ async fn upgradeplan_object_gets_only_one_kubernetes_event_while_its_state_stays
     // no event, because the reason of the `Ready` condition is unchanged.
     server.state().write("autumn", |object| object["metadata"]["generation"] = json!(4));
     follower.look().await;
-    let state = server.state();
-    assert_eq!((state.writes(), state.events.len()), (2, 1));
+    assert_eq!(server.state().writes(), 2);
+    assert_eq!(server.state().events.len(), 1);
+
+    server.state().write("autumn", |object| {
+        object["metadata"]["generation"] = json!(5);
+        object["spec"]["toVersion"] = json!("newest");
+    });
+    for _ in 0..3 {
+        follower.look().await;
+    }
+    let reasons: Vec<_> = server.state().events.iter().map(|event| event["reason"].clone()).collect();
+    assert_eq!(reasons, ["NoControlPlane", "Unreadable"]);
 }
 
 // Invariant: PLAN-5
