@@ -41,9 +41,9 @@ impl TryFrom<BTreeMap<String, Words>> for HookCommands {
 
     fn try_from(words: BTreeMap<String, Words>) -> Result<Self, String> {
         for (name, Words { command }) in &words {
-            check_name(name).map_err(|why| format!("[hooks.{name}] {why}"))?;
+            check_name(name).map_err(|why| why.to_string())?;
             let program = command.first().map(String::as_str).unwrap_or_default();
-            clean(program).map_err(|why| format!("[hooks.{name}] command: the program {program:?} {why}"))?;
+            clean(program).map_err(|why| format!("[hooks.{name}] command: {why}"))?;
             // A hook is started through `env`. If the program's path contained `=`, `env` would
             // treat the path as a variable assignment.
             if program.contains('=') {
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(hooks.get("lb-out").unwrap(), &["/usr/local/sbin/lb", "--out; true"]);
         for (text, part) in [
             ("[x]\ncommand = ['lb']", "absolute"),
-            ("[x]\ncommand = []", "the program \"\""),
+            ("[x]\ncommand = []", "[hooks.x] command: \"\" is not an absolute path"),
             ("[x]\ncommand = ['/a/../b']", "`..`"),
             ("[x]\ncommand = ['/a=b']", "has a `=`"),
             ("[X]\ncommand = ['/a']", "is not a hook name"),

@@ -13,20 +13,19 @@ pub const LONGEST_NAME: u32 = 63;
 /// The pattern of a hook's name.
 pub const NAME_PATTERN: &str = "^[a-z0-9-]+$";
 
-/// The error for an invalid hook name. Its message starts with "is not a hook name", so the caller
-/// must print the invalid name in front of it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("is not a hook name: write up to {LONGEST_NAME} lower-case letters, digits and dashes")]
-pub struct NoHookName;
+/// The error for an invalid hook name. It contains this name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a hook name: write up to {LONGEST_NAME} lower-case letters, digits and dashes")]
+pub struct InvalidHookName(String);
 
 /// Checks the name of a hook.
 ///
 /// # Errors
 /// If the name is empty, longer than [`LONGEST_NAME`], or does not match [`NAME_PATTERN`].
-pub fn check_name(name: &str) -> Result<(), NoHookName> {
+pub fn check_name(name: &str) -> Result<(), InvalidHookName> {
     let fine = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let short = u32::try_from(name.len()).is_ok_and(|length| (1..=LONGEST_NAME).contains(&length));
-    if short && name.bytes().all(fine) { Ok(()) } else { Err(NoHookName) }
+    if short && name.bytes().all(fine) { Ok(()) } else { Err(InvalidHookName(name.to_owned())) }
 }
 
 /// The hooks that each node calls before and after its upgrade. The hooks in each list are called
@@ -79,7 +78,7 @@ mod tests {
         assert!(["a", "load-balancer-out", "7", "-", &longest].iter().all(|name| check_name(name).is_ok()));
         let longer = "x".repeat(64);
         for name in ["", "A", "a_b", "a.b", "ä", "a b", "../a", &longer] {
-            assert_eq!(check_name(name), Err(NoHookName), "{name}");
+            assert_eq!(check_name(name), Err(InvalidHookName(name.to_owned())), "{name}");
         }
     }
 }

@@ -54,7 +54,7 @@ impl Default for Addons {
 
 fn directory<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Utf8PathBuf, D::Error> {
     let path = String::deserialize(deserializer)?;
-    clean(&path).map_err(|why| D::Error::custom(format!("the directory {path:?} {why}")))
+    clean(&path).map_err(D::Error::custom)
 }
 
 /// Whether objects of this kind stay in the cluster after they are removed from the manifests.

@@ -59,7 +59,7 @@ impl Set {
                 Err(why) => return Ok(Err(why)),
             }
         }
-        Ok(Self::of(name, &files, addons.take_over).map_err(|why| format!("{folder}/{why}")))
+        Ok(Self::of(&folder, &files, addons.take_over))
     }
 
     /// Reads the add-ons for a Kubernetes version. Prefers the add-on set for exactly this version,
@@ -77,9 +77,9 @@ impl Set {
         }
     }
 
-    /// Creates an add-on set from files. `files` contains the name and the content of each file,
-    /// sorted by name.
-    fn of(name: &str, files: &[(String, String)], take_over: bool) -> Trusted {
+    /// Creates an add-on set from the files of a folder. `files` contains the name and the content
+    /// of each file, sorted by name.
+    fn of(folder: &Utf8Path, files: &[(String, String)], take_over: bool) -> Trusted {
         let mut digest = Sha256::new();
         // `take_over` changes how objects are applied, so it is part of the digest.
         digest.update([u8::from(take_over)]);
@@ -89,31 +89,33 @@ impl Set {
                 digest.update((part.len() as u64).to_le_bytes());
                 digest.update(part);
             }
-            manifests.extend(manifest::parse(file, text)?);
+            manifests.extend(manifest::parse(file, text).map_err(|why| format!("{folder}/{why}"))?);
         }
         let mut seen = BTreeMap::new();
         for manifest in &manifests {
             if let Some(earlier) = seen.insert(&manifest.name, &manifest.file) {
                 return Err(format!(
-                    "{}: the {} is also in {earlier}; remove it from one of these files",
+                    "{folder}/{}: the {} is also in {earlier}; remove it from one of these files",
                     manifest.file, manifest.name
                 ));
             }
         }
         if manifests.is_empty() {
-            return Err(": this folder contains no objects, so Liftlock would delete every add-on that it \
-                applied earlier. To keep the add-ons, put their manifests into this folder. To leave them \
-                unchanged, remove the folder"
-                .to_owned());
+            return Err(format!(
+                "the folder {folder} contains no objects, so Liftlock would delete every add-on that it \
+                 applied earlier. To keep the add-ons, put their manifests into this folder. To leave them \
+                 unchanged, remove the folder"
+            ));
         }
         if manifests.len() > MOST {
             return Err(format!(
-                ": this folder contains {} objects, but only {MOST} are allowed; remove some of them",
+                "the folder {folder} contains {} objects, but only {MOST} are allowed; remove some of them",
                 manifests.len()
             ));
         }
         manifests.sort_by_key(|manifest| order::rank(&manifest.name.kind));
-        Ok(Self { name: name.to_owned(), digest: format!("{:x}", digest.finalize()), take_over, manifests })
+        let name = folder.file_name().unwrap_or_default().to_owned();
+        Ok(Self { name, digest: format!("{:x}", digest.finalize()), take_over, manifests })
     }
 
     /// The names of all objects in this set.
@@ -185,7 +187,7 @@ mod tests {
     fn set(files: &[(&str, &str)], take_over: bool) -> Trusted {
         let files: Vec<(String, String)> =
             files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
-        Set::of("v1.20.2", &files, take_over)
+        Set::of("/addons/v1.20.2".into(), &files, take_over)
     }
 
     #[test]
@@ -219,6 +221,7 @@ mod tests {
         let twice = set(&[("a.yaml", MAP), ("b.yaml", MAP)], false).unwrap_err();
         assert!(twice.contains("ConfigMap x/a is also in a.yaml"), "{twice}");
         let none = set(&[("a.yaml", "# nothing\n")], false).unwrap_err();
+        assert!(none.starts_with("the folder /addons/v1.20.2 contains no objects"), "{none}");
         assert!(none.contains("would delete every add-on"), "{none}");
     }
 

@@ -2,21 +2,34 @@
 
 use camino::Utf8PathBuf;
 
+/// The reason why a path is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidPath {
+    #[error("{0:?} is not an absolute path: write the whole path, starting with /")]
+    Relative(String),
+    #[error("the path {0:?} contains control characters: remove them")]
+    ControlCharacters(String),
+    #[error("the root folder / is not allowed here")]
+    Root,
+    #[error("the path {0:?} has a part that is empty, `.` or `..`: write the path without this part")]
+    Indirect(String),
+}
+
 /// Checks that a path is absolute, is not `/`, and has no control characters. No component of the
 /// path may be empty, `.` or `..`. Removes a slash at the end.
-pub(crate) fn clean(path: &str) -> Result<Utf8PathBuf, &'static str> {
+pub(crate) fn clean(path: &str) -> Result<Utf8PathBuf, InvalidPath> {
     if !path.starts_with('/') {
-        return Err("is not an absolute path");
+        return Err(InvalidPath::Relative(path.to_owned()));
     }
     if path.chars().any(char::is_control) {
-        return Err("contains control characters");
+        return Err(InvalidPath::ControlCharacters(path.to_owned()));
     }
     let parts: Vec<&str> = path.strip_suffix('/').unwrap_or(path).split('/').skip(1).collect();
     if parts.is_empty() {
-        return Err("is the root folder, which is not allowed here");
+        return Err(InvalidPath::Root);
     }
     if parts.iter().any(|part| matches!(*part, "" | "." | "..")) {
-        return Err("has a part that is empty, `.` or `..`");
+        return Err(InvalidPath::Indirect(path.to_owned()));
     }
     Ok(format!("/{}", parts.join("/")).into())
 }

@@ -40,8 +40,7 @@ pub struct PackageSettings {
 
 fn absolute<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Utf8PathBuf>, D::Error> {
     let path = String::deserialize(from)?;
-    let refuse = |why: &str| serde::de::Error::custom(format!("the directory {path:?} {why}"));
-    clean(&path).map(Some).map_err(refuse)
+    clean(&path).map(Some).map_err(serde::de::Error::custom)
 }
 
 /// Manages the packages of this node with the configured or detected package manager.

@@ -213,7 +213,7 @@ fn parse(file: &str, content: &[u8]) -> Result<Vec<Rule>, String> {
             Some((word, path)) if !line.starts_with('/') => (class(word).map_err(refuse)?, path.trim_start()),
             _ => (Class::Sealed, line),
         };
-        let path = clean(path).map_err(|why| refuse(format!("{path:?} {why}")))?;
+        let path = clean(path).map_err(|why| refuse(why.to_string()))?;
         rules.push(Rule { path, class, source });
     }
     Ok(rules)
@@ -300,7 +300,7 @@ mod tests {
     fn error_for_an_invalid_protection_rule_names_its_file_and_line() {
         for (line, why) in [
             ("srv/x", "is not an absolute path"),
-            ("/", "is the root folder"),
+            ("/", "the root folder / is not allowed"),
             ("/srv/../etc", "`..`"),
             ("/srv/./x", "`.`"),
             ("/srv//x", "a part that is empty"),

@@ -61,7 +61,7 @@ impl TryFrom<Words> for Replacement {
     type Error = String;
 
     fn try_from(words: Words) -> Result<Self, String> {
-        let path = |what: &str, path: &str| clean(path).map_err(|why| format!("{what} {path:?} {why}"));
+        let path = |key: &str, path: &str| clean(path).map_err(|why| format!("in `{key}`, {why}"));
         let limit = |limit: Option<SignedDuration>, usual: Duration| {
             let limit = limit.map_or(Ok(usual), Duration::try_from).ok().filter(|limit| !limit.is_zero());
             limit.ok_or_else(|| {
@@ -69,15 +69,11 @@ impl TryFrom<Words> for Replacement {
                     .to_owned()
             })
         };
-        path("the command", words.command.first().map(String::as_str).unwrap_or_default())?;
+        path("command", words.command.first().map(String::as_str).unwrap_or_default())?;
         Ok(Self {
-            store: path("the folder `store`", &words.store)?,
-            keeps: words
-                .keeps
-                .iter()
-                .map(|kept| path("in `keeps`, the path", kept))
-                .collect::<Result<_, _>>()?,
-            key_file: words.key_file.map(|file| path("`key-file`", &file)).transpose()?,
+            store: path("store", &words.store)?,
+            keeps: words.keeps.iter().map(|kept| path("keeps", kept)).collect::<Result<_, _>>()?,
+            key_file: words.key_file.map(|file| path("key-file", &file)).transpose()?,
             limits: Limits {
                 time: limit(words.time_limit, TIME)?,
                 silence: limit(words.silence_limit, SILENCE)?,

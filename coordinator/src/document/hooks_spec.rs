@@ -222,7 +222,7 @@ fn checked_name(name: String) -> Result<String, ValueError> {
     match check_name(&name) {
         Ok(()) => Ok(name),
         Err(why) => Err(ValueError(format!(
-            "\"{name}\" {why}; use the name of a [hooks.NAME] section in coordinator.toml or agent.toml"
+            "{why}; use the name of a [hooks.NAME] section in coordinator.toml or agent.toml"
         ))),
     }
 }

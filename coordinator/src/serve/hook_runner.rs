@@ -142,7 +142,8 @@ impl HookTargets {
             return Err(format!("refusing to use the [hooks] in this file: {why}"));
         }
         for (name, target) in &self.0 {
-            target.check(name).map_err(|why| format!("[hooks.{name}] {why}"))?;
+            check_name(name).map_err(|why| why.to_string())?;
+            target.check().map_err(|why| format!("[hooks.{name}] {why}"))?;
         }
         Ok(self)
     }
@@ -189,8 +190,7 @@ impl Hooks {
 }
 
 impl HookTarget {
-    fn check(&self, name: &str) -> Result<(), String> {
-        check_name(name).map_err(|why| why.to_string())?;
+    fn check(&self) -> Result<(), String> {
         match (&self.command, &self.url) {
             (Some(argv), None) => {
                 if self.bearer_token_file.is_some() || self.ca_file.is_some() {
