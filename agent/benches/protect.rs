@@ -46,7 +46,7 @@ fn main() -> Result<()> {
     let (mut first, manifest) = (best(|| look(None))?, look(None)?);
     let seen = manifest.entries().filter(|(_, entry)| matches!(entry.kind, Kind::File { .. })).count();
     anyhow::ensure!(seen == files, "the survey found {seen} of {files} files");
-    // The two measurements alternate, so that other load on the machine affects both.
+    // Alternate the two measurements, so that background load on the machine affects both.
     let mut hashed = Duration::MAX;
     for threads in [1, 2, 4, 8, 16] {
         hashed = hashed.min(best(|| hash_all(&paths, threads))?);

@@ -41,8 +41,8 @@ pub struct Certificate {
 pub async fn leaves(host: &Host) -> HostResult<Vec<Certificate>> {
     let folder = control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?;
     let kubernetes = Utf8Path::new("/etc/kubernetes");
-    // Recognize a control plane by this file and not by admin.conf, because operators copy
-    // admin.conf to other machines and forget it there.
+    // Use controller-manager.conf to recognize a control plane. admin.conf is not reliable, because
+    // operators often leave copies of it on other machines.
     let control_plane = host.files.exists(&host.layout.at("/etc/kubernetes/controller-manager.conf")).await?;
     let mut found = Vec::new();
     for (authority, made) in AUTHORITIES {

@@ -47,5 +47,5 @@ fn hashes(pem: &[u8]) -> Result<Vec<String>, String> {
         let parsed = certificate.parse_x509().map_err(|error| error.to_string())?;
         hashes.push(format!("sha256:{:x}", Sha256::digest(parsed.public_key().raw)));
     }
-    if hashes.is_empty() { Err("it contains no certificate".to_owned()) } else { Ok(hashes) }
+    if hashes.is_empty() { Err("the file contains no certificate".to_owned()) } else { Ok(hashes) }
 }

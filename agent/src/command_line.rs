@@ -69,7 +69,7 @@ pub enum Verb {
     Redeploy(RedeployVerb),
     /// Writes the manual pages.
     Man {
-        /// The folder for the pages. It is created if it is missing.
+        /// The folder for the manual pages. The folder is created if it does not exist.
         #[arg(long, value_name = "DIR", default_value = ".")]
         dir: Utf8PathBuf,
     },

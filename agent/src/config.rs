@@ -190,8 +190,8 @@ impl Config {
         self.settings.node.as_ref()
     }
 
-    /// The node's name. The configured name takes precedence, then the kubelet's node name, then
-    /// the host name. The host name is converted to lower case, as kubeadm does.
+    /// The node's name: the configured name if there is one, else the kubelet's node name, else the
+    /// host name. Like kubeadm, this converts the host name to lower case.
     pub fn node_name(&self, disk: &dyn Disk) -> Result<NodeName, ConfigError> {
         let known = self.node().cloned().or_else(|| own_node::of_kubelet(disk, &self.layout()));
         if let Some(node) = known {

@@ -24,8 +24,9 @@ const WITNESSES: [(&str, &str, &str); 2] = [
 /// The absolute path of this node's certificate folder. On a simulated node, the path is not
 /// prefixed with the node's root folder.
 ///
-/// On a worker, returns kubeadm's default folder, even if the kubelet's CA is elsewhere. `kubeadm
-/// reset` will empty the returned folder, and any other folder might contain files that must stay.
+/// On a worker, this is always kubeadm's default folder, even if the kubelet's CA is elsewhere.
+/// Another folder would be unsafe: `kubeadm reset` empties the returned folder, and could then
+/// delete files that must stay.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in WITNESSES {
         let pod = manifest(files, layout, pod).await?;

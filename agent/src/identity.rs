@@ -65,7 +65,7 @@ pub struct Enrolled {
     pub identity: Identity,
     /// The coordinator that issued the certificate.
     pub coordinator: CoordinatorUrl,
-    /// The node that the certificate names.
+    /// The node name in the certificate.
     pub node: NodeName,
     /// The time at which the agent requests a new certificate, in milliseconds since the Unix
     /// epoch. This is halfway through the validity of the current certificate, or earlier.
@@ -186,7 +186,8 @@ impl IdentityStore {
             return Err(self.unusable(why));
         }
         self.disk.create_folder(&self.folder).map_err(io_error("create", &self.folder))?;
-        // Remove the old certificate first, so that it is never next to a new key.
+        // Remove the old certificate first, so that the folder never has a new key together with
+        // the old certificate.
         let certificate = self.folder.join(CERTIFICATE);
         self.disk.remove(&certificate).map_err(io_error("remove", &certificate))?;
         self.write(KEY, &enrolled.identity.key_pem)?;
@@ -212,7 +213,7 @@ impl IdentityStore {
         let new = self.with_its_key(identity, &old.coordinator)?.map_err(IdentityError::Renewal)?;
         if new.node != old.node {
             return Err(IdentityError::Renewal(format!(
-                "it is for node {}, but this is node {}",
+                "the certificate is for node {}, but this is node {}",
                 new.node, old.node
             )));
         }

@@ -62,16 +62,17 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Runs `work` on a single-threaded runtime. Separate threads are started only for engines that run
-/// steps, for answering the coordinator's questions, and for blocking calls. These threads end when
-/// they have no more work. A permanent pool of threads would waste memory, because a node's agent
-/// is idle nearly all of the time.
+/// Runs `work` on a single-threaded runtime.
+///
+/// Extra threads are started only to run steps, to answer the coordinator's questions, and for
+/// blocking calls. These threads end when they have no more work. A permanent thread pool would
+/// waste memory, because the agent is nearly always idle.
 fn with_runtime(work: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the agent's event loop")?;
     let result = runtime.block_on(work);
-    // An engine may still be running a step. The shutdown interrupts this step as a crash would.
-    // After a restart, the agent uses the journal to resume the step.
+    // The agent may still be running a step. The shutdown interrupts the step, just like a crash.
+    // After a restart, the agent resumes the step from the journal.
     runtime.shutdown_background();
     result
 }
@@ -148,9 +149,8 @@ impl Start {
             || Ok::<_, anyhow::Error>(self.disk.read(&self.token_file).with_context(unreadable)?.is_some());
         let mut enrolled = match self.store.load()? {
             Some(enrolled) if clock.unix_ms() < enrolled.ends_at_ms || !token_is_there()? => enrolled,
-            // Enrolment may fail, because the token file may still hold the token that was already
-            // used. The agent then keeps its expired certificate and asks the coordinator for a new
-            // one. That request needs no token.
+            // Enrolment may fail, because the token in the file may be used up. The agent then
+            // keeps its expired certificate and tries to renew it. A renewal needs no token.
             Some(expired) => self.enroll(transport, clock).await.unwrap_or_else(|error| {
                 let error = format!("{error:#}");
                 tracing::warn!(
@@ -166,9 +166,10 @@ impl Start {
             && *node != enrolled.node
         {
             bail!(
-                "the agent's configuration has the node name {node}, but the agent's certificate is for {}: correct \
-                 the name in the configuration, or enrol this node again. To enrol it, run `liftlock token create \
-                 --nodes {node}` on the coordinator's machine, then run the printed command here",
+                "the node name in the agent's configuration is {node}, but the agent's certificate is for \
+                 {}. Correct the name in the configuration, or enrol this node again. To enrol it, run \
+                 `liftlock token create --nodes {node}` on the coordinator's machine, then run the \
+                 printed command here",
                 enrolled.node
             );
         }
@@ -377,7 +378,10 @@ async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args:
     let layout = start.config.layout();
     let said = store.map(|store| layout.at(store.as_str()));
     let Some(store) = said.or_else(|| Some(start.config.redeploy()?.store(&layout))) else {
-        tracing::info!("no saved files to restore: the configuration has no `store` in [redeploy]");
+        tracing::info!(
+            "no saved files to restore: `store` is not set in the [redeploy] section of the \
+            configuration"
+        );
         return Ok(());
     };
     let node = start.config.node_name(start.disk.as_ref())?;

@@ -25,7 +25,8 @@ pub struct Source {
     pub contact: Arc<ConnectionStatus>,
 }
 
-/// Serves the metrics at this address. If the agent has a network half, that half opens the port.
+/// Serves the metrics at `address`. If the agent has a separate network process (the network half),
+/// that process opens the port.
 pub async fn serve(address: SocketAddr, source: Source, relay: Option<Relay>) {
     let source = Arc::new(source);
     let text = move || {

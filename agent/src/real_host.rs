@@ -43,9 +43,9 @@ pub struct RealConfig {
     pub packages: PackageSettings,
 }
 
-/// Builds the [`Host`] through which the agent accesses a real or a simulated node. The host reads
-/// nothing until one of its methods is called. The paths of the root folder and the state folder
-/// must be absolute, because other paths are compared with them.
+/// Builds the [`Host`], the agent's interface to a real or simulated node. Building it reads
+/// nothing from the node. The root folder and the state folder must be absolute paths, because
+/// other paths are compared with them.
 pub fn host(config: &RealConfig) -> HostResult<Host> {
     let layout = config.layout.clone();
     for folder in [&layout.root, &layout.state_dir] {

@@ -56,7 +56,8 @@ impl TryFrom<Words> for Signing {
         }
         if !(1..=keys.len()).contains(&required) {
             return Err(format!(
-                "`required` is {required}, but it must be from 1 to {}, the number of different keys in `keys`",
+                "`required` is {required}, but it must be between 1 and {} (the number of distinct keys \
+                 in `keys`)",
                 keys.len()
             ));
         }
@@ -95,7 +96,7 @@ mod tests {
                 format!("keys = ['{key}', '~/.ssh/id_ed25519.pub']"),
                 "key 2 in `keys`: it is not an SSH public key",
             ),
-            (format!("keys = ['{key} alice', '{key} bob']\nrequired = 2"), "from 1 to 1"),
+            (format!("keys = ['{key} alice', '{key} bob']\nrequired = 2"), "between 1 and 1"),
             (format!("keys = ['{key}']\nrequired = 0"), "`required` is 0"),
             (format!("keys = ['{key}']\ncluster-ca = ['abc']"), "not the hash of a CA"),
         ] {

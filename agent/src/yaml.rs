@@ -33,7 +33,7 @@ fn text(content: &[u8]) -> Result<&str, String> {
     let is_utf_16 =
         matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=u8::MAX, ..] | [1..=u8::MAX, 0, ..]);
     if is_utf_16 {
-        return Err("it is UTF-16 text; save it as UTF-8".to_owned());
+        return Err("the file is UTF-16 text; save it as UTF-8".to_owned());
     }
     match std::str::from_utf8(content) {
         Ok(text) => Ok(text.strip_prefix('\u{feff}').unwrap_or(text)),
@@ -87,7 +87,7 @@ mod tests {
             utf_16(&[], u16::to_le_bytes),
             utf_16(&[], u16::to_be_bytes),
         ] {
-            assert_eq!(why(&content), format!("{PATH}: it is UTF-16 text; save it as UTF-8"));
+            assert_eq!(why(&content), format!("{PATH}: the file is UTF-16 text; save it as UTF-8"));
         }
         assert_eq!(
             why(b"a: 1\nb: \xe4\n"),
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_yaml_key_gets_its_last_value() {
+    fn last_value_is_used_if_a_yaml_key_appears_twice() {
         #[derive(serde::Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Settings {

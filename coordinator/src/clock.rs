@@ -1,4 +1,5 @@
-//! The source of the current time. The core reads no clock: its callers pass the time.
+//! The source of the current time. The `core` module never reads a clock. It gets the time as an
+//! argument.
 
 use std::sync::LazyLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};

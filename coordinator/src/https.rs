@@ -25,8 +25,8 @@ use crate::identity::files::{self, FileError};
 /// The maximum number of bytes to read from an HTTP error response.
 const MAX_ANSWER: usize = 4096;
 
-/// The minimum length of a secret, in characters. A shorter part of a URL is not treated as a
-/// secret, so it may appear in error messages.
+/// A segment of a URL's path or query counts as a secret only if it has at least this many
+/// characters. Shorter segments may appear in error messages.
 const SECRET: usize = 6;
 
 /// The maximum number of characters that are shown from the first line of an answer.
@@ -98,7 +98,7 @@ fn authorities(file: &Path) -> Result<RootCertStore, HttpsError> {
     let text = files::read(file)?.ok_or_else(|| HttpsError::NoFile(file.to_owned()))?;
     let roots = roots(text.as_bytes()).map_err(failed)?;
     if roots.is_empty() {
-        Err(failed("it contains no certificate in PEM format".to_owned()))
+        Err(failed("the file contains no certificate in PEM format".to_owned()))
     } else {
         Ok(roots)
     }
@@ -131,9 +131,9 @@ pub(crate) async fn exchange(
     tokio::time::timeout(limit, exchange).await.map_err(|_| HttpsError::Slow(limit))?
 }
 
-/// Sends a request. Returns `None` if the server answers with a 2xx status. Otherwise returns the
-/// status and the start of the answer's first line. Any secret from the request is replaced with
-/// `…` in this text.
+/// Sends a request. Returns `None` if the response has a 2xx status. Otherwise returns the status
+/// and the first line of the body, shortened if necessary. In this line, any secret from the
+/// request is replaced with `…`.
 pub(crate) async fn refusal(
     client: &HttpsClient,
     request: Request<String>,

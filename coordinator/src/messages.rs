@@ -67,9 +67,9 @@ pub fn gate((gate, verdict, findings): (&Gate, Verdict, Vec<String>)) -> v1::Gat
     }
 }
 
-/// Converts a rollout to the gRPC message that operators receive. `obstacle` is the reason why the
-/// rollout cannot continue now. `obstacle` is `None` if the rollout only waits for the end of a
-/// lease or for an operator's command.
+/// Converts a rollout to the gRPC message for operators. `obstacle` says why the rollout cannot
+/// continue now. It is `None` if the rollout is just waiting for a lease to end or for an
+/// operator's command.
 pub fn rollout(
     rollout: &Rollout,
     live: &dyn Fn(&NodeName, Option<Lease>) -> Live,
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn shortened_forecast_still_lists_a_refused_drain() {
+    fn refused_drain_is_kept_when_a_long_forecast_is_truncated() {
         let finding = |number: usize, what| Finding {
             node: "w1".parse().unwrap(),
             to_version: "v1.31.2".parse().unwrap(),

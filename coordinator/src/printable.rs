@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-/// The text as one line. Characters that control a terminal, look like a line break or disguise
-/// other text are written as escapes such as `\u{1b}`.
+/// Returns the text as one safe line. A character is escaped (such as `\u{1b}`) if it controls a
+/// terminal, looks like a line break, or disguises other text.
 pub fn line(text: &str) -> Cow<'_, str> {
     but_for(text, &[])
 }

@@ -1,10 +1,11 @@
 //! Tests that an acknowledged commit survives if the power fails or the process is killed.
 //!
-//! The tests do not really cut the power. A child process makes commits and acknowledges each of
-//! them. The test traces all threads of the child with ptrace. At each acknowledgement, every file
-//! of the store must have been synced since it was last written. Another test uses a store that
-//! calls only sled's `flush` and never fsync. That test shows that the trace detects the missing
-//! fsync.
+//! The tests do not really cut the power. Instead, a child process makes commits and acknowledges
+//! each one, while ptrace traces all its threads. At each acknowledgement, no file of the store may
+//! have unsynced writes.
+//!
+//! Another test proves that the trace detects a missing fsync. It uses a store that calls only
+//! sled's `flush`.
 
 #![allow(
     clippy::unwrap_used,
@@ -29,8 +30,8 @@ use nix::sys::signal::{SigSet, Signal, raise};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-/// The environment variable that tells the child process which kind of test it runs, and in which
-/// folder: `<kind>:<folder>`.
+/// This environment variable tells the child process which kind of test to run, and in which
+/// folder. Its format is `<kind>:<folder>`.
 const ORDER: &str = "LIFTLOCK_DURABILITY_CHILD";
 const COMMITS: u32 = 50;
 
@@ -183,8 +184,8 @@ struct Trace {
     acknowledgements: u32,
     /// All files of the store that were written.
     written: BTreeSet<String>,
-    /// For each file of the store: how many commits were acknowledged before the file was synced.
-    /// Files with a count of 0 are left out.
+    /// For each file of the store, the number of commits that were acknowledged while the file had
+    /// unsynced writes. Files with a count of 0 are left out.
     unsynced: BTreeMap<String, u32>,
     dirty: BTreeSet<String>,
 }

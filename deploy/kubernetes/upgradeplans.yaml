@@ -395,8 +395,8 @@ spec:
                     type: string
                   redeploy:
                     description: |-
-                      Replace the whole operating system of each host, but keep the protected paths. The host's
-                      /etc/liftlock/agent.toml sets the command that does this.
+                      Replace the whole operating system of each host, but keep the protected paths. The command
+                      for this is configured in each host's /etc/liftlock/agent.toml.
                     type: boolean
                   workersSkipStops:
                     description: |-
@@ -408,8 +408,8 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               toVersion:
                 description: |-
-                  The version to upgrade to, such as v1.36.2. An upgrade over several minor versions goes
-                  through each of them in turn.
+                  The version to upgrade to, such as v1.36.2. If it is several minor versions ahead, the
+                  cluster is upgraded one minor version at a time.
                 pattern: ^v?1\.(0|[1-9][0-9]*)\.(0|[1-9][0-9]*)$
                 type: string
               windows:
@@ -495,10 +495,10 @@ spec:
                     x-kubernetes-int-or-string: true
                   maxUnavailable:
                     description: |-
-                      How many workers of a pool may be unavailable at once, such as 2 or "20%". A percentage
-                      refers to the pool's size. The result is rounded down, but is at least one worker. A worker
-                      also counts as unavailable if it failed, is not Ready or was cordoned by someone other than
-                      Liftlock. Workers are upgraded zone by zone.
+                      How many workers of a pool may be unavailable at once: a number such as 2, or a percentage
+                      of the pool such as "20%". A percentage is rounded down, but allows at least one worker.
+                      Workers that have failed, are not Ready or were cordoned outside Liftlock also count as
+                      unavailable. Workers are upgraded zone by zone.
                     maximum: 4294967295
                     minimum: 1
                     pattern: ^([1-9]|[1-9][0-9]|100)%$

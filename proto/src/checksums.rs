@@ -19,7 +19,7 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
         let name = name.strip_prefix([' ', '*']).unwrap_or(name);
         let name = name.strip_prefix("./").unwrap_or(name);
         if !is_sha256(sum) {
-            return Err(refuse("it does not start with a SHA-256 of 64 hexadecimal digits"));
+            return Err(refuse("the line does not start with a SHA-256 checksum (64 hexadecimal digits)"));
         }
         let stays = |part: Component<'_>| matches!(part, Component::Normal(_));
         if name.is_empty() || !Path::new(name).components().all(stays) {
@@ -70,7 +70,7 @@ mod tests {
         }
 
         #[test]
-        fn parsed_file_names_never_point_outside_the_folder(name in "[a./ *]{0,8}") {
+        fn file_names_from_a_checksum_list_never_point_outside_the_folder(name in "[a./ *]{0,8}") {
             for name in parse(&format!("{} {name}", "0".repeat(64))).unwrap_or_default().keys() {
                 prop_assert!(!name.starts_with('/') && name.split('/').all(|part| part != ".."), "{}", name);
             }

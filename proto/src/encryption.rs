@@ -16,7 +16,7 @@ use age::{Decryptor, Encryptor, pq, x25519};
 /// The first bytes of every file that age has encrypted.
 pub const AGE_HEADER: &[u8] = b"age-encryption.org/";
 
-/// A public key, to which data is encrypted: `age1…`.
+/// An age public key for encrypting data, in the form `age1…`.
 #[derive(Clone)]
 pub enum Recipient {
     /// An X25519 key.

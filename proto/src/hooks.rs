@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hook_name_must_have_1_to_63_characters_and_only_lowercase_letters_digits_or_dashes() {
+    fn hook_name_must_consist_of_1_to_63_lowercase_letters_digits_or_dashes() {
         let longest = "x".repeat(63);
         assert!(["a", "load-balancer-out", "7", "-", &longest].iter().all(|name| check_name(name).is_ok()));
         let longer = "x".repeat(64);

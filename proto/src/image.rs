@@ -1,6 +1,6 @@
 //! The parts of a container image's name, such as `registry:5000/etcd:3.6.8-0@sha256:…`.
 
-/// The name without its tag and digest: `registry:5000/etcd`.
+/// Returns the image name without its tag and digest, such as `registry:5000/etcd`.
 pub fn repository(image: &str) -> &str {
     split(image).0
 }

@@ -1,5 +1,7 @@
-//! Liftlock waits for new kube-proxy pods only in small clusters, because Kubernetes replaces these
-//! pods one by one after kubeadm has changed their `DaemonSet`. This module defines the size limit.
+//! The maximum cluster size at which Liftlock waits for new kube-proxy pods.
+//!
+//! After kubeadm has changed their `DaemonSet`, Kubernetes replaces these pods one by one. So the
+//! wait would be too long in a large cluster.
 
 /// Liftlock waits for the new kube-proxy pods only if the cluster has at most this many nodes. In a
 /// larger cluster, replacing all pods can take longer than the upgrade itself: kubelets of 1.20 can

@@ -21,10 +21,11 @@ where
     value.deserialize_seq(List { wanted, items: PhantomData })
 }
 
-/// Reads a list of values, for serde's `deserialize_with`.
+/// Deserializes a list of values. Use it with serde's `deserialize_with`.
 ///
 /// # Errors
-/// If the value is not a list, or one of its items is invalid.
+///
+/// Fails if the value is not a list, or if an item is invalid.
 pub fn list_setting<'de, D, T>(value: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -75,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn error_shows_the_list_syntax_if_a_setting_should_be_a_list() {
+    fn error_shows_an_example_if_a_setting_needs_a_list_but_gets_a_string() {
         let read = |text| toml::from_str::<File>(text).map(|file| file.command);
         assert_eq!(read("command = ['run', 'it']"), Ok(Some(vec!["run".to_owned(), "it".to_owned()])));
         assert_eq!(read(""), Ok(None));

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_name_cannot_be_a_path_to_another_folder() {
+    fn node_names_that_look_like_file_paths_are_refused() {
         for text in ["", ".", "..", "a/b", "../a", "a..b", "A", "a_b", "-a", "a-", "a\0b", "a b"] {
             assert!(text.parse::<NodeName>().is_err(), "{text:?} parsed");
         }

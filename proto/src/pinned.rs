@@ -26,8 +26,9 @@ pub fn certificate_sha256(der: &[u8]) -> String {
 /// The coordinator's certificate was not signed by the CA whose hash is in the join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the coordinator's CA is not the CA that the join token names (SHA-256 {expected}): another coordinator may be \
-     answering at this address, or something may be intercepting the connection; check the address"
+    "the coordinator's CA does not match the hash in the join token (SHA-256 {expected}). Another \
+     coordinator may be answering at this address, or something may be intercepting the connection. Check \
+     the address"
 )]
 pub struct ForeignCa {
     /// The hash of the CA, as given in the join token.

@@ -32,7 +32,7 @@ named! {
     /// The purpose of a lease.
     #[derive(Default)]
     pub enum Purpose {
-        /// Under this lease, the agent runs the steps of the plan.
+        /// The lease is for running the plan's steps, not for undoing them.
         #[default]
         Raise = "raise",
         /// Under this lease, the agent undoes the steps of the plan in reverse order.
@@ -84,7 +84,7 @@ pub struct Policy {
     /// How workers are upgraded.
     #[serde(skip_serializing_if = "is_default")]
     pub workers: Workers,
-    /// How control planes reach the target version.
+    /// The settings for upgrading the control planes.
     #[serde(skip_serializing_if = "is_default")]
     pub control_planes: ControlPlanes,
     /// Set if the plan replaces one machine with another and upgrades nothing.
@@ -130,8 +130,8 @@ pub struct PlannedNode {
     pub packages: PackageSource,
 }
 
-/// An upgrade of one cluster by at most one minor. A plan never changes, and its hash identifies
-/// it.
+/// An upgrade of one cluster by at most one minor version. A plan never changes and is identified
+/// by its hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Plan {
@@ -139,8 +139,8 @@ pub struct Plan {
     pub id: PlanId,
     /// SHA-256 of all other fields, in lower-case hexadecimal.
     pub hash: String,
-    /// The version from which the upgrade starts. This is the lowest version of the control planes.
-    /// If the plan upgrades only workers, their versions count too.
+    /// The version from which the upgrade starts: the lowest version of any control plane. If the
+    /// plan upgrades only workers, it is the lowest version of any control plane or worker.
     pub from_version: KubernetesVersion,
     /// The target version.
     pub to_version: KubernetesVersion,

@@ -99,8 +99,8 @@ pub fn masked_output(command: &str, output: &str) -> String {
     if is_operators_own(command) { format!("{MASK}\n") } else { masked_lines(output, |_| true) }
 }
 
-/// Returns whether a command comes from an operator's configuration. These commands start with the
-/// path of a program, whereas Liftlock's own commands start with a bare name.
+/// Returns whether an operator configured this command. An operator's command starts with an
+/// absolute path. Liftlock's own commands start with just the program's name.
 pub fn is_operators_own(command: &str) -> bool {
     command.starts_with('/')
 }

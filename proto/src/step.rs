@@ -37,11 +37,11 @@ pub enum Step {
         /// The role of the node. Workers need fewer images.
         role: Role,
     },
-    /// Pulls an etcd image from the registry that kubeadm-config names. The step does not disrupt
-    /// the node.
+    /// Pulls an etcd image from the registry that is set in kubeadm-config. The step does not
+    /// disrupt the node.
     PullEtcdImage {
-        /// The Kubernetes version that the cluster runs. The step needs it because the file names
-        /// of image archives contain this version.
+        /// The cluster's current Kubernetes version. The step needs it to find image archives,
+        /// whose file names contain the version.
         version: KubernetesVersion,
         /// The release of etcd, which determines the image's tag.
         release: EtcdRelease,
@@ -90,7 +90,7 @@ pub enum Step {
     },
     /// Runs `kubeadm upgrade node`, on every node except the first control plane.
     KubeadmUpgradeNode {
-        /// The version that the kubeadm-config `ConfigMap` must have before this step may run.
+        /// This step may run only if the kubeadm-config `ConfigMap` has this Kubernetes version.
         version: KubernetesVersion,
         /// Names of preflight checks whose errors are ignored.
         ignore_preflight_errors: Vec<String>,
@@ -172,8 +172,8 @@ pub enum Step {
     DeleteNode {
         /// The node that has left.
         node: NodeName,
-        /// Other nodes that have left the cluster together with `node`. The step deletes their
-        /// Nodes too.
+        /// Other nodes that left the cluster together with `node`. The step also deletes their Node
+        /// objects.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         also: Vec<NodeName>,
     },

@@ -18,10 +18,11 @@ pub struct NotText {
     pub encoding: &'static str,
 }
 
-/// Decodes the content of a file, without its byte order mark. The text is UTF-8 unless a byte
-/// order mark says that it is UTF-16.
+/// Decodes a file's content and removes any byte order mark. The content is read as UTF-16 if the
+/// mark says so, and otherwise as UTF-8.
 ///
 /// # Errors
+///
 /// If the content is not valid in its encoding.
 pub fn decode(content: &[u8]) -> Result<Cow<'_, str>, NotText> {
     let (text, encoding, is_broken) = UTF_8.decode(content);

@@ -218,8 +218,8 @@ impl Serialize for Share {
 }
 
 impl<'de> Deserialize<'de> for Share {
-    /// Reads either an integer, which is a number of workers, or a string with a percentage. The
-    /// string `"2"` is neither, so it is refused.
+    /// Accepts a number of workers as an integer, or a percentage as a string. Refuses a string
+    /// without a percent sign, such as `"2"`.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct NumberOrPercentage;
 

@@ -16,9 +16,8 @@ use tempfile::{Builder, TempDir};
 /// Linux's folder for files in memory.
 const MEMORY: &str = "/dev/shm";
 
-/// The free space, in bytes, that [`MEMORY`] must have before it is used for a temporary folder.
-/// Each node needs several hundred MiB before it is upgraded, and in a container `/dev/shm` often
-/// has only 64 MiB.
+/// The minimum free space, in bytes, for putting a temporary folder into [`MEMORY`]. Each node
+/// needs several hundred MiB before its upgrade. In a container, `/dev/shm` often has only 64 MiB.
 const ROOM: u64 = 2 << 30;
 
 /// Creates a temporary folder for files that need not survive a crash. If `TMPDIR` is set, the

@@ -122,7 +122,7 @@ async fn every_subcommand_prints_the_expected_help() {
 }
 
 #[tokio::test]
-async fn liftlock_man_prints_a_page_and_writes_no_file() {
+async fn man_subcommand_prints_the_manual_without_writing_a_file() {
     let liftlock = &Binaries::find().unwrap().liftlock;
     for (arguments, about) in
         [(&["man"][..], "Upgrade a kubeadm cluster"), (&["man", "plan"], "Show what an upgrade would do")]

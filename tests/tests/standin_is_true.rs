@@ -319,8 +319,8 @@ async fn fake_kubeadm_1_36_behaves_like_the_real_one() {
         ("cp3", "cp3-node"),
         ("w1", "w1-node"),
     ] {
-        // For cp2, use the transcript of cp3. The transcript of cp2 has no output, because the real
-        // kubeadm ran there as a systemd unit.
+        // Compare cp2 with the transcript of cp3. cp2's own transcript contains no output, because
+        // it was recorded with kubeadm running as a systemd unit.
         let recorded = if name == "cp2-node" { "cp3-node" } else { name };
         let recorded = Transcript::read_in("v1.36", &format!("upgrade/{recorded}")).unwrap();
         let (status, stdout, stderr) = real.run(node, &recorded.argv).await;

@@ -10,7 +10,7 @@ use crate::host::{Host, HostResult};
 /// because each Kubernetes version on the upgrade path needs only one set.
 const MOST: usize = 32;
 
-/// The add-on sets on this node; `None` if there are none.
+/// Describes this node's add-on manifests for each Kubernetes version; `None` if the node has none.
 pub async fn facts(host: &Host, addons: &Addons) -> Option<AddonFacts> {
     match sets(host, addons).await {
         Ok(sets) if sets.is_empty() => None,

@@ -95,7 +95,8 @@ impl Set {
         for manifest in &manifests {
             if let Some(earlier) = seen.insert(&manifest.name, &manifest.file) {
                 return Err(format!(
-                    "{folder}/{}: the {} is also in {earlier}; remove it from one of these files",
+                    "{folder}/{}: the {} is defined both in this file and in {earlier}; remove one of the \
+                     two definitions",
                     manifest.file, manifest.name
                 ));
             }
@@ -219,7 +220,7 @@ mod tests {
     #[test]
     fn addon_folder_is_refused_if_it_has_no_objects_or_duplicate_objects() {
         let twice = set(&[("a.yaml", MAP), ("b.yaml", MAP)], false).unwrap_err();
-        assert!(twice.contains("ConfigMap x/a is also in a.yaml"), "{twice}");
+        assert!(twice.contains("ConfigMap x/a is defined both in this file and in a.yaml"), "{twice}");
         let none = set(&[("a.yaml", "# nothing\n")], false).unwrap_err();
         assert!(none.starts_with("the folder /addons/v1.20.2 contains no objects"), "{none}");
         assert!(none.contains("would delete every add-on"), "{none}");

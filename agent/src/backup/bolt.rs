@@ -167,7 +167,10 @@ impl<'a> Database<'a> {
         let meta = newest.ok_or("it has no valid meta page, so it is not a bbolt database")?;
         let (size, needed) = (file.size(), meta.end.saturating_mul(meta.page_size));
         if size < needed {
-            return Err(format!("it has {size} bytes, but its pages need {needed} bytes: it is truncated"));
+            return Err(format!(
+                "the file is truncated: it has {size} bytes, but the database needs \
+                {needed} bytes"
+            ));
         }
         Ok(Self { file, page_size: meta.page_size, root: meta.root, end: meta.end, seen: HashSet::new() })
     }
@@ -199,7 +202,7 @@ impl<'a> Database<'a> {
         visit: &mut Visit<'_>,
     ) -> Result<(), String> {
         if depth > DEEPEST {
-            return Err(format!("page {id} is too deep in the tree of pages"));
+            return Err(format!("page {id} is nested too deeply in the database's B+ tree"));
         }
         let bytes = self.page(id)?;
         let page = Page { id, bytes: &bytes };
@@ -216,7 +219,8 @@ impl<'a> Database<'a> {
                 Ok(())
             }
             kind => {
-                Err(page.flaw(&format!("its type is {kind:#x}, but only branches and leaves are valid here")))
+                Err(page
+                    .flaw(&format!("its type is {kind:#x}, but a branch page or a leaf page was expected")))
             }
         }
     }
@@ -226,12 +230,12 @@ impl<'a> Database<'a> {
         let flaw = |why: &str| format!("page {id}: {why}");
         if id < 2 || id >= self.end {
             return Err(flaw(&format!(
-                "it is not a data page of this database, which has {} pages",
+                "the database has {} pages, and no data page has this number",
                 self.end
             )));
         }
         if !self.seen.insert(id) {
-            return Err(flaw("it is referenced twice"));
+            return Err(flaw("the database refers to this page twice"));
         }
         let offset = id.saturating_mul(self.page_size);
         let read = |file: &mut dyn RandomAccess, length: u64| {
@@ -241,7 +245,7 @@ impl<'a> Database<'a> {
         };
         let first = read(self.file, self.page_size)?;
         if u64::from_le_bytes(array(&first, 0)?) != id {
-            return Err(flaw("its header contains the wrong page number"));
+            return Err(flaw("the page header contains the wrong page number"));
         }
         let further = u64::from(u32::from_le_bytes(array(&first, 12)?));
         if further == 0 {
@@ -249,7 +253,9 @@ impl<'a> Database<'a> {
         }
         let length = (further + 1).saturating_mul(self.page_size);
         if id + further >= self.end || length > LONGEST {
-            return Err(flaw(&format!("its header has an impossible number of overflow pages ({further})")));
+            return Err(flaw(&format!(
+                "the page header has an impossible number of overflow pages ({further})"
+            )));
         }
         read(self.file, length)
     }
@@ -257,7 +263,7 @@ impl<'a> Database<'a> {
 
 fn leaf(page: &Page<'_>, last: &mut Option<Vec<u8>>, visit: &mut Visit<'_>) -> Result<(), String> {
     if page.kind()? != LEAF {
-        return Err(page.flaw("it has the wrong type: it must be a leaf page"));
+        return Err(page.flaw("a leaf page was expected, but this page has another type"));
     }
     for at in 0..page.count()? {
         let (flags, key, value) = page.leaf(at)?;
@@ -419,13 +425,13 @@ mod tests {
     }
 
     #[test]
-    fn etcd_database_with_a_page_referenced_twice_is_refused() {
+    fn etcd_database_is_refused_if_a_page_is_referenced_twice() {
         let mut bytes = bolt::database(5, &[("a".to_owned(), vec![1])]);
         // Damage the database: make the bucket named `key` point to the root page, which lists all
         // buckets. The root page is then referenced twice.
         let at = bytes.windows(3).position(|window| window == b"key").unwrap() + 3;
         let root = bolt::ROOT;
         bytes[at..at + 8].copy_from_slice(&root.to_le_bytes());
-        assert!(contents(&mut bytes).unwrap_err().contains("it is referenced twice"));
+        assert!(contents(&mut bytes).unwrap_err().contains("refers to this page twice"));
     }
 }

@@ -105,8 +105,8 @@ impl SnapshotProof {
         let Self { size, body, tail } = self;
         if size <= TRAILER as u64 || size % SECTOR != TRAILER as u64 {
             return Err(format!(
-                "it has {size} bytes, but a complete snapshot consists of whole {SECTOR}-byte blocks \
-                 followed by a 32-byte digest"
+                "the file has an invalid size of {size} bytes: a complete snapshot consists of \
+                 {SECTOR}-byte blocks and a final 32-byte checksum"
             ));
         }
         let found = hex(&body.finalize());
@@ -114,7 +114,7 @@ impl SnapshotProof {
         if found == said {
             Ok(FileDigest { size, sha256: found })
         } else {
-            Err(format!("its content has SHA-256 {found}, but etcd sent the SHA-256 {said}"))
+            Err(format!("the SHA-256 of its content is {found}, but the checksum from etcd is {said}"))
         }
     }
 }

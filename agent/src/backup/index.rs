@@ -98,7 +98,7 @@ impl Index {
         cx.host.files.write(&cx.permit()?, &folder.path().join(NAME), &json, 0o600).await
     }
 
-    /// The content of the index file.
+    /// Returns the content of the index file: the index and its SHA-256, as JSON.
     pub(crate) fn sealed(self) -> serde_json::Result<Vec<u8>> {
         serde_json::to_vec_pretty(&Sealed { sha256: self.sha256(), index: self })
     }
@@ -113,11 +113,14 @@ impl Index {
         if index.format != FORMAT {
             return Err(malformed(
                 folder,
-                &format!("its format is {}, but this agent supports only format {FORMAT}", index.format),
+                &format!(
+                    "the index has format {}, but this agent supports only format {FORMAT}",
+                    index.format
+                ),
             ));
         }
         if index.sha256() != sha256 {
-            return Err(malformed(folder, "its checksum does not match its content"));
+            return Err(malformed(folder, "the checksum of the index is wrong"));
         }
         Ok(Some(index))
     }

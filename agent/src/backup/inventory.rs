@@ -23,8 +23,8 @@ pub struct Inventory {
     pub backups: Vec<Stored>,
     /// The folders that kubeadm left beside the backups, sorted by name.
     pub leftovers: Vec<v1::KubeadmLeftover>,
-    /// The folders that are only partly removed, under their original names. The agent renames each
-    /// folder before removing it.
+    /// The original names of the folders that are only partly removed. The agent renames each
+    /// folder before it removes the folder.
     pub half_removed: Vec<String>,
 }
 
@@ -102,10 +102,11 @@ impl Stored {
         let bytes = host.files.size_of_tree(folder.path()).await?;
         let index = match Index::read(host, &folder).await {
             Ok(Some(index)) if (&index.plan, &index.node) == (&name.plan, &name.node) => Ok(index),
-            Ok(Some(index)) => {
-                Err(format!("its index belongs to another backup (node {}, plan {})", index.node, index.plan))
-            }
-            Ok(None) => Err("it was never finished: the backup has no index file".to_owned()),
+            Ok(Some(index)) => Err(format!(
+                "the index file belongs to another backup (node {}, plan {})",
+                index.node, index.plan
+            )),
+            Ok(None) => Err("the backup was never finished: its index file is missing".to_owned()),
             Err(error) => Err(error.to_string()),
         };
         let snapshot = host.files.exists(&folder.path().join(SNAPSHOT)).await?;

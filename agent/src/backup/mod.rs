@@ -200,11 +200,11 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// The newest backup for this plan; `None` if it is unfinished or does not exist. Skips backups
-    /// with the marker file `closed`, which the agent writes after a rollback.
+    /// The newest backup for this plan; `None` if it is unfinished or does not exist. Ignores
+    /// backups that contain the marker file `closed`. The agent writes this file after a rollback.
     ///
-    /// A damaged index causes an error. If the result were `None` instead, the agent would make a
-    /// new backup of a node that has already changed.
+    /// A damaged index causes an error. Returning `None` would make the agent back up a node that
+    /// has already changed.
     pub async fn find(cx: &Context) -> HostResult<Option<Self>> {
         let Some(folder) = Folder::newest(cx).await? else {
             return Ok(None);

@@ -62,12 +62,11 @@ pub async fn rehearse<C: Clearance>(
     let scratch = folder.path().join(SCRATCH);
     let restore = argv::etcd_rehearse(tool.program, path.as_str(), scratch.as_str());
     if host.files.exists(&scratch).await? {
-        // An interrupted trial restore left the temporary folder behind. Its restore command may
-        // still be running. Before removing the folder, wait for that command with
-        // `run_undisturbing`.
+        // The temporary folder is left over from an interrupted trial restore, whose command may
+        // still be running. Wait for that command before removing the folder.
         //
-        // If the command has already ended, this call runs it again. That is harmless: the command
-        // fails at once, because the folder exists.
+        // `run_undisturbing` waits for the command if it is still running, and otherwise starts it
+        // again. A second run is harmless: it fails at once, because the folder exists.
         if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE, lines).await {
             tracing::debug!(%error, "a trial restore was interrupted and cannot be completed; the agent starts the trial again");
         }
@@ -109,7 +108,7 @@ pub async fn tool(host: &Host, etcd: Option<&str>) -> Option<String> {
 async fn read(host: &Host, path: &Utf8Path) -> HostResult<Contents> {
     match inspected(host.files.as_ref(), path, bolt::contents).await? {
         None => Err(malformed(path, "it is missing")),
-        Some(Err(why)) => Err(malformed(path, &format!("it cannot be restored: {why}"))),
+        Some(Err(why)) => Err(malformed(path, &format!("the snapshot cannot be restored: {why}"))),
         Some(Ok(contents)) => Ok(contents),
     }
 }
@@ -125,9 +124,10 @@ struct Tool {
 }
 
 impl Tool {
-    /// Finds etcdutl or etcdctl on this node, for restoring snapshots. The tool must not be from an
-    /// older minor version than `etcd`, the version of the node's etcd. etcdctl must be version 3.4
-    /// or 3.5: later versions cannot restore snapshots, and earlier versions use another API.
+    /// Finds etcdutl or etcdctl on this node, for restoring snapshots. `etcd` is the version of the
+    /// node's etcd. The tool must have the same minor version or a newer one. etcdctl must be
+    /// version 3.4 or 3.5: later versions cannot restore snapshots, and earlier versions use
+    /// another API.
     async fn find(host: &Host, etcd: Option<&str>) -> Option<Self> {
         for (program, from, to) in [("etcdutl", 5, u32::MAX), ("etcdctl", 4, 5)] {
             let Ok(said) = host.commands.read(&argv::etcd_tool_version(program), VERSION).await else {

@@ -32,8 +32,8 @@ pub struct SnapshotFacts {
 }
 
 impl SnapshotFacts {
-    /// Reads the description of the snapshot in a backup folder. Returns `None` if the folder has
-    /// no snapshot that has passed a trial restore.
+    /// Reads the description of the snapshot in a backup folder. Returns `None` if there is no
+    /// snapshot, or if the snapshot has not passed a trial restore.
     pub async fn read(host: &Host, folder: &Folder) -> HostResult<Option<Self>> {
         folder.read_json(host, FACTS).await
     }

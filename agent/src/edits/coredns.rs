@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn edited_coredns_memory_limit_is_lost_if_kubeadm_does_not_support_patches_for_coredns() {
+    fn custom_coredns_memory_limit_is_lost_if_kubeadm_cannot_patch_coredns() {
         let recorded = include_str!("../../../tests/fixtures/real/api/deployment-coredns/stdout");
         let mut found: Value = serde_json::from_str(recorded).unwrap();
         assert!(compare(&found, PATCHED - 1).edits.is_empty());

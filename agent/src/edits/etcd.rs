@@ -85,8 +85,8 @@ fn made(found: &Value, configured: &[(String, String)], variables: &[&str]) -> V
         mounts.retain(is_ours);
     }
     if let Some(resources) = etcd.get_mut("resources").filter(|resources| **resources != json!({})) {
-        // Early releases of kubeadm write a resource request for 100Mi of ephemeral storage into
-        // etcd's manifest. So such a request does not count as an operator's change.
+        // Early releases of kubeadm add a request for 100Mi of ephemeral storage to etcd's
+        // manifest. Do not mistake this request for an operator's edit.
         let asks_for_storage = resources.pointer("/requests/ephemeral-storage") == Some(&json!("100Mi"));
         *resources = if asks_for_storage {
             json!({"requests": {"cpu": "100m", "memory": "100Mi", "ephemeral-storage": "100Mi"}})

@@ -212,8 +212,8 @@ pub fn not_kept(file: &EditedFile) -> impl Iterator<Item = String> {
     file.edits.iter().filter(|edit| edit.fate() != EditFate::Kept).map(now)
 }
 
-/// Converts the changes to facts for the coordinator. If the changes could not be read, the facts
-/// contain the error.
+/// Converts the settings that operators have edited into facts for the coordinator. If `found` is
+/// an error, the facts contain that error.
 pub fn facts(found: HostResult<Option<Edits>>) -> Option<EditFacts> {
     match found {
         Ok(edits) => Some(EditFacts { unread: String::new(), files: edits?.files }),
@@ -221,9 +221,8 @@ pub fn facts(found: HostResult<Option<Edits>>) -> Option<EditFacts> {
     }
 }
 
-/// The two sources from which kubeadm will write the kubelet's configuration: the settings for all
-/// kubelets of the cluster, and the settings of this node alone. `None` if the node has no
-/// configuration yet.
+/// Returns the cluster-wide kubelet settings and this node's own kubelet settings. kubeadm will
+/// write the kubelet's configuration from both. `None` if the node has no configuration yet.
 pub async fn kubelet_to_come(host: &Host) -> HostResult<Option<(Value, Value)>> {
     let found = kubelet_configurations(host).await?;
     Ok(found.map(|(cluster, node)| {
@@ -311,7 +310,7 @@ fn edit(setting: &str, value: &Value, fate: EditFate, instead: &Value) -> Edit {
     Edit { setting: setting.to_owned(), value: told(value), fate: fate.into(), instead: told(instead) }
 }
 
-/// Formats a value for people. The text is empty if there is no value.
+/// Formats a value for display. Returns an empty string for null.
 fn told(value: &Value) -> String {
     let text = match value {
         Value::Null => String::new(),

@@ -9,12 +9,12 @@ use super::{KUBELET_CONFIGURATION, REWRITTEN, not_kept};
 use crate::backup::digest::FileDigest;
 use crate::host::{Host, HostResult};
 
-/// Lists the files and objects that kubeadm overwrites, each with the operator's settings that an
-/// upgrade would lose.
+/// Lists the files and objects that kubeadm overwrites. Each entry includes the operator's settings
+/// that an upgrade would lose.
 ///
 /// - `edits` is `None` if the installed kubeadm cannot keep any setting.
 /// - `manifests` contains the differences that `kubeadm upgrade diff` found.
-/// - `unread` says why these differences could not be read. It is empty if they were read.
+/// - `unread` is the error from reading these differences, or empty if there was none.
 pub async fn rewritten(
     host: &Host,
     edits: Option<&EditFacts>,

@@ -74,7 +74,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// Proves that the agent still holds the lease. Call this immediately before each side effect.
+    /// Returns a [`Permit`], which proves that the agent still holds the lease. Call this method
+    /// immediately before each side effect.
     pub fn permit(&self) -> Result<Permit, LeaseLost> {
         self.lease.permit(self.host.clock.as_ref())
     }
@@ -96,7 +97,7 @@ impl Context {
     }
 
     /// Runs a command that changes the node. The command runs as the systemd unit [`Self::unit`].
-    /// If this unit runs already, waits for its end and does not start a second one.
+    /// If that unit is already running, waits for it to end instead of starting the command again.
     pub async fn run(&self, what: &str, argv: &Argv, bounds: &Bounds) -> HostResult<()> {
         let (permit, unit) = (self.permit()?, self.unit(what));
         self.timed(TimeSpent::Child, self.host.commands.run(&permit, &unit, argv, bounds, self)).await

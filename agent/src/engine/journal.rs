@@ -1,9 +1,8 @@
-//! The journal of one lease on this node. The journal records each step before and after the step
-//! runs. Every record is on the disk before the engine continues.
+//! The journal of one lease on this node. It records the start and the end of each step. Every
+//! record is on the disk before the engine continues.
 //!
-//! An incomplete last record is removed when the journal is opened. Writing this record never
-//! succeeded, so the engine did nothing that depends on it. Any other record with a wrong checksum
-//! is an error.
+//! Opening the journal removes an incomplete last record. This is safe: the write never succeeded,
+//! so the engine never acted on that record. Any other record with a wrong checksum is an error.
 
 use std::io::{self, ErrorKind};
 
@@ -121,8 +120,8 @@ pub enum JournalError {
     /// An earlier append failed. The agent does not know where the file ends until it opens the
     /// journal again.
     #[error(
-        "the agent stopped writing to the journal {0}, because an earlier write to this file failed. The \
-         agent opens the journal again before the next step"
+        "the agent stopped writing to the journal {0} after a write error. The agent will open the \
+         journal again before the next step"
     )]
     Unusable(Utf8PathBuf),
     /// The file was damaged after it was written.
@@ -203,8 +202,8 @@ impl Journal {
         Ok(Self { path, header, state, file, length: frame.len(), usable: true })
     }
 
-    /// Opens a journal after a restart. If the last record is incomplete, its write never
-    /// succeeded, so this function removes the record. Any other invalid record is an error.
+    /// Opens a journal after a restart. Removes the last record if it is incomplete, because that
+    /// write never succeeded. Any other invalid record is an error.
     pub fn open(disk: &dyn Disk, path: Utf8PathBuf) -> Result<Self, JournalError> {
         let Reading { header, state, length } = read(disk, &path)?;
         let file = disk.append_to(&path, length as u64).map_err(failed("open the journal", &path))?;

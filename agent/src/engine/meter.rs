@@ -16,8 +16,8 @@ pub(crate) struct Meter {
     busy: Mutex<BTreeMap<TimeSpent, Moments>>,
 }
 
-/// A set of time ranges on the monotonic clock. Overlapping ranges are merged, so a moment in which
-/// several tasks are busy counts once.
+/// A set of time ranges on the monotonic clock. Overlapping ranges are merged, so parallel tasks do
+/// not count the same time twice.
 #[derive(Default)]
 pub(crate) struct Moments(Vec<Range<Duration>>);
 
@@ -62,8 +62,7 @@ impl Meter {
         }
     }
 
-    /// Like [`Self::spent`], but counts only the time since an earlier call. `before` is the result
-    /// of that call.
+    /// Returns the time spent since `before`, which is an earlier result of [`Self::spent`].
     pub(crate) fn since(&self, before: Spent) -> Spent {
         let now = self.spent();
         Spent {

@@ -153,12 +153,14 @@ impl Journals {
         }
     }
 
-    /// Removes the journals of ended leases, but keeps the `NEWEST_KEPT` newest ones. Returns the
-    /// paths of the removed journals.
+    /// Removes the journals of ended leases, except the `NEWEST_KEPT` newest. Returns the removed
+    /// paths.
     ///
-    /// Keeps all journals of the plans in `needed`, because these plans can still be rolled back.
-    /// Also keeps all journals of a plan that has an open journal. Those journals contain the
-    /// states that the steps have captured, and the plan's next lease inherits these states.
+    /// A plan keeps all its journals in two cases:
+    ///
+    /// - The plan is in `needed`, because it can still be rolled back.
+    /// - One of its journals is still open. The plan's next lease inherits the states that earlier
+    ///   steps saved in these journals.
     pub fn prune(&self, _: &Idle, needed: &BTreeSet<PlanId>) -> Result<Vec<Utf8PathBuf>, JournalError> {
         let (open, mut over): (Vec<Entry>, Vec<Entry>) =
             self.entries()?.into_iter().partition(|entry| entry.open);
@@ -236,8 +238,8 @@ impl Journals {
         if (&header.plan, header.token) != (&entry.plan, entry.token) {
             return Err(self.foreign(
                 entry,
-                "its name does not match the lease recorded in it: restore the original name of the file \
-                 and restart liftlock-agent",
+                "the journal's file name does not match the lease in the journal: give the file its \
+                 original name and restart liftlock-agent",
             ));
         }
         Ok(())
@@ -270,9 +272,9 @@ impl Journals {
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
 ///
-/// The first journal counts as lost if the step `back-up-node` found a backup, but no journal
-/// records that this backup was made. An earlier lease must have made it, and may have run other
-/// steps too. A rollback has to undo those steps.
+/// Returns true if the step `back-up-node` found an existing backup that no journal records. An
+/// earlier lease must have made this backup. That lease may also have run other steps, which a
+/// rollback has to undo.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -412,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newer_of_two_unfinished_leases_is_continued() {
+    fn agent_resumes_only_the_newer_of_two_unfinished_leases() {
         let disk = MemoryDisk::default();
         begin(&disk, 7);
         let seven = Utf8Path::new("/journal/p-0123456789ab-7.journal");

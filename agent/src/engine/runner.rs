@@ -26,8 +26,8 @@ const MAX_CUT_OFF: u32 = 5;
 
 /// Receives each event of a step after the engine has written the event to the journal.
 pub(crate) trait Observer: Send + Sync {
-    /// Receives an event of a step. `attempt` is the number of the attempt, counted from 1. It is 0
-    /// if the step never ran.
+    /// Called for each event of a step. `attempt` counts the step's attempts from 1, and is 0 if
+    /// the step never ran.
     fn journalled(&self, step: &str, attempt: u32, event: &Event);
 }
 
@@ -231,7 +231,7 @@ impl Engine {
             let Some(pause) = policy.pause_after(failed, &failure) else {
                 return Ok(Err(format!("step {}: {failure}", cx.step)));
             };
-            tracing::warn!(step = cx.step, %failure, "cannot undo a step; the agent tries again");
+            tracing::warn!(step = cx.step, %failure, "could not undo a step; the agent will try again");
             self.gear.host.clock.sleep(pause).await;
         }
         self.journal(index, &cx, &Event::Undone { index, spent: self.meter.since(before) })?;

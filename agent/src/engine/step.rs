@@ -14,7 +14,7 @@ use crate::host::lease::LeaseLost;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Observed {
-    /// The host shows none of the changes that the step makes.
+    /// None of the step's changes are present on the host.
     Absent,
     /// The step started and did not finish. Running it again completes it.
     Partial,

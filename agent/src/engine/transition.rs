@@ -78,8 +78,7 @@ impl Event {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct End {
-    /// What failed, why, and what to do. `None` if the node was upgraded or rolled back as the
-    /// lease demanded.
+    /// What failed, why, and what to do. `None` if the upgrade or rollback of the node succeeded.
     pub failure: Option<String>,
     /// How long the lease took, from its arrival to its end, in milliseconds.
     pub lease_ms: u64,
@@ -180,8 +179,8 @@ impl State {
     ) -> Result<Self, Illegal> {
         let mut tracked: Vec<Tracked> = Vec::new();
         for name in steps {
-            // Refuse a step that appears twice in the lease. The state that a step captures is
-            // stored under the step's name, so two steps with the same name would share one state.
+            // Refuse a lease that contains the same step twice. Each step saves its state under its
+            // own name, so the two steps would share one state.
             if tracked.iter().any(|earlier| earlier.name == name) {
                 return Err(Illegal(format!("the lease contains the step {name} twice")));
             }
@@ -193,7 +192,7 @@ impl State {
     /// The state after an event, or why the event is invalid.
     pub fn after(&self, event: &Event) -> Result<Self, Illegal> {
         if self.end.is_some() {
-            return Err("the lease has ended; no event can follow".into());
+            return Err("no more events are allowed, because the lease has ended".into());
         }
         let mut next = self.clone();
         let (index, state) = match event {
@@ -208,8 +207,11 @@ impl State {
                 }
                 let captured = next.captured.entry(self.step(*index)?.name.clone());
                 if captured.or_insert_with(|| pre.clone()) != pre {
-                    return Err(self
-                        .refuse(*index, "this attempt has saved a different state than the first attempt"));
+                    return Err(self.refuse(
+                        *index,
+                        "this attempt of the step saved different rollback data than the \
+                            first attempt did",
+                    ));
                 }
                 (*index, StepState::Started(Runs { started: *attempt, ..runs }))
             }
@@ -241,7 +243,11 @@ impl State {
             Event::Undone { index, .. } => {
                 let step = self.step(*index)?;
                 if step.state != StepState::Undoing {
-                    return Err(self.refuse(*index, "an undo cannot end before it has started"));
+                    return Err(self.refuse(
+                        *index,
+                        "a step cannot be recorded as undone before its \
+                        rollback has started",
+                    ));
                 }
                 next.captured.remove(&step.name);
                 (*index, StepState::Undone)
@@ -320,7 +326,7 @@ impl State {
     fn going_forward(&self, index: usize) -> Result<StepState, Illegal> {
         let state = self.step(index)?.state;
         if self.purpose == Purpose::RollBack {
-            return Err(self.refuse(index, "no step can run during a rollback"));
+            return Err(self.refuse(index, "during a rollback, steps can only be undone, not run"));
         }
         if self.next_to_run().is_some_and(|next| next < index) {
             return Err(self.refuse(index, "an earlier step is not done yet"));
@@ -391,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_accepts_a_valid_sequence_of_events_up_to_the_end_of_the_lease() {
+    fn journal_accepts_the_events_of_a_successful_lease() {
         let end = after(&[
             started(0, 1),
             succeeded(0),
@@ -415,7 +421,7 @@ mod tests {
         );
         let (early, other) = (
             "step second: an earlier step is not done yet",
-            "step first: this attempt has saved a different state than the first attempt",
+            "step first: this attempt of the step saved different rollback data than the first attempt did",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),
@@ -426,7 +432,10 @@ mod tests {
                 vec![started(0, 1), succeeded(0), ended(None)],
                 "the lease cannot be marked as successful, because not every step is done",
             ),
-            (vec![ended(Some("no")), started(0, 1)], "the lease has ended; no event can follow"),
+            (
+                vec![ended(Some("no")), started(0, 1)],
+                "no more events are allowed, because the lease has ended",
+            ),
         ] {
             assert_eq!(after(&events).unwrap_err().to_string(), why);
         }

@@ -117,7 +117,7 @@ impl From<EtcdMember> for EtcdMemberEntry {
     fn from(member: EtcdMember) -> Self {
         let flaw = match member.status {
             Err(why) => why,
-            Ok(status) if status.leader == 0 => "it has no leader".to_owned(),
+            Ok(status) if status.leader == 0 => "the member reports no leader".to_owned(),
             Ok(status) => status.errors.join("; "),
         };
         Self { id: member.id, name: member.name, peer_urls: member.peer_urls, learner: member.learner, flaw }

@@ -200,7 +200,7 @@ impl Etcd for RealEtcd {
                 } else if let Some(url) = member.client_urls.first() {
                     status(connect(url, tls).await).await
                 } else {
-                    Err("it has not started yet (it has no client URL)".to_owned())
+                    Err("the member has not started yet (it has no client URL)".to_owned())
                 };
                 in_our_words(member, local, status)
             }

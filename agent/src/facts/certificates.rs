@@ -19,7 +19,7 @@ const SOON_SECONDS: i64 = 30 * 24 * 60 * 60;
 /// certificate expires.
 const KUBELET_CLIENT: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 
-/// Certificates that must be renewed by hand within 30 days.
+/// Finds the certificates that expire within 30 days and must be renewed by hand.
 pub(crate) async fn certificates(host: &Host) -> CertificateFacts {
     told(find(host).await, |facts| &mut facts.unread)
 }

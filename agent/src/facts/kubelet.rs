@@ -181,8 +181,8 @@ async fn layers(host: &Host, path: &Utf8Path, folder: Option<&str>) -> HostResul
 
 async fn file(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Layer>> {
     let Some(text) = host.files.read(&host.layout.at(path.as_str())).await? else { return Ok(None) };
-    // Parse the file with the same function as the module `edits`. An invalid file then causes the
-    // same error text in both places, and the coordinator shows this error only once.
+    // Use the same YAML parser as the `edits` module. Both modules then give the same error text
+    // for an invalid file, so the coordinator shows the error only once.
     let value = yaml::parse(path.as_str(), &text)?;
     layer(path, value).map(Some)
 }

@@ -13,7 +13,7 @@ const OF_A_NODE: usize = 8 * 1024;
 /// 1 MiB, because a coordinator from Liftlock's first release accepts no larger message.
 const OF_ALL: usize = 256 * 1024;
 
-/// The number of bytes that one label takes in a report in addition to its key and value.
+/// The overhead of each label in a report, in bytes, on top of its key and value.
 const FRAME: usize = 8;
 
 /// Returns the labels of each Node. A Node's entry is `None` if its labels do not fit into the

@@ -35,7 +35,8 @@ pub const VANISHING: [(&str, &[&str]); 11] = [
     ),
 ];
 
-/// Finds out which of the kinds in [`VANISHING`] still have objects in the cluster.
+/// Checks which Kubernetes kinds still have objects in the cluster. Checks only the kinds that a
+/// Kubernetes release removes ([`VANISHING`]).
 pub(crate) async fn stored(host: &Host) -> StoredFacts {
     let kinds = count(host).await;
     told(kinds.map(|kinds| StoredFacts { unread: String::new(), kinds }), |facts| &mut facts.unread)

@@ -72,7 +72,7 @@ pub enum HostError {
         transient: bool,
     },
     /// The agent timed out while waiting for a condition.
-    #[error("waited {limit:?} for {what}; last seen: {seen}")]
+    #[error("timed out after {limit:?} while waiting for {what}; last state: {seen}")]
     Timeout {
         /// What the agent waited for.
         what: String,
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn command_error_omits_empty_output() {
+    fn error_message_has_no_output_section_if_the_command_printed_nothing() {
         let message = |output: &str| {
             let (argv, output) = (vec!["kubeadm".to_owned()], output.to_owned());
             let limit = Duration::from_secs(9);

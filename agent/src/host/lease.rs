@@ -32,8 +32,8 @@ impl Permit {
 /// The lease ended, was refused, or could not be renewed. The agent must not start anything else.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this agent no longer holds lease {token} ({why}), so it starts nothing else. The journal lists the \
-     steps that have already run"
+    "this agent has lost lease {token} ({why}) and runs no more steps. The journal lists the steps that \
+     have already run"
 )]
 pub struct LeaseLost {
     /// The fencing token of the lost lease.

@@ -86,8 +86,9 @@ impl Host {
     }
 }
 
-/// The settings that allow the agent to make `kubeadm upgrade` faster on a control plane. The agent
-/// writes these values to the journal before kubeadm runs. A missing field means false.
+/// The settings that let the agent speed up `kubeadm upgrade` on a control plane. The agent writes
+/// them to the journal before kubeadm runs. A field that is missing from the journal counts as
+/// false.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Shortcuts {
@@ -152,8 +153,8 @@ impl Layout {
 /// `name` to `.name.liftlock-removed`.
 pub const HALF_REMOVED: &str = ".liftlock-removed";
 
-/// Proof that the caller may remove Liftlock's own files. It is either the [`Permit`] of a lease,
-/// or [`Idle`], which proves that no lease runs.
+/// Proof that the caller may remove Liftlock's own files. During a lease, the proof is a
+/// [`Permit`]. If there is no lease, the proof is [`Idle`].
 pub trait Clearance: Send + Sync {}
 
 impl Clearance for Permit {}
@@ -165,8 +166,8 @@ impl<C: Clearance> Clearance for &C {}
 pub trait Files: Send + Sync {
     /// The whole file; `None` if it does not exist.
     async fn read(&self, path: &Utf8Path) -> HostResult<Option<Vec<u8>>>;
-    /// Sends a file to `sink` in chunks, for files that do not fit into memory. False if the file
-    /// does not exist.
+    /// Sends a file to `sink` in chunks. Use this for files that do not fit into memory. Returns
+    /// false if the file does not exist.
     async fn stream(&self, path: &Utf8Path, sink: &mut dyn ChunkSink) -> HostResult<bool>;
     /// The names in a folder, sorted; empty if the folder does not exist.
     async fn list(&self, path: &Utf8Path) -> HostResult<Vec<String>>;
@@ -177,7 +178,8 @@ pub trait Files: Send + Sync {
     /// Returns the free bytes, the total bytes and the device of the file system that contains
     /// `path`. If `path` does not exist, uses its nearest existing ancestor.
     async fn space(&self, path: &Utf8Path) -> HostResult<Space>;
-    /// The size of all regular files below a path, in bytes. Crosses no mount and follows no link.
+    /// The total size of the regular files below a path, in bytes. Does not cross mount points or
+    /// follow links.
     async fn size_of_tree(&self, path: &Utf8Path) -> HostResult<u64>;
     /// Syncs a file, or a folder with everything in it. Call this after a program that does not
     /// sync its own writes. Does nothing if the path does not exist. Follows no link and crosses no
@@ -372,9 +374,8 @@ impl From<Limits> for Bounds {
 pub trait Lines: Send + Sync {
     /// Receives one line, without the newline.
     fn line(&self, line: &str);
-    /// Returns the step whose command produces this output, or `None` if the output should not be
-    /// stored on the node. A wrapper around another `Lines` must return the `origin()` of the
-    /// wrapped value.
+    /// Returns the step that produces this output. Returns `None` if the output should not be
+    /// stored on the node. If a type wraps another `Lines`, it must forward this call.
     fn origin(&self) -> Option<Origin>;
 }
 
@@ -501,9 +502,9 @@ pub trait Kube: Send + Sync {
     async fn name_cri_socket(&self, permit: &Permit, socket: &str) -> HostResult<()>;
     /// The pods bound to this node.
     async fn pods(&self) -> HostResult<Vec<PodState>>;
-    /// Asks this node's kubelet, through the API server, which pods it runs. For a static pod, the
-    /// result has the uid that the kubelet computes from the pod's manifest, not the uid of the
-    /// mirror pod. Needs admin.conf.
+    /// Lists the pods that this node's kubelet runs. Asks the kubelet through the API server. A
+    /// static pod is listed with its own uid, which the kubelet computes from the manifest, and not
+    /// with its mirror pod's uid. Needs admin.conf.
     async fn pods_of_kubelet(&self) -> HostResult<Vec<PodState>>;
     /// The mirror pod with this name in kube-system; `None` if there is no such mirror pod.
     async fn mirror_pod(&self, name: &str) -> HostResult<Option<MirrorPod>>;
@@ -670,8 +671,8 @@ pub struct NodeState {
     /// Whether the Node has a `NoSchedule` or `NoExecute` taint. Two taints are ignored: the taint
     /// that marks a cordoned node, and kubeadm's control-plane taint.
     pub dedicated: bool,
-    /// Whether the Node has the label `node-role.kubernetes.io/control-plane`, or
-    /// `node-role.kubernetes.io/master` as in Kubernetes before 1.20.
+    /// Whether the Node has the label `node-role.kubernetes.io/control-plane` or the older label
+    /// `node-role.kubernetes.io/master` (Kubernetes before 1.20).
     pub control_plane: bool,
     /// The container runtime that the Node's kubelet reports: `containerd://1.4.4`.
     pub container_runtime: String,
@@ -708,7 +709,7 @@ pub struct PodState {
     pub terminating: bool,
 }
 
-/// The object in kube-system that represents a static pod in the API.
+/// A mirror pod: the API object for a static pod in kube-system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MirrorPod {
     /// The pod's name: `kube-apiserver-cp1`.
@@ -744,7 +745,7 @@ pub enum Eviction {
 pub trait Etcd: Send + Sync {
     /// The version and revision of the etcd member on this node.
     async fn head(&self) -> HostResult<EtcdHead>;
-    /// The number of keys in etcd at a revision, as this node's member reports it.
+    /// Asks this node's etcd member how many keys existed at `revision`.
     async fn keys(&self, revision: u64) -> HostResult<u64>;
     /// Returns all members of the etcd cluster. Asks each member for its own status.
     async fn members(&self) -> HostResult<Vec<EtcdMember>>;

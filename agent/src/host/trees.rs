@@ -162,8 +162,8 @@ pub struct Mount {
     pub kind: String,
     /// The mounted device: `/dev/sda1`.
     pub source: String,
-    /// Which folder of the file system appears at the mount point. This is usually its root folder,
-    /// `/`.
+    /// The folder of the file system that is mounted here. Usually this is the file system's root
+    /// folder, `/`.
     pub root: String,
 }
 
@@ -272,7 +272,7 @@ impl Name {
         &self.0
     }
 
-    /// Treats `self` as the path of a folder, and appends `name` to it.
+    /// Returns the path of the entry `name` in the folder `self`.
     #[must_use]
     pub fn join(&self, name: &Self) -> Self {
         if self.0.is_empty() {

@@ -260,8 +260,8 @@ pub(super) struct Evictable {
     nodes: BTreeMap<String, (v1::NodeRoom, BTreeMap<String, String>)>,
     /// Maps each value of the hostname label to the names of the Nodes with that value.
     hostnames: BTreeMap<String, BTreeSet<String>>,
-    /// For each group of similar pods, the nodes on which the pods run. A node is listed once for
-    /// each of its pods in the group.
+    /// Maps each group of similar pods to the nodes that run them. The list has one entry per pod,
+    /// so a node can appear more than once.
     pods: BTreeMap<Alike, Vec<String>>,
     /// For each persistent volume claim: the nodes where its volume is available. The key is the
     /// claim's namespace and name.
@@ -434,8 +434,8 @@ impl Evictable {
             room
         };
         let nodes = self.nodes.into_values().map(with_labels).collect();
-        // `places` converts node names to their indices in the list of Nodes. It skips a node that
-        // joined the cluster after this list was read.
+        // Convert node names to indices in the list of Nodes. Skip nodes that joined the cluster
+        // after this list was read.
         let places = |on: Vec<String>| on.iter().filter_map(|node| numbers.get(node).copied()).collect();
         let groups = self.pods.into_iter().map(|(mut alike, on)| {
             let only_on = alike.only_on.take();

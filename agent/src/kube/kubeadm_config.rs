@@ -125,8 +125,8 @@ mod tests {
         assert_eq!(pin_etcd(&back, None).unwrap(), None);
     }
 
-    /// Undoing Liftlock's change to `kubeadm-config` restores the operator's image tag for etcd.
-    /// The operator's registry stays unchanged.
+    /// When Liftlock undoes its change to `kubeadm-config`, etcd gets back the image tag that the
+    /// operator had set. The image registry stays unchanged.
     // Invariant: ETCD-2
     #[test]
     fn custom_etcd_image_tag_is_restored_after_a_temporary_override() {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_the_image_tag_of_an_external_etcd_is_refused() {
+    fn image_tag_cannot_be_set_for_an_external_etcd() {
         let text = "etcd:\n  external:\n    endpoints: []\n";
         let map = json!({"metadata": {}, "data": {"ClusterConfiguration": text}});
         assert!(pin_etcd(&map, Some("3.5.32-0")).unwrap_err().to_string().contains("etcd.local"));

@@ -547,7 +547,10 @@ impl RealKube {
     }
 
     fn changed_by_others(&self, what: &str) -> HostError {
-        let why = format!("another client changed the object during each of {CHANGE_ATTEMPTS} attempts");
+        let why = format!(
+            "the agent tried {CHANGE_ATTEMPTS} times to update the object, but each time \
+            another client had changed it first"
+        );
         HostError::Api { what: what.to_owned(), endpoint: self.admin.endpoint(), why, transient: true }
     }
 

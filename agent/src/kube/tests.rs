@@ -195,7 +195,7 @@ async fn pod_list_of_the_kubelet_is_read_through_the_api_server() {
 }
 
 #[tokio::test]
-async fn mirror_pod_provides_the_uid_and_the_container_names_of_its_static_pod() {
+async fn uid_and_container_names_of_a_static_pod_are_read_from_its_mirror_pod() {
     let pods: Value = serde_json::from_str(recorded!("api/pods-kube-system")).unwrap();
     let pod = |prefix: &str| {
         let is_named = |pod: &&Value| pod["metadata"]["name"].as_str().unwrap().starts_with(prefix);
@@ -385,7 +385,7 @@ async fn agent_stops_waiting_as_soon_as_one_of_the_pods_is_deleted() {
 
 /// On a timeout, `wait_for_pods_gone` returns an error only if the API server is down.
 #[tokio::test]
-async fn waiting_for_pod_deletions_returns_the_remaining_pods_on_timeout() {
+async fn client_returns_the_pods_that_still_exist_when_the_wait_times_out() {
     let uids = ["a".to_owned()];
     let server = Server::start([list(&[pod("a")])]).await;
     assert_eq!(server.kube().wait_for_pods_gone(&uids, SHORT).await.unwrap(), ["a"]);
@@ -610,8 +610,9 @@ fn bound_pod(name: &str, changes: &Value) -> Value {
     pod
 }
 
-/// Returns the groups that the client forms from `pods`. A test server serves the pods, one per
-/// page. The server also lists the node w1 and a disruption budget (policy/v1) for all pods.
+/// Returns the pod groups that the Kubernetes client builds from `pods`. A test server returns one
+/// pod per page. It also returns the node w1, and a disruption budget (policy/v1) that covers all
+/// pods.
 async fn groups(pods: &[Value]) -> Vec<liftlock_proto::v1::PodGroup> {
     let node = json!({"metadata": {"name": "w1"}, "status": {"allocatable": {"cpu": "4"}}});
     let last = pods.len() - 1;
@@ -757,7 +758,7 @@ async fn resource_requests_and_placement_rules_are_read_from_pod_specs() {
 }
 
 #[tokio::test]
-async fn local_volumes_and_hostname_selectors_restrict_pods_to_certain_nodes() {
+async fn pod_with_a_local_volume_or_a_hostname_selector_can_run_only_on_certain_nodes() {
     let node = |name: &str| json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": format!("{name}.example")}}});
     let claims = |name: &str| json!({"spec": {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}]}});
     let selects = json!({"spec": {"nodeSelector": {"kubernetes.io/hostname": "w2.example", "disk": "ssd"}}});

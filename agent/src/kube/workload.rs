@@ -6,9 +6,9 @@ use serde::Deserialize;
 use super::objects::ObjectMeta;
 use crate::host::Replicas;
 
-/// A Deployment or a `DaemonSet`, with its pod counts. Each of the two kinds has only some of the
-/// count fields. The API server omits a count that is zero, except for a Deployment's
-/// `spec.replicas`.
+/// A Deployment or a `DaemonSet`, with its pod counts. Some count fields exist only in Deployments,
+/// others only in `DaemonSet`s. The API server omits a count that is zero, except for a
+/// Deployment's `spec.replicas`.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Workload {
@@ -77,9 +77,10 @@ impl Workload {
         unready.then(|| (format!("{kind} {}", self.metadata.name), pods))
     }
 
-    /// The number of ready pods with the current template. The result is 0 until the controller has
-    /// seen this template, because until then the status counts the pods of the earlier template.
-    /// With the update strategy `OnDelete`, every ready pod counts, whatever its template is.
+    /// The number of ready pods that use the current template.
+    ///
+    /// Returns 0 until the controller has seen the template, because the status still counts the
+    /// old pods. With the update strategy `OnDelete`, all ready pods count.
     fn ready(&self) -> u32 {
         let status = &self.status;
         let ready = status.ready_replicas + status.number_ready;

@@ -69,7 +69,7 @@ async fn install(host: &Host, idle: &Idle, version: &str) -> HostResult<()> {
     tracing::info!(
         from = own.version,
         to = version,
-        "upgrading this agent's package; the upgrade restarts the agent"
+        "upgrading the agent's own package; this will restart the agent"
     );
     let Some(installer) = own.installer else {
         return own.commands.upgrade_agent(idle, &argv::apt_upgrade(NAME, &version), INSTALL).await;
@@ -92,8 +92,8 @@ impl Own {
         };
         if by_dpkg.is_empty() && by_rpm.is_empty() {
             return Err(malformed(
-                "Liftlock cannot upgrade the agent, because the agent was not installed by a package \
-                 manager; install the agent's package once by hand",
+                "the agent was not installed by a package manager, so Liftlock cannot upgrade it; install \
+                 the agent's package by hand first",
             ));
         }
         let (installer, mut versions) = if by_rpm.is_empty() {

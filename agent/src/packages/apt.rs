@@ -192,12 +192,12 @@ impl Manager for Apt {
         match expected.of_same_kind(self.machine.files.as_ref(), &path).await? {
             Some(found) if found == expected => Ok(path),
             Some(found) => Err(malformed(format!(
-                "it is damaged: it has {found}, but the repository lists {expected}; remove the file, or \
-                 replace it if it is part of a local repository"
+                "the file is damaged: its checksum is {found}, but the repository lists {expected}. \
+                 Remove the file. If the file is part of a local repository, replace it"
             ))),
             None => Err(malformed(
-                "it is missing: apt did not download it, or a setting in /etc/apt/apt.conf.d deletes \
-                 packages after the download"
+                "the file is missing. Either apt did not download it, or a setting in /etc/apt/apt.conf.d \
+                 deletes packages after the download"
                     .to_owned(),
             )),
         }

@@ -9,9 +9,9 @@ use sha2::{Digest, Sha256, Sha512};
 
 use crate::host::{ChunkSink, Files, HostResult};
 
-/// A package's checksum according to the repository's index, in lower-case hexadecimal. Each
-/// variant is an algorithm that apt trusts. apt also prints SHA1 and `MD5Sum` checksums, but does
-/// not download a package that has only these.
+/// A package's checksum from the repository's index, in lower-case hexadecimal. There is one
+/// variant for each algorithm that apt trusts. SHA1 and `MD5Sum` are left out: apt prints them, but
+/// refuses to download a package without a stronger checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Checksum {
     Sha256(String),

@@ -1,11 +1,12 @@
-//! A folder on the node with packages and images, for upgrades without a network.
+//! A folder on the node that holds packages and images for offline upgrades.
 //!
-//! `SHA256SUMS` in the folder lists the allowed files, in the format of `sha256sum`. A file is
-//! refused if it is not listed, or if users other than root can write to it. The agent copies each
-//! file to its state folder, computes the checksum while it copies, and then uses only the copy. So
-//! nobody can change a file between the check and its use. The agent makes all copies before the
-//! lease, including a copy of the list. During a lease, the agent reads the package folder only if
-//! a copy is missing.
+//! The folder's `SHA256SUMS` lists the allowed files, in the format of `sha256sum`. The agent
+//! refuses unlisted files, and files that non-root users can write to.
+//!
+//! Before the lease starts, the agent copies `SHA256SUMS` and the files to its state folder. It
+//! computes each checksum while copying, and then uses only the copy. So nobody can change a file
+//! after it was checked. During the lease, the agent reads the original folder only if a copy is
+//! missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -288,12 +289,13 @@ impl Directory {
         self.trust(file).await?;
         match self.files.take(&path, &copy).await? {
             None => Err(refused(format!(
-                "it is missing, but {LIST} lists it with SHA-256 {expected}; copy the file into the folder"
+                "the file is missing, but {LIST} lists it with SHA-256 {expected}; copy the file into the \
+                 folder"
             ))),
             Some(found) if found.sha256 != expected => {
                 self.files.discard(&copy).await?;
                 Err(refused(format!(
-                    "its SHA-256 is {}, but {LIST} lists {expected}; replace the file",
+                    "the file has the SHA-256 {}, but {LIST} lists {expected}; replace the file",
                     found.sha256
                 )))
             }
@@ -478,7 +480,7 @@ mod tests {
         twin.world().change("cp1", |machine| machine.disk.remove(Utf8Path::new(&file))).unwrap();
         let exact = [("kubeadm".to_owned(), "1.31.2-1.1".to_owned())];
         let missing = why(&twin, directory.exact(&exact));
-        assert!(missing.contains("it is missing") && missing.contains(&expected), "{missing}");
+        assert!(missing.contains("the file is missing") && missing.contains(&expected), "{missing}");
         remove_list(&twin);
         assert!(why(&twin, directory.offered()).contains("SHA256SUMS: it is missing"));
     }
@@ -498,7 +500,7 @@ mod tests {
 
     // Invariant: PKG-3
     #[test]
-    fn changing_the_package_folder_does_not_affect_a_verified_copy() {
+    fn verified_copy_of_a_package_is_unaffected_by_changes_in_the_package_folder() {
         let (twin, directory) = with_packages();
         let prepared = run(&twin, directory.prepare(&installed().into(), TO, true)).unwrap();
         assert_eq!(prepared.len(), 4, "{prepared:?}");

@@ -126,8 +126,8 @@ impl<'a> Wait<'a> {
         New { lines: self.lines, said: &self.said, saying: &self.saying }
     }
 
-    /// Prints that another process holds `lock`, and waits a moment. Fails if the time limit has
-    /// passed.
+    /// Prints a message that another process holds `lock`, and then waits briefly. Fails if the
+    /// time limit has passed.
     async fn pause(&mut self, lock: String) -> HostResult<()> {
         if self.since.elapsed() >= self.terms.patience {
             return Err(HostError::Timeout {

@@ -66,10 +66,9 @@ pub fn minors_of(files: &[SplitFile]) -> BTreeSet<u16> {
     files.iter().flat_map(|file| minors(&file.content)).collect()
 }
 
-/// Rewrites package source files so that their URLs refer to the minor version `minor`. Returns the
-/// changed files with their new content, and writes nothing to disk. If the files refer to several
-/// minor versions, only the URLs of the newest version are changed. If any file already refers to
-/// `minor`, nothing is changed and the result is empty.
+/// Returns the package source files that must change to use the minor version `minor`, with their
+/// new content. Writes nothing to disk. If the files refer to several minor versions, only the URLs
+/// of the newest version change. The result is empty if any file already refers to `minor`.
 pub fn led_to(files: &[SplitFile], minor: u16) -> Vec<SplitFile> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
@@ -97,8 +96,9 @@ fn led(content: &str, from: u16, to: u16) -> String {
     words(content).map(lead).collect()
 }
 
-/// Splits a package source file into words. Each word keeps its trailing separator. The `bool` is
-/// false if the word's line is commented out or disabled.
+/// Splits a file of package sources, such as `sources.list`, into words. Each word keeps its
+/// trailing separator, and comes with a flag. The flag is false if the word's line is commented out
+/// or disabled.
 fn words(content: &str) -> impl Iterator<Item = (&str, bool)> {
     lines(content)
         .into_iter()

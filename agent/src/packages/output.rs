@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn recorded_version_output_of_kubeadm_and_kubelet_is_parsed() {
+    fn real_version_output_of_kubeadm_and_kubelet_is_parsed() {
         let kubeadm = binary_version("kubeadm", recorded!("kubeadm/version-short"));
         let kubelet = binary_version("kubelet", recorded!("kubelet/version"));
         assert_eq!((kubeadm.unwrap(), kubelet.unwrap()), (version("v1.19.7"), version("v1.19.7")));

@@ -31,11 +31,11 @@ pub(super) struct Installer {
     pub(super) commands: &'static dyn RpmCommands,
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
-    /// Whether all of the node's repositories are used to download a package for a later Kubernetes
-    /// minor version. If false, only the repositories for that version are used.
+    /// Which repositories are used to download a package for a later Kubernetes minor version: all
+    /// of the node's repositories (true), or only those for that version (false).
     ///
-    /// This is false for zypper, which would otherwise download the metadata of all other
-    /// repositories again.
+    /// zypper uses false, so that it does not download the metadata of all other repositories
+    /// again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
     pub(super) admit: fn(version: &str) -> HostResult<()>,
@@ -135,9 +135,8 @@ impl Manager for Rpm {
         (self.installer.admit)(&self.machine.ask(&self.installer.commands.version()).await?)
     }
 
-    /// The installed version of each package. Leaves out packages that are installed in two
-    /// versions. A package has two versions if its transaction was interrupted before the old
-    /// version was removed.
+    /// The installed version of each package. An interrupted transaction can leave both the old and
+    /// the new version installed. Such a package is left out.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>> {
         Ok(output::installed_once(&self.machine.ask(&argv::rpm_query("kube*")).await?))
     }

@@ -1,9 +1,9 @@
-//! Copies the protected files that must not change (the class `sealed`). All copies go into one
-//! file, `protected.pack`, so that a single sync makes them durable.
+//! Copies the protected files of the classes `sealed` and `managed`, so that they can be restored.
+//! All copies go into one file, `protected.pack`, so that a single sync makes them durable.
 //!
-//! The files that hold a node's identity and configuration are small enough to copy. A protected
-//! path with more than [`TREE_LIMIT`] bytes, such as a large /root, is checked for changes but not
-//! copied. Copying it would delay the upgrade and could fill the disk.
+//! The files with a node's identity and configuration are small enough to copy. A protected path
+//! larger than [`TREE_LIMIT`] bytes, such as a large /root, is only checked for changes. Copying it
+//! would delay the upgrade and could fill the disk.
 
 use std::collections::BTreeMap;
 
@@ -26,17 +26,18 @@ pub const NAME: &str = "protected.pack";
 /// path exceeds this limit, the agent does not copy them.
 pub const TREE_LIMIT: u64 = 16 << 20;
 
-/// The limit on the total size of all copied protected files, in bytes. To restore a file, the
-/// agent reads all copies into memory.
+/// The maximum total size of the copies of protected files, in bytes. The agent loads all copies
+/// into memory, even to restore a single file.
 pub const LIMIT: u64 = 64 << 20;
 
 /// The disk space that must remain free after the protected files are copied, in bytes. etcd uses
 /// the same disk and must not run out of space.
 const MARGIN: u64 = 64 << 20;
 
-/// Copies the files under the protected paths into `protected.pack`, and records the position of
-/// each copy in `manifest`. `manifest` describes the protected paths. Skips a protected path if its
-/// files are too large in total. Fails if a file changes while it is being copied.
+/// Copies the files under the protected paths into the archive `protected.pack`. `manifest`
+/// describes these paths; this function adds the position of each copy to it. Skips a protected
+/// path if the total size of its files is too large. Fails if a file changes while it is being
+/// copied.
 pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Result<FileDigest, StepFailure> {
     choose(manifest);
     require_space(cx, folder, manifest).await?;

@@ -128,7 +128,8 @@ impl Manifest {
         let json = host.files.read(&path).await?.ok_or_else(|| malformed("it is missing".to_owned()))?;
         if FileDigest::of(&json) != entry.digest {
             return Err(malformed(
-                "it is damaged: its checksum differs from the one in the backup's index".to_owned(),
+                "the file is damaged: its checksum differs from the checksum in the backup's index"
+                    .to_owned(),
             ));
         }
         let manifest: Self = serde_json::from_slice(&json).map_err(|error| malformed(error.to_string()))?;

@@ -1,12 +1,11 @@
-//! Restores changed files of the protection class `sealed`. The changed versions are kept in the
+//! Restores changed files of the protection class `sealed`. The changed versions are saved in the
 //! backup folder, so that an intended change is not lost.
 //!
-//! The agent restores only files that the upgrade could have written. A change to any other file
-//! was not made by the upgrade, and restoring an old copy would destroy somebody else's work.
+//! The agent restores only files that the upgrade could have written. If any other file has
+//! changed, somebody else changed it. Restoring that file would destroy their work.
 //!
-//! Even a file that the upgrade can write may have been changed on purpose, by a person or a
-//! network add-on. So the rollout's status names every restored file, and says where its changed
-//! version is kept.
+//! A restored file may still have been changed on purpose, by a person or a network add-on. So the
+//! rollout's status lists every restored file and the location of its changed version.
 
 use std::collections::BTreeSet;
 
@@ -103,7 +102,8 @@ pub fn report_others(cx: &Context, findings: &[Finding]) {
         return;
     }
     for finding in &theirs {
-        tracing::warn!(%finding, "a protected path was changed, but not by the upgrade; the agent keeps the change");
+        tracing::warn!(%finding, "something other than the upgrade changed a protected path; the agent \
+            does not undo this change");
     }
     let what = "something other than the upgrade changed protected paths, and the agent keeps these changes";
     cx.reporter.remark(cx.step, &format!("{what}: {}", named(&theirs)));

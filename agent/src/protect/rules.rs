@@ -156,8 +156,8 @@ impl Rules {
         self.0.iter()
     }
 
-    /// The protection class of the rule for exactly this `path`. Rules for parent folders are
-    /// ignored.
+    /// Returns the protection class that is set for `path` itself. Ignores the rules for its parent
+    /// folders.
     pub fn class_of(&self, path: &Utf8Path) -> Option<Class> {
         self.0.iter().find(|rule| rule.path == path).map(|rule| rule.class)
     }

@@ -107,7 +107,7 @@ pub enum ImportError {
     },
     /// Users other than root can write to the folder for the saved files.
     #[error(
-        "{0}. Nothing was changed. When this is fixed, run `systemctl start liftlock-agent` to restore \
+        "{0}. Nothing was changed. Fix the problem, then run `systemctl start liftlock-agent` to restore \
          the saved files and start the agent"
     )]
     Distrusted(String),
@@ -134,8 +134,8 @@ pub enum ImportError {
 
 /// Restores this node's newest complete set of saved files from the folder `store`.
 ///
-/// Only a newly installed system needs these files. So the function does nothing if this system has
-/// already seen the lease during which the files were saved, or a later lease.
+/// Only a newly installed system needs these files. The files were saved under a lease. If this
+/// system already has a record of that lease or a later one, the function does nothing.
 ///
 /// If `key_file` is given, the files must be encrypted and authenticated with that key.
 pub async fn import(
@@ -198,15 +198,14 @@ pub async fn import(
     Import { host, export, index: &index, key, by: Bare(()) }.all().await
 }
 
-/// Checks whether the node's operating system is newly installed. `export` was made under a lease.
-/// The system is not new if it has a record of that lease or of a newer one. The function then
-/// returns the recorded fencing token.
+/// Checks whether this system has already seen the lease of `export`, or a newer lease. If so, the
+/// system is not newly installed, and the function returns the newest fencing token that it finds.
 ///
 /// `fence` is the content of the fencing token file. If that file is missing or damaged, the
 /// function searches the journals instead.
 ///
-/// An interrupted import may have restored the open journal of the export's lease without writing
-/// the token file. So that journal is ignored if the token file is missing.
+/// If the token file is missing, an open journal of the export's lease is ignored. An interrupted
+/// import may have restored that journal without writing the token file.
 async fn seen_since(
     host: &Host,
     export: &Export,

@@ -31,7 +31,7 @@ const FORMAT: u32 = 1;
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Index {
     format: u32,
-    /// The node whose system was exported.
+    /// The node whose files were exported.
     pub node: NodeName,
     /// The ID of the plan that replaces the node's operating system.
     pub plan: PlanId,
@@ -60,7 +60,8 @@ pub struct Exported {
     pub tree: Arc<Tree>,
 }
 
-/// The content of the index file. `sha256` is the digest of the compact JSON of `index`.
+/// The content of the index file: the index and its checksum. The checksum is the SHA-256 of
+/// `index`, serialized as compact JSON.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Sealed {
@@ -120,8 +121,7 @@ impl Index {
         }
         if index.sha256().map_err(|error| malformed(error.to_string()))? != sha256 {
             return Err(malformed(
-                "its checksum does not match its content, so the agent does not use the saved files"
-                    .to_owned(),
+                "the checksum of the index is wrong, so the agent does not use the saved files".to_owned(),
             ));
         }
         Ok(index)

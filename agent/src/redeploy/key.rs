@@ -56,7 +56,7 @@ pub(super) fn unlock(key: &SecretKey, locked: &[u8]) -> io::Result<Vec<u8>> {
     match key.decrypt(locked)?.split_first_chunk() {
         // This comparison takes constant time, so its timing reveals nothing about the hash.
         Some((hash, index)) if keyed_hash(key, index) == *hash => Ok(index.to_vec()),
-        _ => Err(io::Error::other("it was not created with this node's secret key")),
+        _ => Err(io::Error::other("the index was not created with this node's secret key")),
     }
 }
 

@@ -96,10 +96,11 @@ impl Replacement {
 
     /// Whether `path` survives when the operating system is replaced. It survives in two cases:
     ///
-    /// - `keeps` lists the path or a folder above it.
-    /// - The path shares a mount with the node's saved files. The root file system does not count.
+    /// - The setting `keeps` lists the path or a folder above it.
+    /// - The path is on the same mount as the node's saved files, and this mount is not the root
+    ///   file system.
     ///
-    /// `path` is absolute. It does not include the root folder of a simulated node.
+    /// `path` is absolute. On a simulated node, it is not prefixed with the node's root folder.
     pub async fn outlives(&self, host: &Host, path: &Utf8Path) -> HostResult<bool> {
         if self.keeps(path) {
             return Ok(true);
@@ -189,12 +190,12 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Whether the source folder of `mount` is inside the source folder of `of`. The caller must check
-/// that both mounts belong to the same file system.
+/// Whether the source folder of `mount` is inside the source folder of the other mount (`of`). The
+/// caller must check that both mounts belong to the same file system.
 ///
-/// Replacing a node's operating system can keep one mount and lose another mount of the same file
-/// system. For example, a node in a container mounts many folders of its host's file system, and
-/// only some of them survive.
+/// Being on the same file system does not mean that both mounts survive a replacement of the
+/// operating system. For example, a node in a container mounts many folders of its host's file
+/// system, and only some of them survive.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }
@@ -203,8 +204,8 @@ fn is_part(mount: &Mount, of: &Mount) -> bool {
 mod tests {
     use super::*;
 
-    /// The saved files are on a volume that survives when the operating system is replaced. A
-    /// folder of this volume also survives if it is mounted separately.
+    /// The volume with the saved files survives the replacement of the operating system. So does
+    /// any subfolder of the volume that is mounted at another path.
     // Invariant: HOST-1
     #[test]
     fn mount_is_part_of_a_volume_only_if_its_source_folder_is_inside_the_volume() {

@@ -14,7 +14,7 @@ use crate::host::{Host, HostResult};
 /// The data may be incomplete. All exports are subfolders of the store folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Export {
-    /// The node whose system was exported.
+    /// The node whose files were exported.
     pub node: NodeName,
     /// The fencing token of the lease under which the data were exported.
     pub token: FencingToken,

@@ -238,7 +238,7 @@ async fn import_after_a_redeploy_fails_if_a_persistent_folder_was_emptied() {
 }
 
 #[tokio::test]
-async fn replacing_the_os_is_refused_if_it_would_keep_the_agents_state_folder() {
+async fn os_replacement_is_refused_if_the_agents_state_folder_would_survive_it() {
     let mut bench = Bench::new();
     assert_eq!(bench.replacement.refusal(&bench.host).await.unwrap(), None);
     bench.keep("/var");

@@ -132,9 +132,8 @@ fn start(version: &'static str) -> (NodeFolder, Stub, RealRuntime) {
     let listener = UnixListener::bind(&socket).unwrap();
     let stub = Stub::default();
     let asked = Arc::clone(&stub.asked);
-    // The generated gRPC services serve only paths in `runtime.v1`. If a request uses this stub's
-    // CRI version (`version`), change its path to `runtime.v1`. Give every other request a path
-    // that does not exist.
+    // The generated gRPC services accept only `runtime.v1` paths. So rewrite requests for the
+    // stub's CRI `version` to `runtime.v1`, and send all other requests to a nonexistent path.
     let rename = move |mut request: http::Request<tonic::body::Body>| {
         let path = request.uri().path().to_owned();
         asked.lock().unwrap().push(path.clone());

@@ -42,9 +42,9 @@ pub(crate) enum Refused {
     )]
     Differs(String),
     #[error(
-        "this plan is outdated, because the node has already run a plan with a newer signature. Run \
-         `liftlock abort` and apply your plan again. If the date of that newer signature is wrong, first \
-         remove {LAST} from the agent's state folder (/var/lib/liftlock)"
+        "this plan is outdated: the node has already run a plan that was signed later. Run `liftlock \
+         abort` and apply your plan again. If the later plan was signed on a machine with a wrong clock, \
+         first remove {LAST} from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
     #[error(
@@ -195,7 +195,7 @@ async fn signed_lease(
         (Purpose::Raise, _) if lease.steps == share.steps => false,
         (Purpose::Raise, Some(steps)) if lease.steps == *steps => true,
         (Purpose::RollBack, None) if lease.steps == share.steps => true,
-        _ => return Err(Refused::Differs("the list of steps does not match".to_owned())),
+        _ => return Err(Refused::Differs("the list of steps is not the one that was signed".to_owned())),
     };
     let last = read::<Last>(place, LAST)?.filter(|last| last.share.position == share.position);
     let is_done = last.is_some_and(|last| last.is_done);
@@ -257,7 +257,7 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     {
         return Ok(());
     }
-    Err(Refused::BareReset("the lease does not check etcd's quorum first"))
+    Err(Refused::BareReset("the lease has no step that checks etcd's quorum before the reset"))
 }
 
 /// Returns the hashes of the cluster's CA. Looks for them in the agent's configuration, then in the
@@ -278,8 +278,8 @@ async fn pin_cluster(place: &Workplace, lease: &Header, share: Option<&Share>) -
     if cluster.is_empty() { Ok(()) } else { write(place, PINNED_CA, &cluster) }
 }
 
-/// Returns the pinned cluster CA: under this lease, the machine may join only a cluster with this
-/// CA. The result is empty if the lease has no join step, or if no CA is pinned.
+/// Returns the CA that a cluster must have for this machine to join it. The result is empty if the
+/// lease has no join step, or if no CA is pinned.
 fn pinned(place: &Workplace, lease: &Header) -> Result<Vec<String>, Refused> {
     let joins = lease.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. }));
     Ok(if joins { read(place, PINNED_CA)?.unwrap_or_default() } else { Vec::new() })

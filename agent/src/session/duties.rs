@@ -106,9 +106,9 @@ enum Stage {
     Open,
     /// The engine is running the steps of the lease.
     Running(Running),
-    /// The coordinator revoked the lease while the engine was not running. Commands of that lease,
-    /// such as kubeadm, may still be running. The agent closes the journal as soon as they have
-    /// ended.
+    /// The coordinator revoked the lease while the engine was not running. Commands started under
+    /// that lease, such as kubeadm, may still be running. The agent waits for them to end, and then
+    /// closes the journal.
     AwaitingCommands(Task<()>),
     /// The lease has ended on this node. The agent keeps reporting the end until the coordinator
     /// confirms the report.
@@ -147,7 +147,7 @@ pub(crate) enum Outcome {
     /// The lease has ended. The field says whether it succeeded or failed.
     Ended(End),
     /// The agent could not start the steps of the lease, or could not write the journal. The string
-    /// gives the reason. No journal records this reason.
+    /// gives the reason, which is not stored in any journal.
     Refused(String),
     /// The agent no longer holds the lease. The journal does not record the lease as ended.
     Lost(String),
@@ -174,8 +174,8 @@ pub(crate) enum Done {
 pub(crate) struct EngineFailed(String);
 
 impl Duties {
-    /// Opens the journals and the file with the highest fencing token. Then finds the lease that an
-    /// earlier agent process was working on.
+    /// Opens the journals, and the file that stores the highest fencing token. Then finds the lease
+    /// that an earlier agent process was working on.
     pub(crate) fn open(place: Workplace, outbox: Arc<Outbox>) -> Result<Self, StartError> {
         let state_dir = place.host.layout.state_dir.clone();
         let folder = state_dir.join("journal");
@@ -255,8 +255,8 @@ impl Duties {
             // An error can be normal here: if the lease has just arrived, its journal does not
             // exist yet.
             Err(error) => {
-                tracing::debug!(%error, "cannot read the journal of the lease, so the agent cannot resend \
-                    its earlier step reports to the coordinator");
+                tracing::debug!(%error, "cannot resend earlier step reports to the coordinator: the \
+                    lease's journal cannot be read");
                 Vec::new()
             }
         }
@@ -304,8 +304,8 @@ impl Duties {
     /// If the journal was unreadable, this function first tries to read the journal again, because
     /// an operator may have moved the damaged file away.
     pub(crate) fn read_facts(&mut self, asked: v1::FactsRequest) {
-        // Read the journals again only while no lease is held, because the agent writes to the
-        // journal during a lease.
+        // Do not reread the journals during a lease, because the agent is then writing to a
+        // journal.
         if self.unreadable.is_some() && self.held.is_none() && matches!(self.journals.held(), Ok(None)) {
             tracing::info!("the unreadable journal has been removed, so this node accepts leases again");
             self.unreadable = None;
@@ -333,9 +333,8 @@ impl Duties {
         self.place.tasks.start_blocking(Box::pin(tidying));
     }
 
-    /// Handles a lease that the coordinator grants: starts the lease, continues it, or renews it.
-    /// `known` describes the files that kubeadm will overwrite, as the agent reported them before
-    /// the grant.
+    /// Handles a lease from the coordinator: starts, continues or renews it. `known` is the agent's
+    /// earlier report about the files that kubeadm will overwrite.
     pub(crate) fn grant(
         &mut self,
         lease: Box<Header>,

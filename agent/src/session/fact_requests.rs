@@ -12,8 +12,8 @@ use crate::resources::Resources;
 use crate::session::duties::Workplace;
 use crate::session::tasks::Task;
 
-/// Handles the coordinator's requests for facts about this node. Stores the running task and at
-/// most one waiting request.
+/// Handles the coordinator's requests for facts about this node. One request is processed at a
+/// time, and at most one more waits.
 #[derive(Default)]
 pub(crate) struct FactRequests {
     /// The running task that collects facts, and the number of the request that it answers.

@@ -49,7 +49,8 @@ pub(crate) enum Broken {
         "the lease expired before it was renewed; the agent connects again and asks the coordinator for the same lease"
     )]
     LeaseLapsed,
-    /// The agent failed while it ran a lease. Only a restart of the agent can fix this.
+    /// The agent failed while it ran the steps of a lease. Only a restart of the agent can fix
+    /// this.
     #[error(transparent)]
     EngineFailed(#[from] EngineFailed),
     /// The agent cannot continue, for example because it cannot write its own files. Only a restart

@@ -1,6 +1,6 @@
-//! The queue of messages that wait to be sent to the coordinator. The output of commands never
-//! blocks a step, and never pushes a report out of the queue. If the coordinator is slow or
-//! unavailable, the queue drops the oldest lines of output.
+//! The queue of messages for the coordinator. If the coordinator is slow or unavailable, the queue
+//! drops the oldest lines of command output. So this output never blocks a step, and never causes a
+//! report to be dropped.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

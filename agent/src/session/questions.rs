@@ -36,8 +36,8 @@ use crate::session::duties::Workplace;
 use crate::session::fact_requests::ToLog;
 use crate::session::tasks::{Task, TaskFailed};
 
-/// The maximum number of operator questions that the agent answers at the same time. A single
-/// answer may require reading a whole disk.
+/// How many questions from operators the agent answers at the same time. The number is limited
+/// because one answer may require reading a whole disk.
 const AT_ONCE: usize = 4;
 
 /// The maximum size of a workload description, in bytes. The limit exists because a coordinator of
@@ -264,15 +264,16 @@ async fn invitation(place: &Workplace, idle: &Idle, wanted: v1::Invite) -> Resul
     }
 }
 
-/// Converts the error of an invalid question into a refusal to answer.
+/// Creates the reply that refuses an invalid request from the coordinator. `error` gives the
+/// reason.
 fn refused(error: &dyn std::error::Error) -> NoReply {
     NoReply::Refused(error.to_string())
 }
 
 fn idleness(idle: Option<Idleness>) -> Result<Idle, NoReply> {
     let asked = idle.unwrap_or_else(|| {
-        Err("the agent skipped its check for an active lease, so it refuses this request. This is a bug \
-            in Liftlock: please report it"
+        Err("internal error: the agent has not checked whether it holds a lease, so it refuses this \
+            request. Please report this bug"
             .to_owned())
     });
     asked.map_err(NoReply::Refused)

@@ -28,8 +28,8 @@ pub(crate) struct Order {
     pub(crate) pause: Duration,
 }
 
-/// The coordinator's requests to taint Nodes. The agent carries out one request at a time, and at
-/// most one more request waits.
+/// The coordinator's requests to taint Nodes. The agent runs one request at a time, and queues at
+/// most one more.
 #[derive(Default)]
 pub(crate) struct TaintRequests {
     under_way: Option<(u64, Task<HostResult<Marked>>)>,

@@ -140,7 +140,7 @@ impl Stream {
         hear!(self, Said::Facts(facts) => facts.errors.clone())
     }
 
-    /// Receives the agent's reports of facts, up to the report that answers request number `last`.
+    /// Receives fact reports from the agent until one of them answers request number `last`.
     /// Returns the request number of each report.
     async fn answered(&mut self, last: u64) -> Vec<u64> {
         let mut answered = Vec::new();
@@ -337,7 +337,7 @@ impl Bench {
         host
     }
 
-    /// Starts the agent with a certificate that has been valid for `since` seconds and expires in
+    /// Starts the agent with a certificate that became valid `since` seconds ago and expires in
     /// `ends` seconds.
     async fn start_certified(&self, since: u64, ends: u64) -> Running {
         let (node, preparation) = (self.node.clone(), self.node.clone());

@@ -108,8 +108,8 @@ mod tests {
         assert!(Node::new().is_unchanged());
     }
 
-    /// A backup shows that the plan has changed the node. So does a new version of kubeadm or of
-    /// the kubelet.
+    /// A node counts as changed by the plan if it has a backup, or a new version of kubeadm or the
+    /// kubelet.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_backup_counts_as_changed_even_without_a_journal() {

@@ -123,7 +123,8 @@ impl ApplyAddons {
             Some(Ok(set)) => changed_since(&set, &self.digest),
             Some(Err(why)) => why,
             None => format!(
-                "there are no add-ons for {} in {}, but the plan needs them: restore their files, or make a new plan",
+                "the plan needs add-ons for {}, but there are none in {}: restore the add-on files, or \
+                 make a new plan",
                 self.version, self.addons.directory
             ),
         };
@@ -133,9 +134,8 @@ impl ApplyAddons {
         )))
     }
 
-    /// Writes the record of the add-ons to the cluster. The record lists the objects that Liftlock
-    /// has applied before, and those that it will apply now. Call this method before any object is
-    /// applied.
+    /// Stores a list of the add-on objects in the cluster: both those applied earlier and those
+    /// about to be applied. Call this method before applying any object.
     async fn begin(&self, cx: &Context, set: &Set) -> Result<Record, StepFailure> {
         let present = patiently(cx, || Record::read(cx.host.objects.as_ref())).await?;
         let applied = present.map_or_else(Vec::new, |record| record.objects);
@@ -240,8 +240,8 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object that Liftlock has applied. Skips the object if the list `but` contains its
-/// uid. Never deletes namespaces and some other kinds, because that could also delete objects that
+/// Deletes an object that Liftlock has applied, unless its uid is listed in `but`. Namespaces and
+/// some other kinds are never deleted, because deleting them could also remove objects that
 /// Liftlock did not create.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };

@@ -193,8 +193,8 @@ impl StepRunner for BackUpNode {
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let folder = chosen_folder(cx, pre)?;
         folder.create(cx).await?;
-        // First record the container runtime's socket path in the Node object. The next calls run
-        // kubeadm, which may need this path.
+        // Record the container runtime's socket path in the Node object first, because the kubeadm
+        // commands below may need it.
         kubelet::name_runtime(cx).await?;
         // Run these in parallel: the disk, the API and the package manager do not depend on each
         // other.

@@ -73,9 +73,9 @@ const FEW_NODES_WITHOUT_APPS: u32 = 3;
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Returns two limits for a drain's wait for the new kube-proxy pods. The first is a number of
-/// nodes: in a larger cluster, the drain does not wait. The second is the timeout. `going` lists
-/// the pods that the drain evicts.
+/// Before it evicts the pods in `going`, a drain waits for the new kube-proxy pods. Returns the
+/// maximum number of nodes and the timeout for this wait. In a cluster with more nodes, the drain
+/// does not wait.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };

@@ -72,7 +72,8 @@ impl Drain {
             )
         } else if pod.empty_dir && !self.delete_empty_dir_data {
             Fate::Refused(
-                "the data in its emptyDir would be lost (to evict it anyway, use --delete-empty-dir-data)",
+                "this pod would lose the data in its emptyDir volume (to evict the pod anyway, use \
+                 --delete-empty-dir-data)",
             )
         } else {
             Fate::Evicted
@@ -103,12 +104,11 @@ impl Drain {
         )))
     }
 
-    /// Refuses the drain if no other node accepts pods, because the evicted pods could not run
-    /// anywhere.
+    /// Refuses the drain if no other node can take the evicted pods.
     ///
-    /// From Kubernetes 1.32 on, a worker's kubelet is not allowed to list Nodes (KEP-4601). On such
-    /// a worker, the drain skips this check and relies on the coordinator. When the coordinator
-    /// made the plan, it did the same check with a control plane's facts.
+    /// From Kubernetes 1.32 on, a worker's kubelet is not allowed to list Nodes (KEP-4601), so such
+    /// a worker skips this check. The coordinator has already done the same check during planning,
+    /// using a control plane's facts.
     async fn require_another_node(&self, cx: &Context) -> Result<(), StepFailure> {
         if self.allow_only_schedulable_node {
             return Ok(());
@@ -116,8 +116,8 @@ impl Drain {
         let nodes = match patiently(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "this node cannot list Nodes ({why}), so the agent does not check whether another \
-                     node can take the pods. The coordinator checked this when it made the plan"
+                    "the agent cannot check whether another node can take the pods, because this node \
+                     cannot list Nodes ({why}). The coordinator made this check when it created the plan"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());

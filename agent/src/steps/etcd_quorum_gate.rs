@@ -79,9 +79,10 @@ impl EtcdQuorumGate {
         }
         if let Some(learner) = members.iter().find(|member| member.learner) {
             return Err(StepFailure::Refused(format!(
-                "etcd member {0} is a learner that has no vote yet, and the agent does not continue while etcd has a \
-                 learner. To remove this member, run `{etcdctl} member remove {1:x}`. To give it a vote instead, run \
-                 the same command with `member promote {1:x}`. Then run `liftlock retry` for the failed node",
+                "etcd member {0} is a learner: it has no vote yet. The agent cannot continue while etcd \
+                 has a learner. To remove this member, run `{etcdctl} member remove {1:x}`. To give it a \
+                 vote instead, run the same command with `member promote {1:x}`. Then run `liftlock \
+                 retry` for the failed node",
                 name(learner),
                 learner.id
             )));
@@ -124,7 +125,7 @@ pub(super) fn healthy(member: &EtcdMember) -> Result<(), String> {
     match &member.status {
         Err(why) => Err(why.clone()),
         Ok(EtcdStatus { errors, .. }) if !errors.is_empty() => Err(errors.join(", ")),
-        Ok(EtcdStatus { leader: 0, .. }) => Err("it has no leader".to_owned()),
+        Ok(EtcdStatus { leader: 0, .. }) => Err("the member reports no leader".to_owned()),
         Ok(_) => Ok(()),
     }
 }
@@ -144,8 +145,8 @@ fn one_minor_apart(members: &[EtcdMember]) -> Result<(), StepFailure> {
     }
     let all: Vec<&str> = versions.iter().map(|(_, _, version)| *version).collect();
     Err(StepFailure::Refused(format!(
-        "etcd's members run these versions: {}. Liftlock allows at most two versions, no more than one \
-         minor version apart. Upgrade all members to the same version first",
+        "etcd's members run these versions: {}. Liftlock allows at most two different versions, and they \
+         must be at most one minor version apart. First upgrade all members to the same version",
         all.join(", ")
     )))
 }

@@ -1,7 +1,10 @@
-//! Takes a snapshot of etcd and tests it. The step verifies the checksum while it receives the
-//! snapshot. It then does a trial restore, and compares the restored data with etcd's data. Later
-//! it verifies the file on the disk again. If the snapshot cannot be restored, the upgrade stops
-//! before it changes anything.
+//! Takes a snapshot of etcd and tests it:
+//!
+//! 1. Verifies the checksum while the snapshot is received.
+//! 2. Does a trial restore, and compares the restored data with etcd's data.
+//! 3. Later verifies the file on the disk again.
+//!
+//! If the snapshot cannot be restored, the upgrade stops before it changes anything.
 
 use std::io::ErrorKind;
 

@@ -16,9 +16,9 @@ use crate::host::{HostError, HostResult, Limits, Replicas};
 use crate::protect::rules::{Program, Rules};
 
 /// The time limits of a kubeadm command. `silence` is the longest allowed time without output. This
-/// limit is needed because kubeadm silently waits forever if `CoreDNS` does not become ready. The
-/// limit is more than five minutes, because a healthy kubeadm can be silent for that long. This
-/// happens while it waits for a static pod to change (`UpgradeManifestTimeout`).
+/// limit is needed because kubeadm silently waits forever if `CoreDNS` never becomes ready.
+/// `silence` must exceed five minutes: a healthy kubeadm may print nothing for that long while it
+/// waits for a static pod to change (`UpgradeManifestTimeout`).
 const LIMITS: Limits = Limits { time: Duration::from_mins(30), silence: Duration::from_mins(6) };
 
 /// The retry policy for steps that run kubeadm. A short pause is enough, because each retry first
@@ -82,8 +82,8 @@ impl Command {
         self.end(cx).await.or_else(|error| if error.ended_badly() { Ok(()) } else { Err(error) })
     }
 
-    /// Runs the command. If the command is already running, waits until it ends. If the command
-    /// exceeds a limit, the error says what kubeadm was probably waiting for.
+    /// Runs the command, or waits for it if it is already running. If the command exceeds a time
+    /// limit, the error says what kubeadm was probably waiting for.
     pub(super) async fn run(&self, cx: &Context) -> Result<(), StepFailure> {
         match self.end(cx).await {
             Err(error @ HostError::CommandLimit { .. }) => {
@@ -179,8 +179,8 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
         )
     };
     Err(StepFailure::Refused(format!(
-        "kubeadm copies etcd's data to {backups} in every run. This needs {} MiB, but only {} MiB are free: free some \
-         space on that file system, then run `liftlock retry {}`{copies}",
+        "each run of kubeadm copies etcd's data to {backups}. The copy needs {} MiB, but only {} MiB are \
+         free. Free some space on that file system, then run `liftlock retry {}`{copies}",
         mebibytes(need),
         mebibytes(free),
         cx.node

@@ -99,9 +99,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
         let before: Value = serde_json::from_slice(&json)?;
         let Some(now) = patiently(cx, || addon.read(&cx.host)).await? else { continue };
         let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
-        // Restore the add-on only if kubeadm has replaced it. This is the case if its images have
-        // changed, or if the rollback has rewritten the add-ons. Otherwise, any difference from the
-        // backup was made by an operator and must be kept.
+        // Restore the add-on only if kubeadm has replaced it: either its images have changed, or
+        // the rollback has rewritten the add-ons. In all other cases, keep any differences from the
+        // backup, because an operator made them.
         if is_same || (!written_again && images(&now) == images(&before)) {
             continue;
         }

@@ -63,9 +63,9 @@ const NONE: KubernetesVersion = KubernetesVersion::new(1, 0, 0);
 
 #[async_trait]
 impl StepRunner for KubeadmReset {
-    /// The step is done if the cluster's files are gone and the step's [`Mark`] exists. The mark
-    /// records that `kubeadm reset` has finished. The mark is needed because kubeadm removes the
-    /// cluster's files first, and the data of etcd and the kubelet only later.
+    /// The step is done if the cluster's files are gone and a [`Mark`] records that `kubeadm reset`
+    /// has finished. The missing files alone do not prove this, because kubeadm removes them before
+    /// the data of etcd and the kubelet.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let ended = Mark::read(cx).await?.is_some();
         Ok(match (has_traces(cx, self.role).await?, ended) {
@@ -85,7 +85,7 @@ impl StepRunner for KubeadmReset {
 
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Err(StepFailure::Refused(format!(
-            "the removal of {} from the cluster has started, and it cannot be rolled back: continue with \
+            "cannot roll back: {} has already started to leave the cluster. Finish its removal with \
              `liftlock retry {}`. After that, you can add the machine to the cluster again with `liftlock \
              replace`",
             cx.node, cx.node

@@ -60,10 +60,10 @@ impl StepRunner for KubeadmUpgradeApply {
         })
     }
 
-    /// Records only which speed-ups for kubeadm are enabled in the agent's configuration.
+    /// Saves only the agent's settings for speeding up kubeadm.
     ///
-    /// The step saves no files for a rollback, because the node's backup already contains
-    /// everything that kubeadm changes. A retry under another lease uses the same backup.
+    /// No files are saved for a rollback, because the node's backup already contains everything
+    /// that kubeadm changes. A retry uses the same backup, even under another lease.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

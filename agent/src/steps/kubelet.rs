@@ -87,13 +87,12 @@ pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Optio
 /// From Kubernetes 1.34 on, kubeadm stores the path of the container runtime's socket in this file.
 const INSTANCE_CONFIGURATION: &str = "/var/lib/kubelet/instance-config.yaml";
 
-/// Writes the path of the container runtime's socket to the Node object, unless the path is already
-/// in the Node or in instance-config.yaml. Does nothing if the machine has not joined the cluster,
-/// because such a machine has no Node.
+/// Writes the path of the container runtime's socket to the Node object. Does nothing if the path
+/// is already in the Node or in instance-config.yaml. Also does nothing if the machine has not
+/// joined the cluster, because it has no Node yet.
 ///
-/// The path gets lost if somebody deletes the Node and the kubelet creates a new Node. Without the
-/// path, a kubeadm older than 1.35 refuses to run. A newer kubeadm chooses containerd if the node
-/// has several runtimes.
+/// The path is lost when a Node is deleted and the kubelet recreates it. Without the path, kubeadm
+/// before 1.35 refuses to run. Newer versions choose containerd if the node has several runtimes.
 pub(super) async fn name_runtime(cx: &Context) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
     if !files.exists(&layout.kubelet_kubeconfig()).await?

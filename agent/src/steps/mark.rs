@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 use crate::engine::context::Context;
 use crate::host::{HostError, HostResult};
 
-/// Proves that a step's command has succeeded.
+/// A stored record that a step's command has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Mark {
     pub(super) version: KubernetesVersion,
-    /// The state of the machine when the step wrote this mark. The mark is valid only while the
-    /// machine still has this state.
+    /// The state of the machine when the step recorded its progress. The record is valid only while
+    /// the machine still has this state.
     pub(super) seen: BTreeMap<String, String>,
 }
 
@@ -44,7 +44,7 @@ impl Mark {
         cx.host.files.write(&cx.permit()?, &path, &json, 0o600).await
     }
 
-    /// Removes the mark, so that the step no longer counts as done.
+    /// Removes the step's marker file, so that the step no longer counts as done.
     pub(super) async fn remove(cx: &Context) -> HostResult<()> {
         cx.host.files.remove_file(&cx.permit()?, &path(cx)).await
     }

@@ -81,8 +81,8 @@ impl MeasureSpace {
         // machine, but neither kubeadm nor the agent copies its data.
         let is_local = files.exists(&layout.manifests().join("etcd.yaml")).await?;
         if self.role.is_control_plane() && is_local && files.exists(&etcd).await? {
-            // If etcd's data folder is a symbolic link, kubeadm copies only the link. So compute
-            // the space for kubeadm's copies from the unresolved path.
+            // If etcd's data folder is a symbolic link, kubeadm copies only the link. So do not
+            // follow the link when computing the size of kubeadm's copies.
             backups += KUBEADMS_COPIES_OF_ETCD * files.size_of_tree(&etcd).await?;
             let etcd = files.resolve(&etcd).await?;
             backups += OUR_COPIES_OF_ETCD * files.size_of_tree(&etcd).await? + REHEARSAL;

@@ -117,7 +117,7 @@ async fn replacement(
         return Ok(backup.folder.copy_of(&path_of(component)));
     }
     Err(StepFailure::Refused(format!(
-        "{0} has no valid manifest of {component} in {1}, and there is none in {backups} either: restore this manifest \
+        "{0} has no valid manifest for {component} in {1} or in {backups}: restore this manifest \
          yourself, then run `liftlock retry {0}`",
         cx.node,
         cx.host.layout.manifests()

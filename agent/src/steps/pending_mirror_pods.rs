@@ -63,8 +63,8 @@ pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
     }
 }
 
-/// Whether all containers of the static pod that `mirror` represents are running. Containers of an
-/// earlier static pod with the same name do not count.
+/// Whether all containers of a static pod are running. `mirror` is the pod's mirror pod. Containers
+/// of an earlier static pod with the same name do not count.
 fn runs(mirror: &MirrorPod, running: &[RunningContainer]) -> bool {
     let is_running = |name: &String| {
         running.iter().any(|container| container.pod_uid == mirror.static_uid && container.name == *name)

@@ -86,17 +86,18 @@ async fn import(
     }
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
-        "{0} does not have these images: {1}. No archive for {version} contains them either (SHA256SUMS \
+        "{0} does not have these images: {1}. No image archive for {version} contains them (SHA256SUMS \
          lists: {2}). Put an archive with these images into the package folder (see [packages] in \
-         /etc/liftlock/agent.toml). The archive's name must end in {version}.tar. Add the archive to that \
-         folder's SHA256SUMS. Then run `liftlock retry {0}`",
+         /etc/liftlock/agent.toml). The archive's name must end in {version}.tar. Add its checksum to \
+         that folder's SHA256SUMS. Then run `liftlock retry {0}`",
         cx.node,
         missing.join(", "),
         if archives.is_empty() { "none".to_owned() } else { archives.join(", ") }
     )))
 }
 
-/// Refuses an archive if importing it would fill the disk and harm the node's workloads.
+/// Fails if the disk has too little space to import an image archive. A full disk would harm the
+/// node's workloads.
 async fn has_room_to_import(cx: &PrepareContext, archive: &Utf8Path) -> Result<(), StepFailure> {
     let size = cx.host.files.size_of_tree(archive).await?;
     let (copy, images) = (cx.host.layout.state_dir.clone(), cx.host.layout.at(CONTAINERD));

@@ -53,8 +53,8 @@ const ENDED: &str = "ended";
 
 #[async_trait]
 impl StepRunner for Redeploy {
-    /// The step is done if this plan has replaced the host's operating system. In addition, kubeadm
-    /// and the kubelet on the new system must have the target version.
+    /// The step is done if both conditions hold: this plan has replaced the host's operating
+    /// system, and the new system's kubeadm and kubelet have the target version.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         if !is_replaced(cx).await? {
             return Ok(Observed::Absent);
@@ -102,8 +102,9 @@ impl StepRunner for Redeploy {
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         if is_replaced(cx).await? {
             return Err(StepFailure::Refused(format!(
-                "cannot roll back {}: its operating system was replaced as a whole, and the earlier one no longer \
-                 exists. Either continue with `liftlock retry {}`, or reinstall the earlier system yourself",
+                "cannot roll back {}: its whole operating system was replaced, and the old system no \
+                 longer exists. Either continue with `liftlock retry {}`, or reinstall the old system \
+                 yourself",
                 cx.node, cx.node
             )));
         }
@@ -154,9 +155,9 @@ impl Redeploy {
         let boot = (BOOT.to_owned(), cx.host.boot_id().await?);
         let mut mark = Mark { version: self.version, seen: [lease, boot].into() };
         if !cx.is_running(UNIT).await? {
-            // This lease may already have written a `Mark`. If so, the agent started the redeploy
-            // command and was then interrupted. A new operating system has no mark. So if the mark
-            // is still there after a reboot, the command did not replace the system.
+            // A `Mark` from this lease means that the agent started the redeploy command and was
+            // then interrupted. Replacing the operating system removes the mark. So if the mark
+            // survives a reboot, the command did not replace the system.
             let earlier =
                 Mark::read(cx).await?.filter(|earlier| earlier.seen.get(LEASE) == mark.seen.get(LEASE));
             match earlier {
@@ -195,9 +196,9 @@ impl Redeploy {
         Err(self.still_here(cx, "the command succeeded ten minutes ago"))
     }
 
-    /// Whether the host's files were completely exported under this lease, and the export is still
-    /// up to date. It counts as up to date only while the kubelet is stopped, because the files do
-    /// not change then.
+    /// Whether this lease has a complete, up-to-date export of the host's files. The export counts
+    /// as up to date only while the kubelet is stopped, because a running kubelet may change the
+    /// files.
     async fn is_exported(&self, cx: &Context, replacement: &Replacement) -> HostResult<bool> {
         let export = Export::of(&replacement.store(&cx.host.layout), &cx.node, cx.lease.token());
         Ok(kubelet::state(cx).await?.active != "active" && export.is_whole(&cx.host).await?)
@@ -216,8 +217,8 @@ impl Redeploy {
     fn still_here(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
             "`{1}` was started on {0} ({since}), but the old operating system is still running. The agent \
-             keeps the complete copy that it made of the host's files. Check what the command did. Then \
-             run `liftlock retry {0}`, which saves the files again and reruns the command",
+             still has a complete copy of the host's files. Check what the command did. Then run \
+             `liftlock retry {0}` to save the files again and rerun the command",
             cx.node,
             self.command.join(" ")
         ))

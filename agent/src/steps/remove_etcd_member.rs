@@ -35,9 +35,9 @@ impl RemoveEtcdMember {
     fn judge(&self, members: &[EtcdMember], leaver: &EtcdMember) -> Result<(), StepFailure> {
         if leaver.status.is_ok() {
             return Err(StepFailure::Refused(format!(
-                "cannot remove the etcd member {0}: it still answers, so the machine {0} has not left the cluster. \
-                 Switch off {0}, or run `kubeadm reset` on {0}. Then run `liftlock retry` for the failed node; the \
-                 retry removes this member",
+                "cannot remove the etcd member {0}, because it is still running. Switch off {0}, or run \
+                 `kubeadm reset` on {0}. Then run `liftlock retry` for the failed node to remove the \
+                 member",
                 self.member
             )));
         }
@@ -127,6 +127,6 @@ mod tests {
         let members = members(3);
         let step = RemoveEtcdMember { member: "cp3".parse().unwrap() };
         let refused = step.judge(&members, &members[2]).unwrap_err().to_string();
-        assert!(refused.contains("cp3: it still answers"), "{refused}");
+        assert!(refused.contains("cp3, because it is still running"), "{refused}");
     }
 }

@@ -15,9 +15,9 @@ pub(super) struct RestartKubelet {
     pub(super) version: KubernetesVersion,
 }
 
-/// Identifies the kubelet's process by its PID and start time. The step stores both values in a
-/// [`Mark`]. If the kubelet restarts later, for example in a reboot, the mark no longer matches and
-/// the step runs again.
+/// Returns the PID and start time of the kubelet's process. The step saves both in a [`Mark`]. If
+/// the kubelet restarts later, for example in a reboot, the saved values no longer match and the
+/// step runs again.
 fn process(state: &UnitState) -> BTreeMap<String, String> {
     [
         ("main-pid".to_owned(), state.main_pid.to_string()),
@@ -42,8 +42,8 @@ impl StepRunner for RestartKubelet {
         let installed = cx.timed(TimeSpent::Child, asked).await?;
         if installed != self.version {
             return Err(StepFailure::Refused(format!(
-                "the kubelet on {0} has version {installed} instead of {1}, so the agent did not restart it: run \
-                 `liftlock retry {0}`, which installs {1} before the restart",
+                "the agent did not restart the kubelet on {0}, because version {installed} is installed \
+                 instead of {1}. Run `liftlock retry {0}` to install {1} and restart the kubelet",
                 cx.node, self.version
             )));
         }

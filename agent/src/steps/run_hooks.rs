@@ -15,7 +15,7 @@ use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunne
 use crate::host::{Bounds, HostError, Limits};
 use crate::node_hooks::Hooks;
 
-/// The step's [`Mark`] stores this value for each successful hook.
+/// The value that marks a hook as successful in the step's [`Mark`] file.
 const WELL: &str = "well";
 
 /// Calls the hooks of a plan. The step records each successful hook in its [`Mark`] file, because

@@ -66,9 +66,8 @@ async fn time_left(cx: &Context) -> HostResult<Duration> {
     // is treated as time 0, so it never looks like a recent restart.
     let started = running.iter().filter(is_api).map(|container| container.created_at_ns).max();
     let started_ms = u64::try_from(started.unwrap_or_default() / 1_000_000).unwrap_or_default();
-    // Use the absolute difference between now and the containers' start time, because the clock may
-    // have been set back. If it was set back by an hour, the start time lies an hour in the future.
-    // The agent must not wait for that hour.
+    // Use the absolute difference, because the containers' start time can be in the future if the
+    // clock was set back. The agent must not wait until that future time.
     let age = Duration::from_millis(cx.host.clock.unix_ms().abs_diff(started_ms));
     let left = RECONNECTS_WITHIN.saturating_sub(age);
     // In a single-node cluster, skip the wait: the evicted pods have no other node to run on.

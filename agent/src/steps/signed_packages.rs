@@ -1,5 +1,5 @@
-//! Compares downloaded packages with the digests in a signed plan. As a result, a repository cannot
-//! substitute other packages for the ones that the operator has checked.
+//! Compares downloaded packages with the digests in a signed plan. This prevents a repository from
+//! swapping the packages after the operator has checked them.
 
 use liftlock_proto::argv::KUBERNETES_PACKAGES;
 use liftlock_proto::step::Step;

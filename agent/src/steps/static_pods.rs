@@ -18,7 +18,7 @@ use crate::host::{HostError, HostResult, RunningContainer};
 use crate::kubeadm_config;
 use crate::yaml;
 
-/// The static pods whose image tags are versions of Kubernetes.
+/// The static pods that use the Kubernetes version as their image tag.
 const KUBERNETES: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
 /// The static pod of a local etcd.
@@ -40,9 +40,10 @@ const AT_ONCE: Duration = Duration::from_secs(5);
 /// waits for a container.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// Selects whether a check of the static pods may pass while an old container still runs beside the
-/// new one. Such an overlap is possible: the old API server keeps its watches open for up to 30
-/// seconds while it stops, and the new API server already answers requests during this time.
+/// Whether a check of the static pods accepts an old container that still runs beside the new one.
+///
+/// Both can run at once, because the old API server keeps its watches open for up to 30 seconds
+/// while it stops. Meanwhile the new API server already answers requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Earlier {
     /// The check passes even if a container with an earlier image is still stopping.
@@ -170,10 +171,13 @@ fn config_map_says_local_etcd(yaml: &str) -> bool {
     cluster.pointer("/etcd/local").is_some_and(|local| !local.is_null())
 }
 
-/// Waits until three conditions hold: the static pods run as their manifests say, the kubelet is
-/// not about to restart them, and this node's own API server answers. The static pods may be
-/// restarting after an interrupted or failed run of kubeadm, or after the kubelet has changed its
-/// minor version. Without this wait, the next run of kubeadm could find etcd unhealthy.
+/// Waits until:
+/// - the static pods match their manifests,
+/// - the kubelet is not about to restart them, and
+/// - this node's own API server answers.
+///
+/// Static pods may restart after kubeadm failed or was interrupted, or after the kubelet changed
+/// its minor version. Without this wait, the next kubeadm run could find etcd unhealthy.
 pub(super) async fn settle(cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
     let expected = expected(cx, backup).await?;
     wait_until_like_manifests(cx, &expected, None, Earlier::Gone).await?;
@@ -341,7 +345,7 @@ async fn wait(
 }
 
 /// Repeats a check of the static pods until it finds no problem. Logs the problems when they
-/// change. `what` completes the error message "waited 300s for …".
+/// change. `what` completes the error message "timed out … while waiting for …".
 pub(super) async fn wait_until_none<F>(
     cx: &Context,
     what: String,

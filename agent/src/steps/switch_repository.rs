@@ -84,10 +84,10 @@ impl StepRunner for SwitchRepository {
 
 /// Switches the node's package repositories to the minor version of `version`. Does nothing if they
 /// are switched already, or if one repository serves all minor versions. `purpose` (upgrade or
-/// rollback) decides which command an error message suggests.
+/// rollback) decides which command to suggest in an error message.
 ///
-/// A rollback calls this function right before it reinstalls the earlier packages. Waiting until
-/// the step `switch-repository` is undone would be too late, because that happens after the
+/// A rollback calls this function right before it reinstalls the earlier packages. It cannot rely
+/// on undoing the step `switch-repository`, because that step is undone only after the
 /// reinstallation.
 pub(super) async fn lead_to(
     cx: &Context,
@@ -115,8 +115,8 @@ pub(super) async fn lead_to(
         Purpose::RollBack => "rollback",
     };
     Err(StepFailure::Unproven(format!(
-        "the package repositories of {0} are switched to {1}, but they do not offer kubeadm, kubelet and \
-         kubectl {version}: see the package manager's output with `liftlock logs {0}` and repair the \
+        "the package repositories of {0} were switched to {1}, but they do not offer kubeadm, kubelet and \
+         kubectl {version}. Read the package manager's output with `liftlock logs {0}`. Repair the \
          repositories, then run `liftlock {verb} {0}`",
         cx.node,
         minors.join(", ")

@@ -36,9 +36,9 @@ const ETCD: &str = "etcd";
 /// anyway.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// How long the kubelet may take to notice a new manifest through inotify. The agent waits this
-/// long before it stops the old API server. Otherwise the kubelet would use the old manifest to
-/// restart the API server.
+/// How long the agent waits before it stops the old API server. This gives the kubelet time to
+/// notice the new manifest through inotify. Otherwise the kubelet would restart the API server from
+/// the old manifest.
 const NOTICED: Duration = Duration::from_secs(3);
 
 /// The kubelet checks repeatedly whether an old static pod has stopped. These are the shortest and
@@ -119,9 +119,8 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
     }
 }
 
-/// Returns the latest time at which the kubelet requests the deletion of the old etcd's mirror pod.
-/// The kubelet polls the old etcd. When it sees that etcd has stopped, it sends this request to the
-/// API server.
+/// The kubelet polls the old etcd. When it sees that etcd has stopped, it asks the API server to
+/// delete etcd's mirror pod. Returns the time by which the kubelet will have sent this request.
 fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = LOOKS_AGAIN;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
@@ -205,7 +204,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn agent_may_stop_the_api_server_while_etcd_is_down_for_an_etcd_upgrade() {
+    fn agent_may_stop_the_api_server_once_etcd_has_stopped_for_its_upgrade() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let etcd = container("etcd", "etcd:3.6.6-0");
         assert_eq!(found(true, None, &[old.clone(), etcd.clone()]), None);

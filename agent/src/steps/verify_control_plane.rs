@@ -44,8 +44,8 @@ impl StepRunner for VerifyControlPlane {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "the containers on {0} already run version {1}, but kubeadm-config still has version \
-             {cluster}, so `kubeadm upgrade apply` has not finished: run `liftlock retry {0}`",
+            "`kubeadm upgrade apply` has not finished on {0}: the containers already run version {1}, but \
+             kubeadm-config still has version {cluster}. Run `liftlock retry {0}`",
             cx.node, self.version
         )))
     }

@@ -16,8 +16,8 @@ pub(crate) const DAY_MS: u64 = 86_400_000;
 /// weeks after the start of the simulation.
 pub(crate) const NOW_MS: u64 = 20_800 * DAY_MS;
 
-/// A node with one backup for each pair in `backups`. A pair contains the backup's age in days, and
-/// whether the backup was finished. The current time is [`NOW_MS`].
+/// Creates a node with the given backups. Each entry is (age in days, whether the backup is
+/// complete). The current time is [`NOW_MS`].
 pub(crate) fn node_with_backups(backups: &[(u64, bool)]) -> Twin {
     let version = "v1.30.4".parse().unwrap();
     let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });

@@ -35,7 +35,7 @@ pub(super) enum Op {
     /// An action that this simulation shares with the fake programs in `tests/src/standin/`.
     Common(Action),
     Elapse(Duration),
-    /// Unpacks a package at a version.
+    /// Unpacks the given version of a package.
     Unpack(String, String),
     Configure(String),
     Hold(String),
@@ -56,7 +56,7 @@ impl From<Action> for Op {
     }
 }
 
-/// The action that prints a line.
+/// Returns an action that prints `line`.
 pub(super) fn say(line: &str) -> Op {
     Action::Say(line.to_owned()).into()
 }
@@ -380,7 +380,7 @@ impl Commands for NodeTwin {
     }
 }
 
-/// The error of a failed access to a file or a folder. `doing` says what failed, such as
+/// Creates the error for a failed file or folder operation. `doing` says what failed, such as
 /// `cannot write`.
 pub(super) fn file_error(doing: &'static str, path: &Utf8Path, kind: std::io::ErrorKind) -> HostError {
     HostError::File { doing, path: path.to_owned(), source: kind.into() }

@@ -48,7 +48,7 @@ pub struct Pod {
     pub state: PodState,
     /// The node that the pod is bound to.
     pub node: Option<String>,
-    /// The value of the label by which disruption budgets select the pod.
+    /// The label value that disruption budgets use to select this pod.
     pub app: String,
     /// Whether the pod is Ready.
     pub ready: bool,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
 
-/// Files and folders by absolute path. The paths are stored as text, because text compares faster
-/// than paths, and the simulation compares them all the time.
+/// Files and folders, keyed by absolute path. The keys are strings because the simulation compares
+/// them very often, and comparing strings is faster than comparing paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Disk {
     files: BTreeMap<String, File>,

@@ -7,9 +7,8 @@ use super::world::World;
 pub enum Fault {
     /// The change fails once.
     Fails,
-    /// The command that makes the change is killed. Files that the command has already moved are
-    /// not moved back. If the change is made without a command, this fault is the same as
-    /// [`Self::Fails`].
+    /// Kills the command that is making the change. Files that the command has already moved stay
+    /// where they are. If no command is involved, this fault acts like [`Self::Fails`].
     ChildDies,
     /// The agent's process ends. Its commands continue.
     AgentDies,

@@ -62,7 +62,7 @@ pub struct Container {
     pub(super) created: Duration,
     /// The minor version of the kubelet that started the container.
     pub(super) minor: u16,
-    /// The time until which the mirror pod of this static pod has the phase `Pending`.
+    /// The mirror pod of this static pod stays `Pending` until this time.
     pub(super) pending_until: Duration,
 }
 

@@ -104,8 +104,7 @@ impl<T> Outcome<T> {
     }
 }
 
-/// What a running command, such as kubeadm, does after its agent has died and before the agent
-/// restarts.
+/// What a running command, such as kubeadm, does while the agent is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Meanwhile {
     /// The command makes no progress, so it is still running when the agent restarts.
@@ -194,8 +193,8 @@ impl Twin {
         while world.now() < until && world.advance() {}
     }
 
-    /// Schedules `fault` to happen immediately before the node's `nth` change from now. `nth` is 1
-    /// for the next change.
+    /// Injects `fault` just before a future change to the node. `nth` selects the change: 1 is the
+    /// next change, 2 the one after it, and so on.
     pub fn inject(&self, node: &str, nth: usize, fault: Fault) {
         self.world().inject(node, nth, fault);
     }
@@ -215,8 +214,8 @@ impl Twin {
     }
 }
 
-/// Returns the secrets that were created for joining machines so far: the bootstrap tokens, and the
-/// key that decrypts the cluster's certificates.
+/// Returns all join secrets created so far: the bootstrap tokens, and the key that decrypts the
+/// cluster's certificates.
 pub fn secrets(twin: &Twin) -> Vec<String> {
     let world = twin.world();
     let tokens = world.cluster.tokens.iter().cloned();

@@ -30,9 +30,8 @@ const REMOVED_POD: Duration = Duration::from_secs(4);
 /// this time.
 const MIRROR_POD: Duration = Duration::from_secs(34);
 /// The delay before the kubelet starts a new controller-manager or scheduler. The kubelet polls
-/// until the old container has stopped. That container still runs at the first check, so the new
-/// one starts at the second check. With a real kubelet, the delay is 10 to 15 s. The simulated
-/// delay is shorter, because it occurs thousands of times in the tests.
+/// until the old container has stopped, and sees this only at its second poll. A real kubelet needs
+/// 10 to 15 s. The simulated delay is shorter, because the tests wait for it thousands of times.
 const SECOND_CHECK: Duration = Duration::from_secs(5);
 /// How long the mirror pod of a new API server stays in the phase `Pending`. The phase changes only
 /// after the kubelet has re-established its watch on pods. A real kubelet needs 20 to 45 s for
@@ -55,11 +54,11 @@ const EPOCH_MS: u64 = 1_795_273_207_000;
 enum Event {
     /// The kubelet checks its manifests.
     LookAtManifests(String),
-    /// The kubelet looks for containers that belong to none of its pods.
+    /// The kubelet looks for orphaned containers, which belong to none of its pods.
     LookAtContainers(String),
-    /// Stops a static pod's container, because the kubelet found that the pod's manifest was
-    /// missing. The last field identifies the container by its creation time. If a newer container
-    /// has replaced that container, the newer one keeps running.
+    /// Stops a static pod's container, because the kubelet found the pod's manifest missing. The
+    /// last field is the container's creation time. It ensures that a newer container of the same
+    /// pod is not stopped.
     StopContainer(String, String, Duration),
     /// A static pod's container starts.
     StartContainer(String, String),
@@ -96,7 +95,8 @@ pub struct World {
     pub kube_proxies_roll_until: Duration,
     /// Kubernetes versions in the package repositories, oldest first.
     pub offered: Vec<KubernetesVersion>,
-    /// For each node with a wrong wall clock: how many milliseconds this clock is ahead.
+    /// How many milliseconds each node's wall clock is ahead. Lists only the nodes whose clock is
+    /// wrong.
     pub wall_clock_off_by: BTreeMap<String, i64>,
     /// The settings for replacing a node's whole system. All nodes have the same settings.
     pub redeploy: Option<Arc<Replacement>>,

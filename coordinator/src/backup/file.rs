@@ -86,7 +86,7 @@ impl Backup {
         Self { next_ca_pem: next.map(|next| (next.certificate_pem, next.key_pem)), ..self }
     }
 
-    /// The next CA, if the CA was being rotated.
+    /// The new CA, if the backup was made during a CA rotation.
     pub fn next_ca(&self) -> Option<KeyAndCertificate> {
         self.next_ca_pem
             .clone()
@@ -118,10 +118,12 @@ impl Backup {
                 key.decrypt(&encrypted).map_err(|error| undecrypted(error.to_string()))?
             }
             (None, true, _) => {
-                return Err(undecrypted("it needs a key: give --decrypt-with FILE".to_owned()));
+                return Err(undecrypted(
+                    "the file is encrypted and no key was given: add --decrypt-with FILE".to_owned(),
+                ));
             }
             (Some(_), _, true) => {
-                return Err(undecrypted("it is not encrypted: leave out --decrypt-with".to_owned()));
+                return Err(undecrypted("the file is not encrypted: leave out --decrypt-with".to_owned()));
             }
             (_, false, false) => Vec::new(),
         };

@@ -32,8 +32,8 @@ pub struct Restored {
     /// The folder that now holds the coordinator's previous state. `None` if there was no previous
     /// state.
     pub earlier: Option<PathBuf>,
-    /// How the restore stopped the unfinished rollout that the backup contains. `None` if the
-    /// restore changed no rollout.
+    /// If the backup contains an unfinished rollout, this says how the restore stopped it. `None`
+    /// if the restore changed no rollout.
     pub stopped: Option<Stopped>,
     /// Whether the restore has discarded one of the coordinator's existing CAs.
     pub dropped_ca: bool,
@@ -50,8 +50,8 @@ pub fn restore(
     exchange_state(backup, state_dir, replace, clock).map_err(|error| explain_full_disk(error, state_dir))
 }
 
-/// Makes a "disk full" error refer to the state folder. The original error refers to the new
-/// store's folder, which the failed restore has removed.
+/// Puts the state folder's path into a "disk full" error. The original error names the folder of
+/// the new store, but that folder was removed when the restore failed.
 fn explain_full_disk(error: BackupError, state_dir: &Path) -> BackupError {
     match &error {
         BackupError::NotRestored(StoreError::Io { source, .. })
@@ -110,14 +110,12 @@ struct Authorities {
 }
 
 impl Authorities {
-    /// Chooses the active CA and the next CA for the restored state. (A next CA exists only during
-    /// a CA rotation.) Normally both come from the backup.
+    /// Chooses the active CA and the next CA for the restored state. A next CA exists only during a
+    /// CA rotation. `present` is the folder with the CAs from before the restore.
     ///
-    /// There is one exception, so that a rotation keeps its progress. If the backup contains the
-    /// currently active CA, that CA stays active. The current next CA is then kept too; if there is
-    /// none, the backup's next CA is used.
-    ///
-    /// `present` is the folder with the current CAs.
+    /// Normally both CAs come from the backup. But if the backup contains the active CA of
+    /// `present`, that CA stays active, so that the restore does not undo a rotation. In that case
+    /// the next CA comes from `present`, or from the backup if `present` has none.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];

@@ -92,7 +92,7 @@ pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError
     let signer = args.signing.signer()?;
     if signer.is_none() && !args.confirm.dry_run {
         return Err(CliError::Usage(
-            "give your key with --sign KEY, or look at the plan with --dry-run".to_owned(),
+            "pass your signing key with --sign KEY, or use --dry-run to only show the plan".to_owned(),
         ));
     }
     args.confirm.check()?;

@@ -54,7 +54,7 @@ struct PruneArgs {
     /// The node's name.
     #[arg(value_name = "NODE")]
     node: NodeName,
-    /// Keep only this many complete backups, the newest ones.
+    /// Keep only the newest NUMBER complete backups.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Remove backups that are older than this, such as 30d.

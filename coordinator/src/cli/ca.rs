@@ -23,10 +23,10 @@ pub struct CaArgs {
 
 #[derive(Debug, Subcommand)]
 enum CaVerb {
-    /// Create the next CA.
+    /// Create a new CA to replace the current one.
     ///
-    /// After the coordinator restarts, it trusts both the old and the next CA. Agents then get
-    /// certificates from the next CA automatically. Users get theirs when they log in.
+    /// After the coordinator restarts, it trusts both CAs. Agents then get certificates from the
+    /// new CA automatically. Users get new certificates when they log in.
     Rotate(StateArgs),
     /// Stop trusting the old CA.
     ///
@@ -64,7 +64,7 @@ async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliErr
     become_owner(state_dir)?;
     let ca = state_dir.join("ca");
     let next = rotation::next_ca(&ca)?.ok_or_else(|| {
-        CliError::Refused("no rotation has started: run `liftlock ca rotate` first".to_owned())
+        CliError::Refused("no CA rotation is in progress: run `liftlock ca rotate` first".to_owned())
     })?;
     let mut whereabouts = desk.whereabouts.clone();
     whereabouts.identity.get_or_insert_with(|| state_dir.join("operator"));
@@ -80,10 +80,9 @@ async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliErr
         .behind;
     if !behind.is_empty() && !force {
         return Err(CliError::Refused(format!(
-            "cannot finish the rotation, because these agents and users have no certificate from the next \
-             CA yet and would lose their access: {}. An agent gets such a certificate when it is \
-             connected and up to date. A user gets one by running `liftlock login`. To finish anyway, \
-             give --force",
+            "cannot finish the rotation: these agents and users would lose their access: {}. They have no \
+             certificate from the next CA yet. Agents get this certificate automatically if they are \
+             connected and up to date. Users get it with `liftlock login`. To finish anyway, add --force",
             behind.join(", ")
         )));
     }

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_coordinator_address_produces_an_error_that_names_the_file() {
+    fn error_names_the_file_that_contains_an_invalid_coordinator_address() {
         let folder = tempfile::tempdir().unwrap();
         for part in [KEY, CERTIFICATE, CA, COORDINATOR] {
             files::write(&folder.path().join(part), "lift.example\n").unwrap();

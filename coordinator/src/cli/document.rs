@@ -1,4 +1,5 @@
-//! Reads the document that an operator names: a file, or `-` for standard input.
+//! Reads an `UpgradePlan` document or a list of nodes from a file, or from standard input if the
+//! path is `-`.
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};

@@ -55,9 +55,9 @@ struct RestoreArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Scope {
-    /// Print the commands that remove the etcd member on this node and add it again. The member
-    /// then copies its data from the others, so these commands need no backup. If the other members
-    /// have no quorum, use --cluster.
+    /// Print the commands that remove the etcd member on NODE and add it again. No backup is
+    /// needed, because the member copies its data from the other members. If they have no quorum,
+    /// use --cluster.
     #[arg(long, value_name = "NODE")]
     node: Option<NodeName>,
     /// Print the commands that restore every etcd member from one snapshot.
@@ -211,8 +211,8 @@ async fn rehearse(client: &mut Client, backup: &Backup) -> Result<Snapshot, CliE
     })
 }
 
-/// Asks every control plane about its etcd member. Fails if a control plane does not answer,
-/// because the restore would then miss a member, and this member would keep its old data.
+/// Asks every control plane about its etcd member. Fails if any control plane does not answer. A
+/// restore must include every member, because a skipped member would keep its old data.
 async fn situation(client: &mut Client) -> Result<Situation, CliError> {
     let nodes = client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes;
     let control_plane = |entry: &v1::NodeEntry| {

@@ -113,7 +113,7 @@ impl<'a> Following<'a> {
     }
 
     /// Shows each state of the rollout until [`Display::ends_with`] is true, and returns the last
-    /// state. A broken connection does not stop the rollout, so this method reconnects.
+    /// state. Reconnects if the connection breaks, because the rollout keeps running.
     pub(super) async fn watch(&mut self, mut client: Client) -> Result<RolloutView, CliError> {
         loop {
             match self.stream(&mut client).await? {

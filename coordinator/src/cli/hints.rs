@@ -189,7 +189,7 @@ mod tests {
 
     /// Options such as `--canary` cannot be combined with `--file`.
     #[test]
-    fn error_suggests_a_yaml_field_if_an_option_conflicts_with_the_file_option() {
+    fn error_for_an_option_combined_with_a_yaml_file_suggests_the_matching_yaml_field() {
         for (given, field) in [
             (&["--canary", "1"][..], "spec.workers.canary.nodes"),
             (&["--on-failure", "halt"], "spec.policy.onFailure"),

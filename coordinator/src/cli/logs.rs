@@ -143,9 +143,9 @@ impl Following<'_> {
         let view = self.source.commands().await?;
         let first = self.read.is_none();
         let newest = view.commands.last().map(|command| command.name.clone());
-        // A command without an end time may have ended, because the agent can fail to record the
-        // end. So for a command under a lease, check whether the lease is still held: the command
-        // cannot outlast it. Use the end time only for commands without a lease.
+        // A missing end time does not prove that a command still runs, because the agent may have
+        // failed to record the end. A command cannot outlast its lease, so check the lease instead.
+        // Rely on the end time only for commands without a lease.
         let runs = |command: &CommandView| command.ended_at.is_none() && command.fencing_token.is_none();
         let is_at_work = view.fencing_token.is_some() || view.commands.last().is_some_and(runs);
         let more = is_at_work || self.is_unfinished().await?;

@@ -99,7 +99,7 @@ pub enum Verb {
     /// Command-line options override the settings in the configuration file.
     #[command(args = unused_connection())]
     Serve(ServeOptions),
-    /// A verb for operators.
+    /// A subcommand for operators.
     #[command(flatten)]
     Operator(OperatorVerb),
 }
@@ -204,8 +204,8 @@ pub enum OperatorVerb {
     /// Completed steps are not repeated. If the node's rollback failed, this command continues the
     /// rollback.
     ///
-    /// A node also waits if its upgrade would overwrite settings that you changed. This command
-    /// upgrades such a node anyway, and your changes are lost.
+    /// You can also retry a node that is waiting because its upgrade would overwrite settings that
+    /// you changed. The node is then upgraded, and your changes are lost.
     Retry(orders::RetryArgs),
     /// Roll back one node, or every node that the current rollout changed.
     ///

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn node_file_may_contain_quotes_upper_case_letters_and_crlf() {
+    fn file_of_node_names_may_contain_quotes_capital_letters_and_crlf() {
         let clean = "cp1\nw1.example.com\n";
         let windows = "\u{feff}# Our nodes\r\n\r\n\"CP1\"\r\nnode/w1.example.com\r\n";
         let utf16: Vec<u8> = format!("\u{feff}{clean}").encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -103,9 +103,8 @@ pub(crate) fn for_terminal(text: &str, columns: Option<usize>) -> Cow<'_, str> {
     }
 }
 
-/// Escapes control characters, except newlines and the colour codes that this program adds itself.
-/// The text may contain names and messages from other machines, which must not be able to control
-/// the terminal.
+/// Escapes control characters, so that names and messages from other machines cannot control the
+/// terminal. Keeps newlines and this program's own colour codes.
 pub fn for_people(text: &str) -> Cow<'_, str> {
     let mut kept = vec!["\n"];
     kept.extend(SEQUENCES);

@@ -31,8 +31,7 @@ To start, run as root on the coordinator's machine:
 On other machines, run `liftlock login` first. To try these commands without a cluster, run
 `liftlock playground`. `liftlock --help` lists all commands.";
 
-/// The maximum number of node names in a line. Above this limit, the line shows only the number of
-/// nodes.
+/// A line lists at most this many node names. If there are more nodes, it shows only their count.
 const NAMED: usize = 5;
 
 /// Prints the overview. If no client certificate is found, prints instructions for starting a

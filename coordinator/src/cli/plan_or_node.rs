@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_plan_id_causes_an_error_that_suggests_other_commands() {
+    fn error_for_an_invalid_plan_id_suggests_other_commands() {
         assert_eq!(plan(""), Ok(String::new()));
         assert_eq!(plan("p-0123456789ab").as_deref(), Ok("p-0123456789ab"));
         let refused = plan("nodes").unwrap_err();

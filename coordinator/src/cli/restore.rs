@@ -61,9 +61,8 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Done);
     }
     let state_dir = place.state_dir()?;
-    // Read the configuration file before the restore. During the restore, this process stops
-    // running as root and runs as the owner of the state folder. That user may lack permission to
-    // read the configuration file.
+    // Read the configuration file first. During the restore, this process switches from root to the
+    // owner of the state folder. That user may not be allowed to read the file.
     let present = files::read(place.config())?;
     let configuration = backup.configuration().filter(|saved| present.as_deref() != Some(*saved));
     let use_saved = configuration.map(|_| {
@@ -82,9 +81,8 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
         && let Some(other) = configuration.and_then(state_dir_of).filter(|other| *other != state_dir)
     {
         return Err(CliError::Usage(format!(
-            "the configuration in the backup names the state folder {}, but this machine's coordinator \
-             uses {}: either restore the configuration first ({use_saved}), or choose a folder with \
-             --state-dir",
+            "the backup's configuration uses the state folder {}, but this machine's configuration uses \
+             {}. Either restore the configuration first ({use_saved}), or choose a folder with --state-dir",
             other.display(),
             state_dir.display()
         )));

@@ -46,7 +46,7 @@ enum TokenVerb {
 struct CreateArgs {
     #[command(flatten)]
     subject: SubjectArgs,
-    /// With --all-nodes: the kubeconfig with which this command lists the Nodes.
+    /// With --all-nodes: the kubeconfig to use for listing the Nodes.
     #[arg(long, value_name = "FILE", default_value = "/etc/kubernetes/admin.conf", requires = "all_nodes")]
     kubeconfig: PathBuf,
     /// The role of the nodes: control-plane or worker. The coordinator accepts facts about the
@@ -69,7 +69,7 @@ struct CreateArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct SubjectArgs {
-    /// Create a token for the agent on this node, and print only the token. The name must be that
+    /// Create a token for the agent on this node, and print only the token. NAME must be the name
     /// of the Kubernetes Node.
     #[arg(long, value_name = "NAME")]
     node: Option<NodeName>,
@@ -85,7 +85,8 @@ struct SubjectArgs {
     /// yet.
     #[arg(long)]
     all_nodes: bool,
-    /// Create a token for this person or program, such as alice. --rights sets the token's rights.
+    /// Create a token for this person or program, such as alice. Use --rights to set what the token
+    /// allows.
     #[arg(long, value_name = "NAME")]
     operator: Option<String>,
     /// Create a token for this person or program, such as bob, with read-only access.

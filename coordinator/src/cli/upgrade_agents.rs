@@ -125,8 +125,8 @@ fn same_reason(agents: &[Agent]) -> Option<&str> {
     agents.iter().all(is_same).then_some(first.as_str())
 }
 
-/// Asks the agent of each node in `nodes` whether the node's package manager offers a newer agent
-/// package. Looks for the version `wanted`, or for any newer version if `wanted` is empty.
+/// Asks the agents on `nodes` whether their package managers offer a newer agent package. If
+/// `wanted` is not empty, looks only for that version.
 async fn look(client: &Client, mut nodes: Vec<NodeName>, wanted: &str) -> Result<Vec<Agent>, CliError> {
     let mut seen = BTreeSet::new();
     nodes.retain(|node| seen.insert(node.clone()));

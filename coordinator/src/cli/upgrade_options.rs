@@ -36,8 +36,8 @@ struct Target {
     /// The version to upgrade to, such as v1.36.2.
     #[arg(value_name = "VERSION")]
     version: Option<TypedVersion>,
-    /// Read the version and all settings of the upgrade from this document (YAML or JSON, kind
-    /// `UpgradePlan`) instead of from options; `-` is standard input.
+    /// Read the version and all upgrade settings from this `UpgradePlan` document (YAML or JSON),
+    /// not from options. Use `-` for standard input.
     #[arg(short, long, value_name = "FILE", conflicts_with_all = set_by_documents())]
     file: Option<PathBuf>,
 }
@@ -62,9 +62,9 @@ struct PolicyArgs {
     /// `liftlock protect show` lists them.
     #[arg(long, help_heading = "Policy")]
     redeploy: bool,
-    /// In an upgrade over several minor versions, upgrade workers directly to the final version. A
-    /// worker is upgraded to an intermediate version only if its kubelet would otherwise be too old
-    /// for the control planes, or if the catalogue of approved versions requires a stop there.
+    /// In an upgrade over several minor versions, let workers skip the intermediate versions. A
+    /// worker still gets an intermediate version if the version catalogue requires it, or if its
+    /// kubelet would otherwise be too old for the control planes.
     #[arg(long, help_heading = "Policy")]
     workers_skip_stops: bool,
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout.

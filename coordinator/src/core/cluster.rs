@@ -127,7 +127,7 @@ pub struct Etcd {
     pub members: Vec<EtcdMember>,
     /// The active alarms, each with its member: `NOSPACE on cp2`
     pub alarms: Vec<String>,
-    /// The database size, in bytes, at which a member accepts no more writes.
+    /// etcd's storage quota, in bytes. A member refuses writes once its database reaches this size.
     pub quota_bytes: u64,
     /// The folder with the certificates of the control planes: `/etc/kubernetes/pki`
     pub certificates: String,
@@ -296,7 +296,7 @@ pub struct AgentReport {
     pub packages: PackageSource,
     /// Errors that occurred while the agent collected its facts.
     pub errors: Vec<String>,
-    /// Static pod manifests that differ from those that kubeadm makes from kubeadm-config.
+    /// Static pod manifests that differ from what kubeadm would generate from kubeadm-config.
     pub drift: Fact<Vec<Drift>>,
     /// Conditions on the node that would make an upgrade fail.
     pub obstacles: Fact<Vec<Obstacle>>,
@@ -317,9 +317,9 @@ impl AgentReport {
         found.map(|one| one.message.as_str())
     }
 
-    /// Returns a phrase that names the package repository that the node must add to get `version`.
-    /// For v1.36.2, the phrase is `the repository of v1.36` if the node's repositories offer no
-    /// v1.36 release at all. Otherwise it is `a repository that offers v1.36.2`.
+    /// Describes the package repository that the node must add to get `version`. For example, for
+    /// v1.36.2 it returns `a repository that offers v1.36.2`. If the node's repositories have no
+    /// v1.36 release at all, it returns `the repository of v1.36`.
     pub fn missing_repository(&self, version: KubernetesVersion) -> String {
         if self.offered.iter().any(|offered| offered.minor == version.minor) {
             format!("a repository that offers {version}")
@@ -411,8 +411,7 @@ pub struct ApiServer {
     pub address: String,
     /// The answer of `/readyz` if that answer is not "ok"; empty if the API server is ready.
     pub unready: String,
-    /// The deprecated API versions that clients have requested since the API server started. An API
-    /// version is listed only if a later Kubernetes release removes it.
+    /// The deprecated API versions that clients have requested since the API server started.
     pub deprecated: Vec<RequestedApi>,
 }
 
@@ -450,8 +449,7 @@ pub struct Redeploy {
     pub refusal: Option<String>,
 }
 
-/// The name of a gate. This gate is closed if an agent cannot read one of the files that kubeadm
-/// overwrites.
+/// The name of the gate that closes if an agent cannot read a file that kubeadm will overwrite.
 pub const UNREADABLE_FILE: &str = "unreadable-file";
 
 /// The name of the gate that checks whether the disks have enough free space for an upgrade.
@@ -460,7 +458,8 @@ pub const DISK_SPACE: &str = "disk-space";
 /// A problem on a node that must be fixed before any upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Obstacle {
-    /// The name of the gate that reports the problem: `stray-manifest`, `certificate-expired`
+    /// The name of the gate that reports the problem, such as `stray-manifest` or
+    /// `certificate-expired`.
     pub rule: &'static str,
     /// What is wrong, why it matters, and what to do.
     pub message: String,

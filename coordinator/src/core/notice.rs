@@ -136,9 +136,8 @@ mod tests {
         Situation { started_at_ms, first_stop: true, state }
     }
 
-    /// Each item of `moments` is a time in minutes and the rollout's state at that time. Calls
-    /// `known.news` for each item, and returns the topics of the notifications that each item
-    /// causes.
+    /// Calls `known.news` for each item of `moments`, and returns the notification topics from each
+    /// call. An item is a pair: a time in minutes, and the rollout's state at that time.
     fn told(known: &mut Known, moments: &[(u64, State)]) -> Vec<Vec<Topic>> {
         let news =
             |(minute, state): &(u64, State)| known.news(&rollout(1, *state), PATIENCE, minute * MINUTE);
@@ -171,7 +170,7 @@ mod tests {
 
     /// The rollout starts and ends between two checks for new notifications.
     #[test]
-    fn very_short_rollout_causes_both_start_and_end_notifications() {
+    fn start_and_end_notifications_are_sent_even_for_a_very_short_rollout() {
         let ended = rollout(5, State::Ended { at_ms: 6 });
         let mut known = Known::from_now_on(None, PATIENCE, 1);
         assert_eq!(known.news(&ended, PATIENCE, 7), [Topic::Start, Topic::End]);

@@ -1,15 +1,14 @@
-//! Lists the commands with which an operator restores etcd from a snapshot, and calculates what the
-//! restore loses.
+//! Lists the commands that an operator runs to restore etcd from a snapshot. Also calculates which
+//! data the restore loses.
 //!
-//! All members are restored together, because a member that is restored alone would start a new
-//! cluster with old data. No snapshot is needed if one member is broken and the others form a
-//! quorum. The broken member is then removed and added again, and copies its data from the others.
+//! All members are restored together. A member restored alone would start a new cluster with old
+//! data. If only one member is broken and the others form a quorum, no snapshot is needed. The
+//! broken member is then removed and added again, and copies its data from the others.
 //!
-//! A snapshot from before an upgrade contains the old version of `kubeadm-config` and of the
-//! `ConfigMap`s of kube-proxy and the kubelets. But the nodes have new manifests and packages, so a
-//! later plan would find no node to upgrade and would not update these objects. To update them,
-//! `kubeadm upgrade apply --force` runs after the restore, with the version that the nodes already
-//! run.
+//! A snapshot from before an upgrade has outdated `ConfigMap`s: `kubeadm-config`, and those of
+//! kube-proxy and the kubelets. A later plan would not update them, because the nodes already have
+//! the new manifests and packages. So after the restore, `kubeadm upgrade apply --force` updates
+//! them to the nodes' current version.
 
 mod tools;
 

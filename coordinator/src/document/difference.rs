@@ -17,11 +17,12 @@ pub struct Difference {
     pub other: Value,
 }
 
-/// Lists all fields that differ, in alphabetical order. A missing field counts as its default
-/// value.
+/// Lists all fields that differ, in alphabetical order. A missing field is treated as having its
+/// default value.
 ///
 /// # Errors
-/// If a document cannot be serialized as JSON, which never happens.
+///
+/// Fails if a document cannot be serialized as JSON. In practice, this never happens.
 pub fn differences(one: &Spec, other: &Spec) -> Result<Vec<Difference>, serde_json::Error> {
     let mut found = Vec::new();
     compare("spec", &serde_json::to_value(one)?, &serde_json::to_value(other)?, &mut found);

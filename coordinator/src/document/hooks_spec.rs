@@ -100,7 +100,8 @@ struct HookWords {
 named! {
     /// The program that calls a hook: the coordinator or the node's agent.
     pub(super) enum CalledOn {
-        /// The coordinator runs the hook, with a command from the coordinator's own configuration.
+        /// The coordinator runs the hook. The command comes from the coordinator's configuration
+        /// file.
         Coordinator = "coordinator",
         /// The node's agent runs the hook, with a command from the agent's own configuration. This
         /// is allowed only for hooks that run before or after the upgrade of a node.

@@ -40,7 +40,7 @@ fn in_words(schema: &Value) -> Option<String> {
         Value::Array(kinds) if kinds.contains(&"string".into()) && kinds.contains(&"integer".into()) => {
             return Some("a whole number of at least 1, or a string from \"1%\" to \"100%\"".to_owned());
         }
-        // An optional field has two types, and the second one is `null`. Use the first.
+        // An optional field lists two types: its real type, then `null`. Use the real type.
         Value::Array(kinds) => kinds.first()?.as_str()?,
         kind => kind.as_str()?,
     };
@@ -105,7 +105,7 @@ pub(super) fn time_of_day(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "string", "pattern": "^([01][0-9]|2[0-3]):[0-5][0-9]$", "examples": ["22:00"] })
 }
 
-/// Marks a field as read-only: the coordinator writes it and never reads it.
+/// Marks a field as read-only for users. The coordinator sets the field, and ignores it in input.
 pub(super) fn told_only(schema: &mut Schema) {
     schema.remove("writeOnly");
     schema.insert("readOnly".to_owned(), true.into());

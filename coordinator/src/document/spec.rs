@@ -18,8 +18,8 @@ use super::workers::WorkersSpec;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Spec {
-    /// The version to upgrade to, such as v1.36.2. An upgrade over several minor versions goes
-    /// through each of them in turn.
+    /// The version to upgrade to, such as v1.36.2. If it is several minor versions ahead, the
+    /// cluster is upgraded one minor version at a time.
     #[serde(deserialize_with = "values::typed_version")]
     #[schemars(with = "String", extend(
         "pattern" = "^v?1\\.(0|[1-9][0-9]*)\\.(0|[1-9][0-9]*)$", "examples" = ["v1.36.2"],
@@ -67,8 +67,8 @@ pub struct PolicySpec {
     /// What to do when all attempts to upgrade a node have failed.
     #[schemars(with = "String", extend("enum" = OnFailure::ALL))]
     pub on_failure: OnFailure,
-    /// Replace the whole operating system of each host, but keep the protected paths. The host's
-    /// /etc/liftlock/agent.toml sets the command that does this.
+    /// Replace the whole operating system of each host, but keep the protected paths. The command
+    /// for this is configured in each host's /etc/liftlock/agent.toml.
     #[serde(deserialize_with = "values::true_or_false")]
     pub redeploy: bool,
     /// In an upgrade over several minor versions, upgrade workers directly to the final version. A

@@ -235,7 +235,7 @@ fn worker_pools_are_read_from_an_upgrade_plan_document() {
 }
 
 #[test]
-fn worker_upgrade_strategy_is_read_from_an_upgrade_plan_document() {
+fn upgrade_plan_document_can_set_the_strategy_for_workers() {
     let surge = "  workers: {strategy: surge, maxSurge: 20%, with: [n1, n2]}\n";
     let (_, policy) = parse(&format!("{PLAN}{surge}")).unwrap().wanted();
     let wanted = Workers {

@@ -16,10 +16,10 @@ use super::values::{Count, ObjectName, PoolName, SelectorText};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct WorkersSpec {
-    /// How many workers of a pool may be unavailable at once, such as 2 or "20%". A percentage
-    /// refers to the pool's size. The result is rounded down, but is at least one worker. A worker
-    /// also counts as unavailable if it failed, is not Ready or was cordoned by someone other than
-    /// Liftlock. Workers are upgraded zone by zone.
+    /// How many workers of a pool may be unavailable at once: a number such as 2, or a percentage
+    /// of the pool such as "20%". A percentage is rounded down, but allows at least one worker.
+    /// Workers that have failed, are not Ready or were cordoned outside Liftlock also count as
+    /// unavailable. Workers are upgraded zone by zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::share")]
     pub max_unavailable: Option<Share>,
@@ -58,7 +58,7 @@ pub struct WorkersSpec {
     pub soak_seconds: Option<Count>,
 }
 
-/// The workers of a pool that are upgraded first, one at a time.
+/// The canaries of a pool. These workers are upgraded first, one at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CanarySpec {

@@ -150,9 +150,8 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Opens the CA in `folder`, or creates it. If a rotation of the CA has started, also opens the
-    /// next CA. If an operator has marked the rotation as finished, replaces the CA with the next
-    /// CA.
+    /// Opens or creates the CA in `folder`. During a CA rotation, also opens the next CA. Once an
+    /// operator has finished the rotation, the next CA replaces the current one.
     pub fn open(folder: &Path, clock: &dyn Clock) -> Result<Self, IdentityError> {
         rotation::complete(folder)?;
         let next = rotation::next_ca(folder)?.map(|_| Self::open_one(&rotation::next_folder(folder), clock));
@@ -471,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_ca_is_refused_and_a_missing_certificate_is_not_recreated() {
+    fn ca_is_refused_if_its_files_are_damaged_or_incomplete() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         Authority::open(one.path(), &NOW).unwrap();
         Authority::open(other.path(), &NOW).unwrap();

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn text_file_can_be_read_only_if_it_is_valid_utf8_or_utf16() {
+    fn text_file_must_be_valid_utf8_or_utf16() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("coordinator.toml");
         let utf16: Vec<u8> = "\u{feff}names = []\n".encode_utf16().flat_map(u16::to_le_bytes).collect();

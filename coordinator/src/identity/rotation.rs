@@ -66,8 +66,8 @@ pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileE
     write_ca(&folder, next)
 }
 
-/// Replaces the CA with the next CA if the rotation is marked as finished. If a crash interrupts
-/// the replacement, the next call completes it.
+/// If the CA rotation is marked as finished, replaces the old CA with the new one. After a crash,
+/// calling this function again completes the replacement.
 pub(super) fn complete(ca: &Path) -> Result<(), FileError> {
     if !is_finished(ca)? {
         return Ok(());

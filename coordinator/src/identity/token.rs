@@ -80,9 +80,9 @@ pub enum TokenRefused {
     },
     /// The token is for an agent, but an operator tried to log in with it.
     #[error(
-        "you cannot log in with join token {id}, because it is for the agent of {wanted}. To log in, \
-         create a token with `liftlock token create --operator NAME`. The agent can still enrol with \
-         token {id}: write that token to /etc/liftlock/join-token on {wanted}"
+        "join token {id} is for the agent of {wanted}, so you cannot log in with it. To log in, create a \
+         token with `liftlock token create --operator NAME`. Token {id} is still valid: to enrol the \
+         agent, write the token to /etc/liftlock/join-token on {wanted}"
     )]
     Agents {
         /// The token's id.

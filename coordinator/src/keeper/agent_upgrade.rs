@@ -133,8 +133,8 @@ impl State {
         enrolled.next_agent.as_deref()
     }
 
-    /// Returns whether a node's lease must wait because the node's agent is being upgraded. If so,
-    /// also remembers this reason, so that operators can see it.
+    /// Returns whether the node must wait for its lease because its agent is being upgraded. If so,
+    /// records this reason for operators.
     pub(super) fn awaits_new_agent(&mut self, node: &NodeName) -> bool {
         let waits = self.upgrades_agent(node);
         if waits {

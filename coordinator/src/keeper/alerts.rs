@@ -48,7 +48,7 @@ impl Keeper {
         self.lock().wants_alerts()
     }
 
-    /// Stores the alerts that fire now, or the reason why Prometheus could not be asked.
+    /// Stores the currently firing alerts, or the reason why the Prometheus query failed.
     pub fn alerts_are(&self, said: Result<Vec<Alert>, String>) {
         let mut state = self.lock();
         let answer = Answer { at_ms: self.clock.steady_ms(), after: state.saved.fence, said };

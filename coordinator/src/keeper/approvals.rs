@@ -22,9 +22,8 @@ use crate::core::rollout::decide::Decision;
 use crate::core::rollout::membership::steps_back;
 use crate::store::records::Change;
 
-/// The keeper treats a signature as expired this many milliseconds before its real expiry. The
-/// margin is necessary because a signed order needs time to reach the node, and the node's clock
-/// can be ahead.
+/// A signature counts as expired this many milliseconds early. This margin allows for the time that
+/// a signed message needs to reach the node, and for a node's clock that is ahead.
 const MARGIN_MS: u64 = 30_000;
 
 impl Keeper {
@@ -54,9 +53,9 @@ impl Keeper {
         })
     }
 
-    /// Stores an operator's signature for the current rollout. `terms` are the values that the
-    /// operator has signed in addition to the plans. The signature replaces an earlier signature
-    /// that was made with the same key for the same purpose (upgrade or rollback).
+    /// Stores an operator's signature for the current rollout. The signature covers the plans and
+    /// `terms`. It replaces any earlier signature with the same key and the same purpose (upgrade
+    /// or rollback).
     pub fn approve(&self, terms: Terms, signature: Signature, operator: &str) -> Result<()> {
         if terms.package_digests.len() > MOST_DIGESTS
             || !terms.package_digests.iter().all(|sum| is_sha256(sum))
@@ -68,9 +67,9 @@ impl Keeper {
         let mut state = self.lock();
         let mut approved = state.to_sign(self.clock.unix_ms())?;
         if approved.signatures.is_empty() {
-            // Refuse `terms` if their timestamp is in the future. The timestamp comes from the
-            // first signer's machine. That machine cannot detect that its own clock is wrong, so
-            // the coordinator must check.
+            // Refuse a signature whose timestamp is in the future. The timestamp comes from the
+            // first signer's machine, which cannot tell that its own clock is wrong. So the
+            // coordinator must check.
             if terms.is_from_the_future(self.clock.unix_ms()) {
                 return Err(KeeperError::NotNow(
                     "the signature is refused, because your machine's clock is ahead of the \

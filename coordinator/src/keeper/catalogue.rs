@@ -74,17 +74,17 @@ fn text_of(path: &Path) -> Result<String, String> {
     let missing = || "there is no such file".to_owned();
     let found = files::found(path).map_err(failed)?.ok_or_else(missing)?;
     if !found.is_file() {
-        return Err("it is not a regular file".to_owned());
+        return Err("the path is not a regular file".to_owned());
     }
     if found.mode() & 0o002 != 0 {
         return Err(format!(
-            "every user on this machine can write to it: run `chmod o-w {}`",
+            "every user on this machine can write to the file: run `chmod o-w {}`",
             path.display()
         ));
     }
     let content = files::first_bytes(path, LARGEST + 1).map_err(failed)?.ok_or_else(missing)?;
     if u64::try_from(content.len()).is_ok_and(|length| length > LARGEST) {
-        return Err(format!("it has more than {LARGEST} bytes"));
+        return Err(format!("the file has more than {LARGEST} bytes"));
     }
     text_file::decode(&content).map(Cow::into_owned).map_err(|error| error.to_string())
 }

@@ -232,9 +232,8 @@ impl Keeper {
         )))
     }
 
-    /// Creates a revocation of all certificates that have been issued to this subject so far. For a
-    /// node, this includes the newest known certificate, even if the system clock was set back
-    /// after that certificate was issued.
+    /// Creates a revocation that covers all certificates issued so far to this node or user. It
+    /// covers a node's newest known certificate even if the system clock has since been set back.
     pub(super) fn revocation(&self, state: &State, subject: Subject) -> Revocation {
         let enrolled = node_of(&subject).and_then(|node| state.saved.enrolled.get(&node));
         let issued_s =
@@ -249,11 +248,11 @@ impl Keeper {
         revoked.extend(revocations.into_iter().map(|revocation| (revocation.subject.clone(), revocation)));
     }
 
-    /// Revokes the certificates of the machines that were removed from the cluster during an
-    /// upgrade path. Adds the revocations to `change`.
+    /// Revokes the certificates of the machines that the upgrade has removed from the cluster. Adds
+    /// the revocations to `change`.
     ///
-    /// Does nothing unless rollout `number` completes the path. Until the path is complete, a
-    /// removed machine may have to join again.
+    /// Does nothing unless rollout `number` has completed the last stop of the upgrade. Before
+    /// that, a removed machine may have to join again.
     pub(super) fn revoke_removed_nodes(
         &self,
         state: &State,

@@ -83,7 +83,7 @@ impl Keeper {
         }
     }
 
-    /// Warns of connected agents that accept unsigned plans. `None` if no agent is connected.
+    /// Warns if a connected agent accepts unsigned plans. Returns `None` if no agent is connected.
     fn check_signing(&self) -> Option<Check> {
         const NAME: &str = "signed-plans";
         let state = self.lock();

@@ -55,8 +55,8 @@ impl State {
         let waiting = rollout.nodes().filter(|(_, state)| !is_final && waits(state));
         let ahead = waiting.filter_map(|(planned, _)| self.ahead.get(&planned.name));
         let ahead = ahead.filter(|hold| self.held.as_ref() != Some(*hold)).filter_map(Hold::warning);
-        // Show even the old warnings about this plan's leases, because such problems do not fix
-        // themselves.
+        // Show all warnings about this plan's leases, however old. The problems that they describe
+        // do not go away by themselves.
         let of_leases = self.saved.warnings().filter(|record| record.token.is_some());
         let of_leases = of_leases.filter(|record| record.plan.as_ref() == Some(&rollout.plan.id));
         let paused = "the rollout is also paused, so a retry starts only after `liftlock resume`";

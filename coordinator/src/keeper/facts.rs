@@ -63,8 +63,8 @@ impl Keeper {
         let asked = self.lock().ask_for_facts(refresh_packages);
         self.wait_for_facts(&asked, LIMIT).await;
         let silent = self.lock().unanswered(&asked);
-        // A lease may have ended during the wait, so the answers may be outdated. The keeper
-        // requests new facts whenever a lease ends. Wait for those facts too.
+        // If a lease ended during the wait, the agents' answers may be outdated. The end of a lease
+        // triggers a new request for facts, so wait for those facts too.
         if silent.is_empty() {
             self.facts_after_leases(LIMIT).await;
         }
@@ -103,9 +103,8 @@ impl Keeper {
         let mut changes = self.changes();
         let answers = async {
             while !self.lock().unanswered(asked).is_empty() {
-                // Wait for the agents one at a time, so that each wake-up checks only one agent.
                 // This task wakes up for every answer, and checking thousands of agents each time
-                // would be slow.
+                // would be slow. So wait for the agents one at a time.
                 for node in &asked.nodes {
                     while self.lock().is_to_answer(node, asked.number) {
                         if changes.changed().await.is_err() {
@@ -121,8 +120,8 @@ impl Keeper {
 
 impl State {
     pub(super) fn report_facts(&mut self, node: &NodeName, facts: v1::NodeFacts, at_ms: u64) {
-        // The facts carry the number of the request that they answer. Ignore a number that this
-        // coordinator process has not sent yet.
+        // `facts.answers` is the number of the request that these facts answer. Ignore the number
+        // if this coordinator process has not sent that request yet.
         let asked = Some(facts.answers).filter(|number| *number <= self.last_question);
         let answered = asked.unwrap_or_default().max(self.facts_answer(node));
         let facts = self.within_role(node, facts);

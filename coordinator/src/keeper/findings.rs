@@ -21,9 +21,8 @@ macro_rules! fact {
     };
 }
 
-/// Converts the result of an agent's check to a [`Fact`]. `unread` is the reason why the agent
-/// could not make the check. Returns `found` if `unread` is empty, and otherwise returns `unread`
-/// as the error.
+/// Converts the result of an agent's check to a [`Fact`]. `unread` says why the agent could not
+/// make the check. Returns `Ok(found)` if `unread` is empty, and `Err(unread)` otherwise.
 pub(super) fn unless<T>(unread: &str, found: T) -> Fact<T> {
     if unread.is_empty() { Ok(found) } else { Err(unread.to_owned()) }
 }

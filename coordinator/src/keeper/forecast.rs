@@ -1,8 +1,7 @@
-//! The data for a forecast: a control plane's report about the cluster's pods, and the durations of
-//! earlier leases.
+//! Provides the data for a forecast: the cluster's pods, as reported by a control plane, and the
+//! durations of earlier leases.
 //!
-//! The pods are not part of the facts, because facts are read all the time and the list of pods is
-//! long.
+//! The list of pods is long, so it is not part of the agents' facts, which are read very often.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -118,9 +118,8 @@ impl State {
         Word::Closed(hold)
     }
 
-    /// Whether the coordinator is still waiting for this worker's report. The report covers the
-    /// files that kubeadm overwrites. This function requests a new report whenever a lease has
-    /// started or ended.
+    /// Whether the coordinator is still waiting for this worker to report the files that kubeadm
+    /// overwrites. Requests a new report each time a lease has started or ended.
     ///
     /// The coordinator compares the report with the files that the rollout has recorded for this
     /// worker. If no files are recorded, no report is requested.

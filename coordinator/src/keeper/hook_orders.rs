@@ -97,8 +97,8 @@ impl Keeper {
         }
         let Call { moment, hook, last } = order.call.clone();
         let event = Event::HookBegan { moment, target: hook.target, at_ms: self.clock.unix_ms() };
-        // If this call retries a failed call, do not record its start. Otherwise, a hook that fails
-        // every minute would fill the history.
+        // Do not record the start of a retry. Otherwise, a hook that fails every minute would fill
+        // the history.
         let news = last.is_none_or(|last| last.failure.is_none());
         let record = self.record(HistoryKind::HookBegan, format!("calling {}", order.call));
         let history = if news { vec![about(&order.call, record)] } else { Vec::new() };

@@ -1,10 +1,9 @@
-//! Credentials for machines that join the cluster. The joining machine asks for them under its
-//! lease, a control plane creates them, and the coordinator forwards them.
+//! Credentials for machines that join the cluster. The joining machine asks for the credentials
+//! while it holds its lease. A control plane creates them, and the coordinator forwards them.
 //!
-//! The control plane encrypts the credentials with a key of the joining machine, unless the agent
-//! of either machine is too old for this encryption. The coordinator never stores, logs or shows
-//! the credentials. If the coordinator restarts before it has forwarded them, they are lost and the
-//! machine asks again.
+//! The control plane encrypts the credentials with the joining machine's key, unless one of the two
+//! agents is too old for this. The coordinator never stores, logs or shows the credentials. If it
+//! restarts before it has forwarded them, they are lost and the machine asks again.
 
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::Role;

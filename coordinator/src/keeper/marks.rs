@@ -85,9 +85,8 @@ impl Keeper {
         true
     }
 
-    /// Orders the agent of a control plane to update Liftlock's taint. The taint marks the nodes
-    /// that are not upgraded yet. Does nothing if an order for the same set of nodes has succeeded
-    /// or is still unanswered.
+    /// Tells a control plane's agent to update Liftlock's taint, which marks the nodes that are not
+    /// upgraded yet. Does nothing if the same request is still pending or has already succeeded.
     pub(super) fn tell_marks(&self, state: &mut State) {
         state.forget_lost_orders();
         let Some(marks) = &state.marks else { return };
@@ -210,8 +209,8 @@ impl State {
     fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();
-        // For a plan from `liftlock replace`, use only the agents' reports to find the control
-        // planes. The roles in such a plan may differ from the nodes' current roles.
+        // The node roles in a plan from `liftlock replace` may differ from the current roles. For
+        // such a plan, rely only on the agents to report which nodes are control planes.
         let planned: BTreeSet<&NodeName> = rollout
             .into_iter()
             .filter(|rollout| rollout.plan.policy.replacement.is_none())

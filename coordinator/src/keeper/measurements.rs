@@ -71,9 +71,11 @@ impl Keeper {
         }
     }
 
-    /// Adds the duration of a step to the metrics. `index` is the position of the step among the
-    /// steps of the node's lease. The metric's label is the step's name, taken from the plan. If
-    /// the name were taken from the agent's report, agents could create any number of label values.
+    /// Adds the duration of a step to the metrics. `index` is the step's position in the node's
+    /// lease.
+    ///
+    /// The metric is labelled with the step's name. The name comes from the plan, not from the
+    /// agent's report, so that agents cannot create unlimited label values.
     pub(super) fn measure_step(&self, state: &State, node: &NodeName, index: u32, took_ms: u64) {
         let Some((planned, NodeState::Leased { purpose, .. })) = state.planned(node) else { return };
         let Some(rollout) = state.rollout() else { return };

@@ -112,9 +112,9 @@ struct State {
     /// The sequence number of the coordinator's most recent question to an agent.
     last_question: u64,
     facts: BTreeMap<NodeName, facts::Reported>,
-    /// The original facts from nodes that claim to be control planes. They are kept here until a
-    /// known control plane confirms the claim. Meanwhile the keeper uses a copy without the claim
-    /// (see [`State::within_role`]).
+    /// The original facts of nodes that claim to be control planes. The facts stay here until a
+    /// known control plane confirms the node's role. Until then, the coordinator uses a copy that
+    /// omits this role (see [`State::within_role`]).
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The keeper requests new facts when a lease ends. This is the latest such request.
     after_leases: facts::Asked,
@@ -283,8 +283,7 @@ impl Keeper {
         self
     }
 
-    /// Returns a receiver. It is notified whenever something that operators can see may have
-    /// changed.
+    /// Returns a receiver that is notified whenever the state shown to operators may have changed.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.revision.subscribe()
     }
@@ -484,8 +483,8 @@ impl State {
         let (number, rollout) = self.saved.newest()?;
         let rollout = rollout.clone();
         // Select only the `after-…` hooks here. They run when a node, a pool or the plan is
-        // finished. `may_begin` selects the `before-…` hooks, but only when nothing else blocks the
-        // next node.
+        // finished. The `before-…` hooks are selected in the function `may_begin`, once nothing
+        // else blocks the next node.
         self.hook = rollout.hook_after();
         let (stranger, silent) = (self.holder_of_unknown_lease(), self.silent());
         self.follow_soak(&rollout, clock);

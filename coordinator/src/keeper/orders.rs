@@ -188,8 +188,8 @@ impl Keeper {
         }
         if !now.is(path) {
             return Err(KeeperError::NotNow(format!(
-                "the cluster has changed since plan {} was made, so the upgrade now needs plan {}: check the new plan \
-                 with `liftlock plan {target}`, then apply it",
+                "plan {} is outdated, because the cluster has changed. The new plan is {}: check it with \
+                 `liftlock plan {target}`, then apply it",
                 plan.id, now.first.id
             )));
         }
@@ -292,10 +292,13 @@ impl State {
         order.event(at_ms)
     }
 
-    /// Returns whether the current rollback waits for a signature or for a lost node. A node is
-    /// lost if its agent has been disconnected for more than [`BACK_WITHIN_S`] seconds. If the
-    /// node's certificate was revoked, the node counts as lost as soon as its agent is
-    /// disconnected. `now_ms` is in milliseconds since the Unix epoch.
+    /// Returns whether the current rollback is waiting for a signature or for a lost node. A node
+    /// is lost in two cases:
+    ///
+    /// - Its agent has been disconnected for more than [`BACK_WITHIN_S`] seconds.
+    /// - Its agent is disconnected and its certificate was revoked.
+    ///
+    /// `now_ms` is in milliseconds since the Unix epoch.
     pub(super) fn rollback_is_stuck(&self, now_ms: u64) -> bool {
         let is_lost = |node: &NodeName| {
             let absent_ms = now_ms.saturating_sub(self.absent_since_ms(node));
@@ -307,9 +310,8 @@ impl State {
         self.rollout().is_some_and(|rollout| rollout.rollback_is_stuck(is_stuck))
     }
 
-    /// Lists the late edits that the node's upgrade would overwrite. A late edit is a setting that
-    /// was changed after the rollout started. The list is empty if the node's upgrade has already
-    /// started.
+    /// Lists the settings that were changed after the rollout started and that the node's upgrade
+    /// would overwrite. The list is empty once the node's upgrade has started.
     fn late_edits(&self, node: &NodeName) -> Vec<String> {
         let Some((planned, NodeState::Prepared)) = self.planned(node) else { return Vec::new() };
         self.rollout().map_or_else(Vec::new, |rollout| rollout.late_edits(planned, &self.report()))

@@ -1,12 +1,12 @@
-//! Continues a path from one stop to the next.
+//! Continues an upgrade path from one stop to the next.
 //!
-//! When every node has reached a stop, the keeper asks every agent for new facts and makes the next
-//! plan from them. If this plan equals the plan that the operator applied, the keeper starts the
-//! next rollout. It stores the new rollout and the end of the previous rollout in one batch.
+//! When every node has reached a stop, the coordinator gets new facts from all agents and makes the
+//! next plan. If this plan equals the one that the operator applied, the next rollout starts. The
+//! new rollout and the end of the previous one are stored in one batch.
 //!
-//! An obstacle to the next stop may be temporary: for example, a pod that was just moved is not
-//! ready yet. So the keeper keeps checking for up to [`PATIENCE_MS`] milliseconds before it halts
-//! the path. If an agent does not answer, the keeper waits without a time limit. This is safe
+//! The next stop may be blocked only briefly, for example because a moved pod is not ready yet. So
+//! the coordinator keeps checking for up to [`PATIENCE_MS`] milliseconds before it halts the path.
+//! If an agent does not answer, the coordinator waits without a time limit. Waiting is safe,
 //! because nothing changes the cluster between two stops.
 
 use std::collections::BTreeSet;
@@ -35,8 +35,7 @@ pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
 /// on other nodes.
 const PATIENCE_MS: u64 = 5 * 60 * 1000;
 
-/// Between two stops of an upgrade path, the keeper checks the cluster. This is the state of that
-/// check.
+/// The state of the coordinator's check of the cluster between two stops of an upgrade path.
 pub(super) struct Look {
     /// The number of the rollout that upgrades the cluster to the path's current stop.
     rollout: u64,

@@ -41,8 +41,8 @@ impl fmt::Display for Followed {
 }
 
 impl Followed {
-    /// Returns a [`Change`] that marks this document as handled. A handled document starts no
-    /// further rollout until it is edited. The arguments are the document's current hash and the
+    /// Returns a [`Change`] that marks this document as handled, so that it starts no further
+    /// rollout until it is edited. `document` is the document's current hash, and `rollout` is the
     /// number of its rollout.
     pub(super) fn remember(&self, document: String, rollout: Option<u64>) -> Change {
         match self {
@@ -68,9 +68,9 @@ impl State {
 }
 
 impl Keeper {
-    /// Returns the hash of the document's last handled version. A version counts as handled if it
-    /// started a rollout or needed no upgrade. The keeper starts no new rollout for the document
-    /// until its hash changes.
+    /// Returns the hash that the document had when it was last handled. "Handled" means that it
+    /// started a rollout or needed no upgrade. The document starts no new rollout until its hash
+    /// changes.
     pub fn acted_on(&self, followed: &Followed) -> Option<String> {
         self.lock().acted_on(followed).map(str::to_owned)
     }

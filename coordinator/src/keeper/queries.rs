@@ -31,7 +31,7 @@ const OUTDATED: &str =
     "these facts can be outdated: the agent has sent no new facts since the node's last lease ended";
 
 impl Keeper {
-    /// The newest rollout of this plan, or the newest rollout of all if `plan` is `None`.
+    /// The newest rollout of `plan`. If `plan` is `None`, the newest rollout of any plan.
     pub fn rollout(&self, plan: Option<&PlanId>) -> Result<v1::Rollout> {
         let state = self.lock();
         let now_ms = state.soak_time_ms(self.clock.as_ref());
@@ -63,10 +63,10 @@ impl Keeper {
         let mut gates = gates_on_the_way(&report, target, policy, &catalogue);
         if let Some(why) = under_way {
             for (gate, verdict, found) in &mut gates {
-                // A rollout can close a gate itself, for example by restarting an etcd member. So
-                // during a rollout, a closed gate is usually shown as unknown. It is shown as
-                // closed only if two conditions hold: no node has a lease, and the gate is
-                // rechecked before each node.
+                // The rollout's own work can close a gate, for example by restarting an etcd
+                // member. So a closed gate is shown as unknown while any node has a lease. If the
+                // gate is checked only before the rollout starts, it is shown as unknown during the
+                // whole rollout.
                 let may_be_own_work = is_node_at_work || gate.when == When::Before;
                 if gate.name == ROLLOUT_ACTIVE.name {
                     (*verdict, *found) = (Verdict::Refused, vec![why.clone()]);
@@ -92,8 +92,8 @@ impl Keeper {
         self.lock().report().raised_by_hand().map(ToString::to_string).collect()
     }
 
-    /// Returns the settings that were changed by hand and that kubeadm would overwrite on this
-    /// upgrade path. Each setting maps to the nodes that have it.
+    /// Returns the manually changed settings that kubeadm would overwrite during this upgrade. The
+    /// map lists the affected nodes for each setting.
     pub fn edits_on(&self, path: &Path) -> BTreeMap<Edit, Vec<NodeName>> {
         path.edits(&self.lock().report())
     }
@@ -298,9 +298,10 @@ impl State {
         until.and_then(|until| u64::try_from(until.as_millisecond()).ok()).unwrap_or(0)
     }
 
-    /// Returns why the current rollout is blocked, as a `Cause` and as a text for operators. `None`
-    /// if the rollout only waits for the end of a lease or for an operator's command. Also `None`
-    /// if the caller asks about an older rollout (`newest` is false).
+    /// Returns why the current rollout is blocked: a `Cause`, and a text for operators.
+    ///
+    /// Returns `None` if the rollout is merely waiting for a lease to end or for an operator's
+    /// command. Always returns `None` for an older rollout (`newest` is false).
     fn obstacle(&self, newest: bool, now_ms: u64) -> Option<(Cause, String)> {
         if !newest {
             return None;
@@ -355,8 +356,8 @@ impl State {
                 next_stop.or_else(|| absent().map(of(Cause::AgentAway)))
             }
         };
-        // Report only the most important reason for the wait. A failed hook ranks above the reasons
-        // from `held_up`. A pending hook ranks last.
+        // Report only the most important reason for the wait. The order is: a failed hook, then the
+        // reasons that `held_up` returns, and last a pending hook.
         let hook = |counts: fn(&Call) -> bool| {
             let call = self.hook.as_ref().filter(|call| counts(call));
             call.map(|call| (Cause::Hook, call.waiting()))

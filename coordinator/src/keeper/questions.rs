@@ -138,8 +138,8 @@ impl State {
         now_ms: u64,
         waiting: Waiting,
     ) -> Result<()> {
-        // An agent may still answer a question from an earlier coordinator process. So the new id
-        // must be higher than all ids that those processes used.
+        // An agent may still answer a question from before the coordinator restarted. So the new id
+        // must be higher than every id used before the restart.
         let id = now_ms.max(self.last_question.saturating_add(1));
         self.last_question = id;
         let known = self.saved.enrolled.contains_key(node) || self.facts.contains_key(node);

@@ -38,8 +38,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Returns a node's role from the store or, if the store has none, from the node's certificate.
-    /// `None` if the role is not known.
+    /// Returns a node's stored role. If no role is stored, returns the role in the node's
+    /// certificate. Returns `None` if the role is unknown.
     pub(super) fn role(&self, node: &NodeName) -> Option<NodeRole> {
         let stored = self.saved.enrolled.get(node).and_then(|enrolled| enrolled.role);
         stored.or_else(|| self.sessions.get(node)?.certificate.as_ref()?.scope.node_role())
@@ -74,10 +74,11 @@ impl State {
         }
     }
 
-    /// Restores the full facts of each node that is now confirmed to be a control plane.
+    /// Restores the full facts of each newly confirmed control plane.
     ///
-    /// If a node claims to be a control plane, a known control plane must confirm this claim. Until
-    /// then, [`Self::within_role`] removes the claim and the cluster facts from the node's report.
+    /// A node counts as a control plane only after a known control plane has confirmed this role.
+    /// Until then, [`Self::within_role`] removes the claimed role and the cluster facts from the
+    /// node's report.
     pub(super) fn confirm_control_planes(&mut self) {
         let confirmed: Vec<NodeName> =
             self.unconfirmed.keys().filter(|node| self.is_control_plane(node)).cloned().collect();
@@ -104,7 +105,7 @@ impl State {
     }
 
     /// If this event changes a node's role, returns the node's updated record. A new machine gets
-    /// its role when its lease for `kubeadm join` is granted. After `kubeadm reset`, a node counts
+    /// its role when it gets the lease to run `kubeadm join`. After `kubeadm reset`, a node counts
     /// as a worker.
     pub(super) fn role_after(&self, event: &Event) -> Option<(NodeName, Enrolled)> {
         let (node, role) = match event {

@@ -105,7 +105,7 @@ impl Keeper {
         let mut state = self.lock();
         if state.stopping {
             return Err(KeeperError::NotNow(
-                "the coordinator is stopping: connect again when it has started".to_owned(),
+                "the coordinator is stopping: connect again after it has restarted".to_owned(),
             ));
         }
         let held = hello.held.as_ref().map_or(0, |held| held.fencing_token);
@@ -381,8 +381,8 @@ impl Keeper {
     }
 
     /// Creates a history record for an event that happened `age_ms` ago. Agents report events late
-    /// if the coordinator was unavailable. The record is backdated, but never to a time before the
-    /// lease's latest step record.
+    /// if the coordinator was unavailable. The record gets the time of the event, but is never
+    /// dated before the last recorded step of the same lease.
     fn record_of_lease(
         &self,
         state: &State,
@@ -467,8 +467,8 @@ impl State {
         names.find(|node| self.waits_to_hear(node)).cloned()
     }
 
-    /// Returns whether this node belongs to the current rollout and has not connected since this
-    /// coordinator started. A node whose certificate was revoked does not count.
+    /// Returns true if `node` is part of the current rollout and has not connected since the
+    /// coordinator started. Returns false if the node's certificate was revoked.
     pub(super) fn waits_to_hear(&self, node: &NodeName) -> bool {
         // Call `planned` last, because it is slow: it searches thousands of nodes. Speed matters,
         // because `waits_to_hear` is called for each node.
@@ -552,8 +552,8 @@ impl State {
         }
     }
 
-    /// Sends a message to a node's session, if it has one. An agent that does not read its messages
-    /// is disconnected.
+    /// Sends a message to a node's agent, if the agent is connected. If the agent has stopped
+    /// reading its messages, closes its connection.
     pub(super) fn send(&mut self, node: &NodeName, told: Told) {
         let Some(session) = self.sessions.get(node) else { return };
         if session.outbox.try_send(Ok(told)).is_err() {
@@ -566,9 +566,8 @@ impl State {
     }
 
     pub(super) fn send_prepare(&mut self, number: u64, rollout: &Rollout, node: &NodeName) {
-        // Call `first_time` before the other check, because `first_time` is fast. Speed matters
-        // here: whenever an agent sends a message, `send_prepare` is called for every node that is
-        // not prepared.
+        // Check `first_time` first, because it is the cheaper condition. Speed matters: on every
+        // agent message, `send_prepare` runs for every unprepared node.
         if self.first_time(node, Notice::Prepare { rollout: number })
             && let Some((planned, _)) = rollout.node(node)
         {

@@ -206,7 +206,7 @@ impl Coordinator {
         self.keeper.history(None).into_iter().map(|(_, record)| record.kind.name()).collect()
     }
 
-    /// The number of history records of a kind.
+    /// Counts the history records of the given kind.
     fn count(&self, kind: &str) -> usize {
         self.kinds().iter().filter(|found| **found == kind).count()
     }
@@ -516,7 +516,7 @@ fn steps_are_recorded_in_order_after_a_coordinator_outage() {
 }
 
 #[test]
-fn progress_of_a_node_includes_steps_whose_work_was_already_done() {
+fn step_counts_as_progress_even_if_its_work_was_already_done() {
     let (coordinator, agents) = running();
     let Said::StepReport(report) = drain(1, 0, v1::StepState::Adopted) else { unreachable!() };
     for _ in 0..2 {
@@ -567,7 +567,7 @@ fn paused_rollout_shows_which_node_is_still_finishing_its_work() {
 }
 
 #[test]
-fn gates_do_not_mistake_the_changes_of_a_running_rollout_for_problems() {
+fn gates_ignore_changes_that_the_running_rollout_has_caused() {
     let (coordinator, agents) = running();
     // The agent reports changes that a rollout can cause: kubeadm has rewritten a manifest, and
     // nodes are cordoned.
@@ -615,7 +615,7 @@ fn no_plan_can_be_made_while_a_rollout_is_paused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn facts_from_before_the_last_lease_are_marked_as_outdated() {
+async fn node_facts_are_marked_as_outdated_if_a_lease_has_since_changed_the_node() {
     let (coordinator, mut agents) = running();
     let limit = Duration::from_secs(10);
     let facts = |name: &str| {
@@ -758,7 +758,7 @@ fn reconnected_agent_may_resend_its_reports_for_a_finished_lease() {
 }
 
 #[test]
-fn step_progress_is_refused_after_the_lease_has_ended() {
+fn coordinator_refuses_progress_reports_after_the_lease_has_ended() {
     let (coordinator, mut agents) = running();
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     drop(agents[0].received());
@@ -841,7 +841,7 @@ fn command_is_refused_if_its_rollout_or_node_does_not_exist() {
 
 // Invariant: LEASE-2
 #[test]
-fn fencing_token_that_an_agent_has_seen_is_never_granted_again() {
+fn coordinator_never_reuses_a_fencing_token_that_an_agent_has_seen() {
     let coordinator = Coordinator::new();
     let mut agents: Vec<Agent> = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node)).into();
     agents.push(coordinator.connect_with("w1", 41, None).unwrap());
@@ -1096,7 +1096,7 @@ fn enrolment_fails_if_the_store_is_full() {
 
 // Invariant: ACCESS-6
 #[test]
-fn revoking_a_used_join_token_also_revokes_the_earlier_used_token_of_the_same_node() {
+fn revoking_a_used_join_token_also_revokes_the_token_that_the_node_used_before() {
     let coordinator = Coordinator::new();
     let (first, second, key) = (coordinator.token("cp1"), coordinator.token("cp1"), request());
     let again = || coordinator.keeper.enroll(&enrolment(&first.id, &first.secret, "cp1", &key.csr_der));

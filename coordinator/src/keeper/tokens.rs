@@ -145,9 +145,9 @@ impl Keeper {
             text.push_str("; the operator confirmed that the machine is off or isolated");
         }
         let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
-        // If this token was used, also revoke the other used tokens of the same node or user. A
-        // used token stays valid until it expires. The client could otherwise reuse one of these
-        // tokens to get a new certificate for its enrolled key.
+        // If this token was used, also revoke all other used tokens of the same node or user.
+        // Otherwise they would stay valid until they expire, and the client could reuse one to get
+        // a new certificate for its key.
         let ends = |(other_id, other): &(&String, &TokenRecord)| {
             *other_id == id || (used && other.subject == subject && other.used_for.is_some())
         };
@@ -203,12 +203,12 @@ impl Keeper {
         }
     }
 
-    /// Revokes the unused tokens that `user` has created. Otherwise `user` could log in again with
-    /// such a token. Exception: users who revoke their own certificates keep their tokens for the
-    /// next login.
+    /// Revokes the unused tokens that `user` has created, so that `user` cannot log in again with
+    /// one of them. Users who revoke their own certificates are exempt: they keep their tokens for
+    /// the next login.
     ///
-    /// Returns a message with two lists: the revoked tokens, and the tokens that may still give
-    /// `user` access.
+    /// Returns a message that lists the revoked tokens, and any tokens that may still give `user`
+    /// access.
     fn revoke_spare_tokens(
         &self,
         state: &State,
@@ -250,9 +250,9 @@ impl Keeper {
         change.tokens.insert(id.to_owned(), TokenRecord { revoked: true, ..token.clone() });
     }
 
-    /// Ends the lease of a node whose certificate was revoked. The node's agent can neither renew
-    /// the lease nor report its end. Without a renewal, the agent starts no more work. The lease
-    /// counts as failed, and an operator decides what happens to the changes on the node.
+    /// Ends the lease of a node whose certificate was revoked. The agent can no longer renew the
+    /// lease, so it starts no more work. It cannot report the end of the lease either. The lease
+    /// counts as failed, and an operator decides what to do about the node's changes.
     fn dismiss_holder(&self, state: &mut State, node: &NodeName) -> Result<Option<String>> {
         let Some(Lease { token, .. }) = state.lease_of(node) else { return Ok(None) };
         let (_, rollout) = state.present()?;
@@ -293,12 +293,12 @@ impl State {
             None => "its agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token: {node} {holds}, and {heard}. The revocation would end the \
-             lease. But kubeadm could still be running on {node} when the upgrade of the next node \
-             starts. If the machine is healthy, run `liftlock pause` and wait until the lease has ended. \
-             Otherwise switch the machine off or isolate it from the cluster, and confirm this with \
-             `liftlock token revoke {id} --fenced`. The node then counts as failed, and the rollout halts \
-             until you decide how to continue"
+            "refusing to revoke the join token: {node} {holds}, and {heard}. Revoking the token would end \
+             the lease, so the next node's upgrade could start while kubeadm still runs on {node}. If the \
+             machine is healthy, run `liftlock pause` and wait until the lease has ended. Otherwise \
+             switch the machine off or isolate it from the cluster, and confirm this with `liftlock token \
+             revoke {id} --fenced`. The node then counts as failed, and the rollout halts until you \
+             decide how to continue"
         )))
     }
 }

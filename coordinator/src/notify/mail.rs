@@ -136,7 +136,7 @@ impl Mail {
         };
         let mut server = match timeout(LIMIT, conversation).await {
             Ok(accepted) => accepted.map_err(|error| failed(error.to_string()))?,
-            Err(_) => return Err(failed(format!("it did not answer within {} s", LIMIT.as_secs()))),
+            Err(_) => return Err(failed(format!("the server did not answer within {} s", LIMIT.as_secs()))),
         };
         // Ignore an error of the final QUIT command, because the server has already accepted the
         // mail. Returning the error would make the coordinator send the mail again.

@@ -16,8 +16,8 @@ use crate::view::standstill::Standstill;
 /// reach this limit, because it lists all unfinished work.
 const LONGEST: usize = 4000;
 
-/// The value of [`Notice::event`] in a test message. It has no [`Topic`], because operators cannot
-/// subscribe to test messages.
+/// The value of [`Notice::event`] in a test notification. There is no [`Topic`] for test
+/// notifications, because operators cannot subscribe to them.
 const TEST: &str = "test";
 
 /// A notification, with the fields that a webhook gets.

@@ -1,9 +1,9 @@
-//! Who may see the page. `liftlock page` asks the coordinator for a sign-in code, and a browser
-//! exchanges the code for a session.
+//! Controls access to the web page. `liftlock page` asks the coordinator for a sign-in code, and a
+//! browser exchanges the code for a session.
 //!
-//! A session has the rights of the certificate with which `liftlock page` asked for the code. It
-//! ends when this certificate expires or is revoked. Codes and sessions exist only in memory, so
-//! they also end when the coordinator restarts.
+//! A session has the same rights as the certificate that `liftlock page` used. The session ends
+//! when this certificate expires or is revoked. A restart of the coordinator also ends all codes
+//! and sessions, because they exist only in memory.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

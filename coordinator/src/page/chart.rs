@@ -186,7 +186,8 @@ impl Lease {
         }
         let open = self.steps.pop_if(|step| step.to.is_none());
         if kind == "step-started" {
-            // A step starts. If the previous bar is still unfinished, make it end at this time.
+            // A new step starts. If the previous step's bar has no end yet, end it at the start of
+            // the new step.
             self.steps.extend(open.map(|step| Bar { to: Some(time), ..step }));
             self.steps.push(bar);
             return;

@@ -69,9 +69,9 @@ impl Site {
         let _ = self.address.set(address);
     }
 
-    /// Creates a sign-in code for the owner of the certificate `peer`. `host` is the host name with
-    /// which the caller reaches the coordinator. Returns `None` if the port of the page is not open
-    /// yet.
+    /// Creates a sign-in code for the owner of the certificate `peer`. `host` is the host name that
+    /// the caller used to reach the coordinator. Returns `None` if the web page is not listening on
+    /// its port yet.
     pub(crate) fn open(&self, peer: Peer, host: &str) -> Result<Option<v1::OpenPageResponse>, IdentityError> {
         let Some(address) = self.address.get() else { return Ok(None) };
         let code = self.access.invite(peer, self.clock.steady_ms())?;

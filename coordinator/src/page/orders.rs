@@ -87,7 +87,7 @@ pub(super) struct Target {
     node: String,
 }
 
-/// The form with which an operator confirms an order, such as `pause`.
+/// The form with which an operator confirms a command, such as `pause`.
 #[derive(Deserialize)]
 pub(super) struct Confirmed {
     /// The session's CSRF token, which protects against cross-site request forgery.

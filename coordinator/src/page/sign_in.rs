@@ -15,7 +15,7 @@ use super::{Site, frame};
 use crate::identity::token::same;
 use crate::keeper::KeeperError;
 
-/// The name of the cookie with the session.
+/// The name of the session cookie.
 const SESSION: &str = "liftlock";
 
 /// A sign-in code. The browser sends it in a form, or in the URL that `liftlock page` has printed.

@@ -64,7 +64,7 @@ impl Browser {
         self.send(Request::post(path).header("origin", origin), form).await
     }
 
-    /// The form token in the page's forms.
+    /// Returns the session's CSRF token, which the page includes in its forms.
     fn form_token(&self) -> String {
         let secret = self.cookie.split_once('=').unwrap().1;
         self.site.access.visitor(secret, self.site.clock.steady_ms()).unwrap().form_token
@@ -80,7 +80,8 @@ async fn text(answer: Response) -> String {
 }
 
 // Invariant: ACCESS-5
-/// The page refuses a visitor who has no session. It also refuses a form that another site sends.
+/// The web page refuses visitors who are not signed in. It also refuses forms submitted from other
+/// sites.
 #[tokio::test]
 async fn page_refuses_unauthorised_requests() {
     let stranger = Browser::start();

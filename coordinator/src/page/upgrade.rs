@@ -103,7 +103,7 @@ impl Upgrade {
         }
     }
 
-    /// The whole upgrade as HTML, the most important part first.
+    /// Renders the whole upgrade as HTML. The most important part comes first.
     pub(crate) fn markup(&self, medium: Medium) -> Markup {
         let most = if medium.is_page() { NODES } else { usize::MAX };
         let nodes = self.most_important(most);
@@ -316,7 +316,7 @@ fn left_out(count: usize) -> String {
     format!("Not shown here: {}. `liftlock status` lists all nodes.", counted(count, "other node"))
 }
 
-/// The node's name. On the page, this is a link to the node's steps and output.
+/// Renders the node's name. On the web page, the name links to the node's steps and their output.
 fn name(node: &RolloutNodeView, medium: Medium) -> Markup {
     html! {
         @if medium.is_page() {

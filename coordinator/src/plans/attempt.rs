@@ -11,9 +11,9 @@ use crate::core::plan::refusal::Refusal;
 use crate::document::UpgradePlan;
 use crate::keeper::{Followed, Keeper, KeeperError, addons};
 
-/// How long the coordinator waits before it retries a refused document. It retries earlier if it
-/// learns that the cluster has changed. The wait is long because each attempt makes the nodes
-/// update their package lists.
+/// How long the coordinator waits before it retries a refused `UpgradePlan`. It retries sooner if
+/// the cluster changes. The delay is long because the nodes update their package lists on every
+/// attempt.
 const TRY_AGAIN: Duration = Duration::from_mins(5);
 
 /// The reason why the coordinator did not start the upgrade that an `UpgradePlan` document

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use super::folder::Found;
 use crate::document::{self, UpgradePlan};
 
-/// The `UpgradePlan` document from a folder that contains exactly one document.
+/// The only `UpgradePlan` document in a folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wanted {
     /// The file's name.

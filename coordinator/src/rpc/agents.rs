@@ -200,7 +200,7 @@ impl Conversation {
     }
 }
 
-/// A guard that closes an agent's session when the conversation ends for any reason.
+/// A guard that closes an agent's session when the gRPC stream ends for any reason.
 struct OpenSession {
     keeper: Arc<Keeper>,
     node: NodeName,

@@ -35,16 +35,16 @@ use crate::page::Site;
 /// The maximum time that `list_nodes` waits for new facts after a lease has ended.
 const CHANGES_LIMIT: Duration = Duration::from_secs(5);
 
-/// The time that an agent may take to answer a question. The agent may have to read a backup of
-/// several gigabytes.
+/// How long an agent may take to answer a question. The limit is generous because the agent may
+/// have to read a backup of several gigabytes.
 const ANSWER_LIMIT: Duration = Duration::from_mins(5);
 
-/// The minimum time between two messages to a client that watches a rollout. Without this pause
-/// there would be too many messages, because a command can print a thousand lines a second.
+/// The minimum time between two updates for a client that watches a rollout. A command can print a
+/// thousand lines a second, which would otherwise flood the client.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
 
-/// The maximum size of a message from an operator, in bytes. The message must have room for the
-/// plans of a whole path, which list every step of thousands of nodes at each stop.
+/// The maximum size of a message from an operator, in bytes. One message must hold all plans of an
+/// upgrade path. Each plan can list the steps of thousands of nodes.
 pub const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 
 /// The maximum size of the history in one answer, in bytes. Most gRPC clients accept messages of up

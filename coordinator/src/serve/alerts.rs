@@ -1,4 +1,4 @@
-//! Asks Prometheus for firing alerts whenever the keeper needs them.
+//! Asks Prometheus which alerts are firing, whenever the coordinator needs to know.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(super) struct Prometheus {
     url: String,
     /// The file with the bearer token. It is read for every request.
     bearer_token_file: Option<PathBuf>,
-    /// The file with the CAs that may sign Prometheus' certificate. Without this file, the
+    /// A file with CA certificates for verifying Prometheus' certificate. By default, the
     /// coordinator uses the system's trusted CAs.
     ca_file: Option<PathBuf>,
 }

@@ -348,7 +348,7 @@ mod tests {
 
     // Invariant: ACCESS-7
     #[tokio::test]
-    async fn machine_stays_connected_if_another_machine_floods_the_coordinator_with_connections() {
+    async fn connection_flood_from_one_machine_does_not_disconnect_other_machines() {
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let socket = TcpSocket::new_v4().unwrap();

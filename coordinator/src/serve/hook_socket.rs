@@ -40,7 +40,8 @@ pub(super) fn of_standard_input() -> io::Result<UnixStream> {
     stream.try_into()
 }
 
-/// Answers one [`call`] with the result of `run`. Cancels `run` if the caller closes the connection.
+/// Handles one request from [`call`]: calls the closure `run`, and sends back its result. If the
+/// client closes the connection, `run` is cancelled.
 pub(super) async fn serve<T: DeserializeOwned, E: ToString>(
     mut stream: UnixStream,
     run: impl AsyncFnOnce(&T) -> Result<(), E>,

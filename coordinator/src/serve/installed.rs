@@ -1,4 +1,4 @@
-//! Reads the settings that `liftlock init` needs from the coordinator's configuration file.
+//! Reads the coordinator's configuration file and extracts the settings that `liftlock init` needs.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,8 @@ use super::settings::{ServeOptions, Settings};
 pub(crate) struct Installed {
     /// The URL at which agents reach the coordinator.
     pub(crate) url: String,
-    /// The local folder with the root user's operator certificate. The coordinator creates this
-    /// folder at startup.
+    /// The folder with the operator certificate that root uses on the coordinator's machine. The
+    /// coordinator creates this folder at startup.
     pub(crate) operator: PathBuf,
 }
 

@@ -297,8 +297,8 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     let store = SledStore::open(&state_dir.join("store"))?;
     install_ca(state_dir)?;
     let ca = state_dir.join("ca");
-    // Never create a new CA if the store has records. The CA must then exist already, because the
-    // coordinator creates the CA before it stores its first record.
+    // If the store has records, the CA must already exist, because the coordinator creates the CA
+    // before its first record. So never create a new CA in this case.
     if !store.load()?.is_empty() {
         Authority::require(&ca)?;
     }

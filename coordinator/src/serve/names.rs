@@ -42,8 +42,7 @@ pub(crate) fn own_name(text: &str) -> Result<String, String> {
             "\"{text}\" is not an IP address: write four numbers from 0 to 255, such as 10.0.0.5"
         ));
     }
-    // Node names have the same syntax as DNS names, so the parser of Node names can check a DNS
-    // name.
+    // Check the DNS name with the parser for node names, because both have the same syntax.
     if name.parse::<NodeName>().is_ok() {
         return Ok(name);
     }

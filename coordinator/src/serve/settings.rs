@@ -276,7 +276,8 @@ pub(super) fn local_url(bound: SocketAddr) -> String {
     format!("https://{}", SocketAddr::new(address, bound.port()))
 }
 
-/// Reads the given configuration file, or the default one if it exists.
+/// Reads the given configuration file. If none is given, reads the default file, which may be
+/// missing.
 fn read_config(named: Option<&Path>) -> Result<ConfigFile, ServeError> {
     let path = named.unwrap_or(Path::new(DEFAULT_CONFIG));
     let failed = |why: String| ServeError::Config { path: path.to_owned(), why };

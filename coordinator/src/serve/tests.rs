@@ -119,8 +119,8 @@ fn cluster() -> v1::ClusterFacts {
     }
 }
 
-/// Simulates the agents of all nodes. Every agent answers each request for facts once. The agents
-/// of control planes refuse questions, such as those about workloads.
+/// Simulates the agents of all nodes. Every agent answers each request for facts once. The control
+/// planes' agents refuse all other questions, for example about workloads.
 fn speak(keeper: &Keeper, agents: &[(NodeName, SessionId)], mut heard: mpsc::Receiver<Result<Told, Status>>) {
     let cluster = cluster();
     let mut answers = 0;

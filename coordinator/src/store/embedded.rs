@@ -118,9 +118,9 @@ impl SledStore {
         Ok(store)
     }
 
-    /// Finishes a large batch after a crash. An earlier process has stored the batch under
-    /// temporary keys (see [`pieces`]), but may not have copied all values to their real keys. It
-    /// does no harm to copy a value twice.
+    /// Completes a large batch of writes that a crash interrupted. The batch is stored under
+    /// temporary keys (see [`pieces`]), and some values may not have been copied to their final
+    /// keys yet. Copying a value twice is harmless.
     fn take_up(&self) -> Result<(), StoreError> {
         let count = number(&self.folder, &self.sled.db, pieces::TO_TAKE_UP)?.unwrap_or(0);
         if count == 0 {
@@ -185,7 +185,7 @@ impl Store for SledStore {
             let key = String::from_utf8(key.to_vec())
                 .map_err(|_| corrupt("the key of a record is not UTF-8 text"))?;
             if !pieces::join(&mut records, key, value.to_vec()) {
-                return Err(corrupt("the first piece of a record is missing"));
+                return Err(corrupt("the first part of a stored record is missing"));
             }
         }
         Ok(records)
@@ -219,13 +219,14 @@ fn compare(folder: &Path, db: &sled::Db, witness: &Witness) -> Result<u64, Store
     let known = number(folder, db, COMMITS)?.unwrap_or(0);
     match witness.read().map_err(|error| corrupt(format!("{}: {error}", folder.join("witness").display())))? {
         None if known == 0 => Ok(0),
-        None => Err(corrupt("the file \"witness\", which counts its commits, is missing".to_owned())),
+        None => Err(corrupt("the database's commit counter (the file \"witness\") is missing".to_owned())),
         Some(seen) if known == seen || known == seen + 1 => Ok(known),
         Some(seen) if known < seen => {
             Err(corrupt(format!("{} of {seen} stored changes cannot be read", seen - known)))
         }
         Some(seen) => Err(corrupt(format!(
-            "it contains {known} commits, but its commit counter (the file \"witness\") shows only {seen}"
+            "the database contains {known} commits, but its commit counter (the file \"witness\") shows \
+             only {seen}"
         ))),
     }
 }

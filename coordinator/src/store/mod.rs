@@ -115,7 +115,7 @@ pub enum StoreError {
         /// A description of the error in the record.
         why: String,
     },
-    /// A newer version of Liftlock has written the store.
+    /// The store was written by a newer version of Liftlock.
     #[error(
         "the coordinator's database has format {found}, but this version of Liftlock knows only format \
          {known}: install the newer version of Liftlock that wrote this database"

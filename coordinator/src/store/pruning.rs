@@ -23,9 +23,9 @@ pub(super) const GRANTED_KEY: &str = "granted";
 /// Limits on how many old records the store keeps.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kept {
-    /// The maximum number of nodes in all stored rollouts together. Above this limit, the oldest
-    /// rollouts are removed first. The newest rollout is always kept, and so are the other rollouts
-    /// of the same path.
+    /// The limit for the total number of nodes in all stored rollouts. If the total is higher,
+    /// rollouts are removed, oldest first. The newest rollout and all other rollouts of its upgrade
+    /// path are always kept.
     pub(super) nodes: usize,
     /// Keep this many of the newest history records.
     pub(super) records: usize,
@@ -96,9 +96,9 @@ impl Saved {
         Ok(())
     }
 
-    /// Returns the number of the oldest rollout to keep. The store keeps the newest rollouts, up to
-    /// a total of `nodes` nodes. It always keeps all rollouts of the newest path, even if they
-    /// exceed this limit.
+    /// Returns the number of the oldest rollout to keep. The store keeps the newest rollouts, as
+    /// long as their node counts add up to at most `nodes`. All rollouts of the newest upgrade path
+    /// are kept regardless of this limit.
     fn first_kept_rollout(&self, nodes: usize) -> u64 {
         let Some((newest, rollout)) = self.newest() else { return 0 };
         let path = newest.saturating_sub(u64::from(rollout.path.stop.saturating_sub(1)));
@@ -134,8 +134,9 @@ mod tests {
         }
     }
 
-    /// Adds rollouts to the store. `rollouts` lists the node count of each one. Each rollout has
-    /// one lease with three history records: `LeaseGranted`, `StepStarted` and `LeaseEnded`.
+    /// Adds one rollout to the store for each number in `rollouts`. The number is the rollout's
+    /// node count. Each rollout has one lease with three history records: `LeaseGranted`,
+    /// `StepStarted` and `LeaseEnded`.
     fn filled(store: &Arc<MemoryStore>, rollouts: &[u32]) -> Saved {
         let mut saved = Saved::load(store).unwrap();
         for (number, nodes) in (1..).zip(rollouts) {

@@ -509,9 +509,9 @@ fn put_node(batch: &mut Batch, number: u64, rollout: &Rollout, index: usize) -> 
     batch.put(format!("{}/node/{index:05}", head_key(number)), &record)
 }
 
-/// Makes the write batches for a rollout's node lists. There is one list for the current plan and
-/// one for each later stop. The lists never change. They take effect only once the rollout's main
-/// record (its head) is stored.
+/// Makes the write batches that store a rollout's lists of nodes. The current plan and each later
+/// stop have one list each, which never changes. A list takes effect only when the rollout's main
+/// record is stored.
 fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError> {
     let head = head_key(number);
     let mut batches = parts(&format!("{head}/plan"), &rollout.plan.nodes)?;

@@ -42,7 +42,7 @@ pub enum Place {
     Here,
     /// The coordinator.
     Coordinator,
-    /// The node with this name.
+    /// The check examines the node with this name.
     Node(String),
 }
 

@@ -82,7 +82,7 @@ pub struct BudgetView {
     pub disruptions_allowed: u32,
     /// How many of the budget's pods are healthy.
     pub current_healthy: u32,
-    /// How many of the budget's pods must be healthy.
+    /// The minimum number of healthy pods that the disruption budget requires.
     pub desired_healthy: u32,
 }
 

@@ -64,8 +64,9 @@ impl HistoryView {
     /// again keeps its id.
     #[must_use]
     pub(crate) fn since(self, start: Option<Timestamp>) -> Self {
-        // Remove only the leading events of the list. If the clock was set back during the rollout,
-        // an event further down the list can have a time before `start`. Such an event must stay.
+        // Remove old events only from the beginning of the list. Later events must stay even if
+        // their time is before `start`, which can happen if the clock was set back during the
+        // rollout.
         Self(self.0.into_iter().skip_while(|event| event.time < start).collect())
     }
 }

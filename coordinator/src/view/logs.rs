@@ -32,8 +32,8 @@ pub struct CommandView {
     pub plan: String,
     /// The name of the step that ran the command.
     pub step: String,
-    /// The number of this attempt: 1 if the step ran the command for the first time, 2 for the
-    /// second time, and so on.
+    /// The attempt number: 1 for the step's first run of this command, 2 for its second run, and so
+    /// on.
     pub attempt: u32,
     /// The fencing token of the lease under which the command ran. Null for a command that prepared
     /// the node before the lease began.
@@ -116,8 +116,8 @@ impl CommandView {
     }
 }
 
-/// Shows as much of the command's output as was fetched. If `output` is `None`, shows a summary of
-/// the command instead.
+/// Shows the command's output, or the part of it that was fetched. If `output` is `None`, shows a
+/// summary of the command instead.
 impl View for CommandView {
     fn table(&self, paint: Paint) -> String {
         match &self.output {
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_of_a_step_cover_only_the_newest_plan() {
+    fn step_logs_contain_only_commands_from_the_newest_plan() {
         let commands = ["p-1", "p-2", "p-2"].map(|plan| entry("install-kubeadm", plan, 1, 1_767_268_861_000));
         let view = view(commands.into(), true);
         assert_eq!(view.commands.len(), 2);

@@ -51,7 +51,8 @@ fn said(text: String) -> Option<String> {
 
 /// An enum from the gRPC messages. Each of its values has a name for JSON and for tables.
 pub trait Named: Copy {
-    /// The name in JSON, such as `between-stops` for `ROLLOUT_PHASE_BETWEEN_STOPS`.
+    /// Returns the value's name for JSON output. For example, `ROLLOUT_PHASE_BETWEEN_STOPS` becomes
+    /// `between-stops`.
     fn name(self) -> String;
 
     /// Returns the value's name for tables. This is the same name as in JSON, except that `raised`

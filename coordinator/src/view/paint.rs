@@ -11,7 +11,7 @@ use crate::view::wrap::NO_BREAK;
 pub const SEQUENCES: [&str; 6] =
     ["\u{1b}[0m", "\u{1b}[1m", "\u{1b}[2m", "\u{1b}[31m", "\u{1b}[32m", "\u{1b}[33m"];
 
-/// How to print text for people: with or without colours, and how wide tables may be.
+/// The settings for human-readable output: whether to use colours, and how wide tables may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Paint {
     on: bool,
@@ -46,7 +46,7 @@ impl Paint {
     /// Turns colours on, and does not limit the width of tables.
     pub const ON: Self = Self { on: true, ..Self::OFF };
 
-    /// Chooses whether text is coloured, as the option `--color` says. `auto` means colours on a
+    /// Decides from the option `--color` whether to colour text. With `auto`, text is coloured on a
     /// terminal, unless `NO_COLOR` is set (<https://no-color.org>).
     pub fn choose(choice: ColorChoice, terminal: bool, no_color: bool) -> Self {
         let on = match choice {

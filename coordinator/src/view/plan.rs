@@ -47,7 +47,7 @@ pub struct PlanAnswerView {
     /// add-ons.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addons: Vec<AddonsView>,
-    /// What happens to operators' settings in files that kubeadm rewrites.
+    /// How the upgrade affects settings that operators have edited in kubeadm's files.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub edits: Vec<EditView>,
     /// The Windows nodes. They must be upgraded by hand, because there is no agent for Windows.

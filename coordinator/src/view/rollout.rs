@@ -67,8 +67,9 @@ pub struct RolloutView {
     /// if there is nothing to clean up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub left_behind: Vec<String>,
-    /// Warnings for the operator. Omitted if there are none. Some describe a problem that does not
-    /// block the rollout at present. Others describe a change by Liftlock, such as a restored file.
+    /// Warnings for the operator; omitted if there are none. A warning describes either a problem
+    /// that does not currently block the rollout, or something that Liftlock has done, such as
+    /// restoring a file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The time at which the rollout last made progress or last received an operator's command.
@@ -93,7 +94,7 @@ pub struct RolloutView {
 pub struct StopView {
     /// The id of the plan for this stop.
     pub plan: String,
-    /// The version of the stop.
+    /// The Kubernetes version that the cluster runs after this stop.
     pub to_version: String,
     /// A text that says which nodes join the cluster and which leave it; omitted if all nodes stay.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -150,8 +151,7 @@ pub struct RolloutNodeView {
 /// How long a lease took, and how this time was spent, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct LeaseTime {
-    /// The duration of the lease in seconds, from the moment when the agent receives the lease to
-    /// the end of the last step.
+    /// The seconds from when the agent received the lease until the last step ended.
     pub lease_s: Option<f64>,
     /// How long commands such as kubeadm ran during the lease, in seconds.
     pub child_s: Option<f64>,

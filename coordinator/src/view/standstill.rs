@@ -127,8 +127,8 @@ impl RolloutView {
         }
         let mut nodes = self.nodes.iter();
         match self.phase {
-            // All connected nodes are prepared at once, so only a disconnected node can still be
-            // waiting.
+            // Preparation starts on all connected nodes at once. So only a disconnected node can
+            // still be waiting for its preparation to start.
             RolloutPhase::Preparing => nodes.find(|node| node.phase == NodePhase::Pending && !node.connected),
             RolloutPhase::Running => nodes.find(|node| {
                 matches!(node.phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::ToRetry)
@@ -138,8 +138,7 @@ impl RolloutView {
         }
     }
 
-    /// If the rollout needs an agent that is not connected, returns the time at which that agent
-    /// disconnected.
+    /// If the rollout is waiting for a disconnected agent, returns when that agent disconnected.
     fn absent_since(&self) -> Option<Timestamp> {
         let holder = self.nodes.iter().find(|node| node.phase == NodePhase::Leased && !node.connected);
         let next = || self.next().filter(|node| !node.connected);
@@ -148,8 +147,8 @@ impl RolloutView {
     }
 
     fn waiting(&self, now: Timestamp) -> Option<Standstill> {
-        // During a rollback, `reason` may describe the failure that started the rollback. So only
-        // `waits_for` shows whether a rollback is waiting.
+        // During a rollback, only `waits_for` shows whether the rollback is waiting. `reason` does
+        // not, because it may describe the failure that caused the rollback.
         if self.phase == RolloutPhase::RollingBack && self.waits_for.is_none() {
             return None;
         }

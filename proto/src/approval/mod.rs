@@ -108,8 +108,8 @@ pub struct Signers {
 pub enum Unsigned {
     /// Too few operators have signed the upgrade.
     #[error(
-        "the plan needs valid signatures from {required} of the keys in the node's agent.toml, but the \
-         number of valid signatures is {valid}{}: run `liftlock approve --sign KEY`",
+        "the plan has too few valid signatures (required by the node's agent.toml: {required}, valid: \
+         {valid}){}: run `liftlock approve --sign KEY`",
         if *expired { ", because a signature has expired" } else { "" }
     )]
     Upgrade {

@@ -60,15 +60,15 @@ pub struct RestoredMember<'a> {
     /// The value of `--initial-cluster-token`. It must be new, so that no member of the old etcd
     /// cluster joins the restored cluster.
     pub token: &'a str,
-    /// If true, the restored etcd continues with much higher revisions than the snapshot has, and
-    /// marks all earlier revisions as compacted. This forces clients that watch Kubernetes objects
-    /// to list them again. Otherwise etcd would reuse revisions that clients have already seen, and
-    /// the clients would miss changes. This setting must be the same for all members.
+    /// If true, the restored etcd jumps to a much higher revision, and marks all earlier revisions
+    /// as compacted. Clients that watch Kubernetes objects must then list them again. Without the
+    /// jump, etcd would reuse revisions that clients have already seen, and the clients would miss
+    /// changes. This setting must be the same for all members.
     pub skip_revisions: bool,
 }
 
-/// The number that a restore adds to etcd's revision (`--bump-revision`). No cluster writes that
-/// many revisions between a snapshot and its restore, so the revision never goes back
+/// A restore adds this number to etcd's revision (`--bump-revision`), so that the revision never
+/// decreases. No cluster makes this many writes between a snapshot and its restore
 /// (<https://etcd.io/docs/v3.6/op-guide/recovery/>).
 pub const SKIPPED_REVISIONS: u64 = 1_000_000_000;
 

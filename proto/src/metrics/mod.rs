@@ -12,8 +12,8 @@ use prometheus_client::registry::{Metric, Registry, Unit};
 
 pub mod server;
 
-/// The labels of one value of a metric. Prometheus stores every combination of labels, so each
-/// label must have a limited number of values.
+/// The labels of one metric sample. Prometheus stores every combination of label values, so each
+/// label must have a limited set of values.
 pub type Labels = Vec<(&'static str, String)>;
 
 /// The upper limits of the buckets in which [`Durations`] are counted, in seconds. Most steps take

@@ -29,7 +29,7 @@ const CLIENTS: usize = 16;
 /// How long a client may be connected. Each connection gets one answer.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// How long the server waits after an error, such as a port that is in use, before it tries again.
+/// How long the server waits before it retries after an error, such as a port already in use.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Serves metrics at `http://ADDRESS/metrics`. Calls `metrics` for each request. If the address

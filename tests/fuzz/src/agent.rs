@@ -76,7 +76,7 @@ pub fn to_agent(bytes: &[u8]) -> Option<()> {
     said.iter().any(is_end).then_some(())
 }
 
-/// Decodes a message from the agent's root half in the same way as the network half, but opens no
+/// Decodes a message from the agent's root half, just as the network half would. Opens no
 /// connection.
 fn to_network_half(bytes: &[u8]) -> Option<()> {
     let to_network::Kind::OpenSession(open) = v1::ToNetwork::decode(bytes).ok()?.kind? else { return None };

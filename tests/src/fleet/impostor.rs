@@ -122,8 +122,8 @@ impl Victim {
         (Self { orders, reports, hello: v1::Hello::default(), token: 0 }, sent.boxed())
     }
 
-    /// Kills the network half of a node's agent. The attacker then poses as the network half, and
-    /// opens a session with the agent's root half.
+    /// Simulates an attacker who kills the network half of a node's agent and takes its place.
+    /// Opens a session with the agent's root half.
     pub async fn of_network_half(fleet: &mut Fleet, node: &str) -> Result<Self> {
         let listener = fleet.network_half(node)?.take_over()?;
         listener.set_nonblocking(true)?;

@@ -150,7 +150,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Like [`Self::start`], but starts and enrols no agent.
+    /// Like [`Self::start`], but does not start or enrol any agents.
     pub async fn without_agents(shape: &Shape) -> Result<Self> {
         Self::without_agents_on(shape, Terms::default()).await
     }
@@ -393,9 +393,9 @@ impl Fleet {
         Ok(())
     }
 
-    /// Returns the arguments for `liftlock-agent redeploy import`. This command imports the saved
-    /// data after the node's system has been replaced. The arguments specify the stand-in node's
-    /// name, its folders, and the folder with the saved data ([`STORE`]).
+    /// Returns the arguments for `liftlock-agent redeploy import`: the stand-in node's name, the
+    /// node's folders, and the folder with the saved data ([`STORE`]). The command imports this
+    /// data after the node's operating system has been replaced.
     fn import_command(&self, node: &str) -> Result<Vec<String>> {
         let tree = &self.cluster.machine(node)?.tree;
         let key = self.terms.export_key.then(|| format!("--key-file={EXPORT_KEY}"));
@@ -524,8 +524,7 @@ impl Fleet {
         self.cli_reading(&self.operator_identity(), arguments, input).await
     }
 
-    /// Runs `liftlock` as the local operator on a terminal, and types the text `typed` on that
-    /// terminal.
+    /// Runs `liftlock` on a terminal, as the local operator. `typed` is the keyboard input.
     pub async fn cli_on_terminal(&self, arguments: &[&str], typed: &str) -> Result<Output> {
         let (identity, home) = (self.operator_identity(), self.folder().join("home"));
         let environment = environment(&identity, &home);

@@ -105,7 +105,8 @@ impl Operator {
         }
     }
 
-    /// Follows the newest rollout until it ends or halts. On a path, also follows the later stops.
+    /// Watches the newest rollout until it ends or halts. If the upgrade has more stops, watches
+    /// their rollouts too.
     pub async fn watch_to_the_end(&mut self, limit: Duration) -> Result<Rollout> {
         self.watch_until("the rollout to end", limit, |rollout| match rollout.phase() {
             RolloutPhase::Raised => rollout.onward.is_empty(),

@@ -89,7 +89,7 @@ pub struct State {
 /// The bytes of each file, and `None` for each folder.
 type Entries = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
-/// The part of the unsynced data that survives a power cut.
+/// Selects which unsynced data survives a power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mixture {
     /// No unsynced data survives.
@@ -98,10 +98,11 @@ pub enum Mixture {
     Everything,
     /// All unsynced data survives, except a part of the last write.
     LastWriteTorn,
-    /// Unsynced renames and other changes to file names survive, but unsynced file contents do not.
-    /// So a file can be empty after a rename.
+    /// Unsynced changes to directory entries, such as renames, survive the power cut. Unsynced file
+    /// contents are lost, so a renamed file can be empty.
     NamesOnly,
-    /// Unsynced file contents survive, but unsynced changes of file names do not.
+    /// File contents survive even if they were not synced. Changes to file names survive only if
+    /// they were synced.
     BytesOnly,
     /// A random part of the unsynced data survives. Each unsynced block of a file is kept or lost
     /// at random. Changes to file names survive only if they were made before a random point in

@@ -47,8 +47,8 @@ pub struct Features {
     /// How far the coordinator's clock is ahead when the simulation starts. This offset decides
     /// whether a maintenance window is open at that time.
     pub clock_ahead: Duration,
-    /// The periods in which an alert or an outage of Prometheus blocks upgrades. `None` if the
-    /// coordinator does not query Prometheus.
+    /// The periods in which upgrades are blocked because an alert fires or Prometheus is down.
+    /// `None` if the coordinator does not query Prometheus.
     pub alarms: Option<Vec<Alarm>>,
 }
 

@@ -21,8 +21,7 @@ pub(super) struct Outside {
     invariants: Invariants,
     began: Duration,
     call: Option<Call>,
-    /// Counts the finished calls of the hook. The key is the point in the rollout at which the hook
-    /// runs, such as `before-node:w1`.
+    /// The number of finished hook calls at each point of the rollout, such as `before-node:w1`.
     called: BTreeMap<String, u32>,
     /// The time at which Prometheus will answer.
     answers_at: Option<Duration>,

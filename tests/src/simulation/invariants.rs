@@ -477,7 +477,8 @@ impl State {
     }
 }
 
-/// Describes the problem if etcd has no quorum, or has several members with the same name.
+/// Returns a description of the problem if etcd has no quorum or if two etcd members have the same
+/// name.
 fn membership_is_broken(members: &[String], runs: impl Fn(&str) -> bool) -> Option<String> {
     let names: BTreeSet<&String> = members.iter().collect();
     if names.len() < members.len() {

@@ -18,8 +18,8 @@ use super::workload::{ends_inside, inside};
 /// The age at which an answer from Prometheus is too old for the coordinator to use.
 const ANSWER_COUNTS: Duration = Duration::from_secs(16);
 
-/// The limits that the simulated rollout must respect. They are derived from the simulation's
-/// schedule.
+/// The limits that the simulated rollout must respect. They come from the settings of this
+/// simulated run.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Bounds {
     workers: BTreeMap<String, Worker>,
@@ -63,8 +63,8 @@ pub(super) struct LeaseInvariants {
     entries: Vec<NodeEntry>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
-    /// The finished pools that have `pause_after` set. They keep the rollout paused until an
-    /// operator resumes it. Resuming empties this set.
+    /// The pools with `pause_after` that have finished. While this set is not empty, the rollout
+    /// must stay paused. The set is emptied when an operator resumes the rollout.
     owed: BTreeSet<usize>,
     /// The time at which the simulation started.
     began: Duration,

@@ -41,7 +41,7 @@ impl Random {
         Duration::from_millis(self.within(range))
     }
 
-    /// True with this probability, in percent.
+    /// Returns true with a probability of `percent` percent.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.within(0..100) < percent
     }

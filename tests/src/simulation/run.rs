@@ -117,11 +117,12 @@ struct Simulation<'a> {
     seen_commits: u64,
 }
 
-/// The state of the nodes at the moment when one stop of a path begins.
+/// The state of the nodes before one stop of an upgrade path.
 #[derive(Default)]
 struct AtStop {
     pictures: BTreeMap<String, Picture>,
-    /// True once a lease was granted at this stop of the path. From then on, the nodes may change.
+    /// True once the rollout for this stop has granted its first lease. From then on, the nodes may
+    /// change.
     begun: bool,
 }
 
@@ -145,7 +146,7 @@ struct Operator {
     refused: String,
     /// The time at which the simulated operator checks the rollout again.
     looks_at: Duration,
-    /// The rollout's outcome when it first ends or halts.
+    /// The outcome of the rollout, recorded the first time that it ends or halts.
     rest: Option<Outcome>,
     retries: u32,
     rollbacks: u32,
@@ -943,8 +944,8 @@ impl<'a> Simulation<'a> {
             matches!(node.phase(), Failed | RolledBack | Quarantined)
         });
         let verb = match stuck {
-            // Every node has reached this stop. The rollout has halted because the plan for the
-            // next stop differs from the plan that the operator applied.
+            // Every node has been upgraded to this stop's version. The rollout has halted because
+            // the new plan for the next stop differs from the plan that the operator applied.
             None if rollout.nodes.iter().all(|node| node.phase() == v1::NodePhase::Raised) => Verb::Abort,
             Some(node) if self.operator.retries < 3 && self.random.percent(60) => {
                 self.operator.retries += 1;
@@ -983,7 +984,7 @@ impl<'a> Simulation<'a> {
         format!("{:?} {} {}", rollout.phase(), rollout.reason, nodes.join(", "))
     }
 
-    /// Checks that every node is in the state that the rollout reports.
+    /// Checks that each node's real state matches its state in the rollout.
     fn look_at_the_end(&mut self) {
         let Some(rollout) = self.rollout() else { return };
         let aborted = rollout.phase() == v1::RolloutPhase::Aborted;
@@ -1138,9 +1139,9 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Gives the workers the labels and zones that the schedule specifies. The schedule may also say
-/// that the drain of one worker is blocked. In that case, adds a disruption budget that blocks this
-/// drain, and sets the Node's annotation that says what to do about a blocked drain.
+/// Gives the workers their labels and zones from the schedule. If the schedule blocks a worker's
+/// drain, also adds a disruption budget that blocks it. The schedule may also give that Node an
+/// annotation that says how to handle the blocked drain.
 fn stand_in_pools(world: &mut World, schedule: &Schedule) {
     let Some(pools) = schedule.wanted.pools() else { return };
     for (position, standing) in pools.workers.iter().enumerate() {

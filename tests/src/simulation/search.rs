@@ -49,10 +49,10 @@ struct Args {
     json: bool,
 }
 
-/// How many schedules run if neither `--schedules` nor `--seed` is given.
+/// The number of simulated runs if neither `--schedules` nor `--seed` is given.
 const SCHEDULES: u64 = 100_000;
 
-/// The result of all schedules.
+/// The combined result of all simulated runs (schedules).
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
     /// How many schedules ran.
@@ -91,7 +91,7 @@ impl Report {
         Ok((time, each(self.events)?, each(self.faults.values().sum())?))
     }
 
-    /// Adds the result of a schedule.
+    /// Adds the result of one simulated run to the report.
     pub(super) fn add(&mut self, schedule: Schedule, ended: Ended) {
         self.schedules += 1;
         self.events += ended.events;

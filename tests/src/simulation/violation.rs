@@ -44,20 +44,21 @@ pub enum Invariant {
     EditsConduct,
     /// The rollout of a plan never starts, although nothing prevents it.
     Applied,
-    /// A skipped node is not reported as skipped, or was not restored to its earlier state.
+    /// Violated if the rollout skips a node but does not report this, or does not restore the
+    /// node's earlier state.
     PassedOver,
     /// A control plane joins or leaves, and as a result etcd loses its quorum or has two members
     /// with the same name.
     Quorum,
-    /// A node leaves the cluster before its replacement is Ready.
+    /// Violated if a node leaves the cluster before its replacement is Ready.
     NewBeforeOld,
     /// A new lease reuses a fencing token, or has a lower token than a lease that has already
     /// started.
     TokensRise,
     /// Violated if the coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// A node is changed under a stale lease: a newer lease has already changed some node. Workers
-    /// that may be upgraded in parallel are exempt.
+    /// Violated if a node is changed under an older lease after a newer lease has changed any node.
+    /// This rule does not apply to workers that may be upgraded in parallel.
     StaleLease,
     /// A node is changed under an expired lease.
     LapsedLease,
@@ -75,7 +76,7 @@ pub enum Invariant {
     AsksNobody,
     /// A rollout never ends.
     Ends,
-    /// The rollout reports a final state for a node, but the node is in a different state.
+    /// The rollout reports the wrong final state for a node.
     EndIsTrue,
     /// Liftlock's code panics.
     NoPanic,

@@ -107,7 +107,7 @@ pub struct Standing {
     pub zone: Option<&'static str>,
 }
 
-/// A disruption budget that blocks the drain of one worker, until an operator removes it.
+/// A disruption budget that blocks one worker's drain until an operator deletes the budget.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocked {
     /// The worker's name.
@@ -133,9 +133,9 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 }
 
 impl Wanted {
-    /// Chooses a kind of rollout at random, and returns its schedule. The argument `raise` is the
-    /// schedule of a plain upgrade. For most seeds, it is returned unchanged. For the other seeds,
-    /// it is adapted to the chosen kind, which may also change the simulated cluster.
+    /// Chooses a kind of rollout at random, and returns its schedule. For most seeds, this is
+    /// `raise`, the schedule of a plain upgrade. For the other seeds, `raise` is adapted to the
+    /// chosen kind. The simulated cluster may then differ too.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let random = &mut Random::apart(raise.seed, 7);
         match random.within(0..100) {

@@ -44,7 +44,7 @@ pub struct Shape {
     pub workers: usize,
     /// The version that the cluster runs.
     pub version: KubernetesVersion,
-    /// The other versions in the package repository.
+    /// The versions that the package repository offers, besides the cluster's current version.
     pub offered: Vec<KubernetesVersion>,
     /// The number of machines that have the Kubernetes packages but have not joined the cluster.
     /// Their names are `n1`, `n2`, …

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::standin::node::{NodeTree, write_whole};
 
-/// A point in a stand-in program at which a test can arm a fault.
+/// A point in a fake program at which a test can inject a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Point {
     /// `kubeadm upgrade`, `join` or `reset` has started and has done nothing yet.
@@ -51,7 +51,7 @@ pub enum Action {
     Die,
 }
 
-/// A fault that a test armed on a node.
+/// A fault that a test has set up on a node.
 #[derive(Debug, Clone)]
 pub struct Fault {
     armed: Utf8PathBuf,

@@ -58,7 +58,8 @@ pub struct NodeFacts {
     pub name: String,
     /// The node's address, in 127.0.0.0/8.
     pub address: Ipv4Addr,
-    /// The address of the load balancer in front of the API servers. Kubeconfigs name this address.
+    /// The address of the load balancer in front of the API servers. Kubeconfigs point to this
+    /// address.
     pub load_balancer: Ipv4Addr,
     /// Whether the node runs static control-plane pods and etcd.
     pub control_plane: bool,
@@ -189,7 +190,7 @@ impl NodeTree {
         images
     }
 
-    /// Adds an image to those that the container runtime has.
+    /// Adds an image to the node's container runtime.
     pub fn add_image(&self, image: &str) -> Result<()> {
         let folder = self.image_folder();
         fs::create_dir_all(&folder)?;

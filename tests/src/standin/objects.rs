@@ -27,8 +27,8 @@ impl Key {
         Self { resource: resource.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() }
     }
 
-    /// Builds the key of `object` from `resource` and the namespace and name in the object's
-    /// metadata.
+    /// Builds the key of `object`. The key consists of `resource`, the object's namespace and the
+    /// object's name.
     pub fn of(resource: &str, object: &Value) -> Self {
         let part = |pointer| text(object, pointer).unwrap_or_default();
         Self::new(resource, part("/metadata/namespace"), part("/metadata/name"))
@@ -208,11 +208,12 @@ impl Objects {
         put
     }
 
-    /// Calls `decision` to choose what happens to an object, and carries out this choice
-    /// atomically. Returns the resulting object, or its last state if it was removed.
+    /// Atomically calls `decision` on an object and applies the change that it returns. Returns the
+    /// resulting object, or the object's last state if it was removed.
     ///
     /// # Errors
-    /// The error of `decision`. In that case nothing is changed.
+    ///
+    /// If `decision` fails. Nothing is changed then.
     pub fn decide<E>(
         &self,
         key: &Key,
@@ -257,8 +258,7 @@ impl Objects {
     }
 }
 
-/// Returns whether an object still has the resourceVersion that a client has seen. Also returns
-/// true if the client gives no resourceVersion.
+/// Returns true if the object's resourceVersion equals `seen`, or if `seen` is `None`.
 pub fn is_as_seen(object: &Value, seen: Option<&str>) -> bool {
     seen.is_none_or(|seen| text(object, "/metadata/resourceVersion") == Some(seen))
 }

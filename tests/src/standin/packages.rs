@@ -85,8 +85,8 @@ pub struct Repository {
 }
 
 impl Repository {
-    /// Creates a repository with these versions of kubeadm, kubectl and kubelet. `versions` begins
-    /// with the oldest version.
+    /// Creates a repository with these versions of kubeadm, kubectl and kubelet. `versions` must be
+    /// sorted, oldest first.
     pub fn create(folder: &Utf8Path, versions: &[String]) -> Result<()> {
         fs::create_dir_all(folder)?;
         let mut packages = Vec::new();

@@ -217,8 +217,7 @@ async fn certificate_issued_by_another_coordinator_is_refused() {
         let ended = session(channel, vec![says("w1", hello())]).await;
         assert_ne!(ended.code(), Code::Ok, "a foreign certificate was accepted");
     }
-    // The coordinator still answers an operator whose certificate comes from the coordinator's own
-    // CA.
+    // The coordinator still answers an operator with a valid certificate.
     let mut operator = Operator::connect(&fleet.operator_identity()).await.unwrap();
     assert!(operator.nodes().await.is_ok(), "the coordinator still answers");
     fleet.kill_agent("w1").unwrap();

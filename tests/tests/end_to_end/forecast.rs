@@ -92,7 +92,7 @@ async fn forecast_reports_downtime_unschedulable_pods_and_unmanaged_pods() {
 }
 
 #[tokio::test]
-async fn forecast_reads_disruption_budgets_of_policy_v1beta1() {
+async fn forecast_supports_v1beta1_disruption_budgets() {
     let (from, to) = (KubernetesVersion::new(1, 19, 7), KubernetesVersion::new(1, 20, 2));
     let fleet = fleet_between(from, to, Shape::new(1, 2)).await;
     workload_on(&fleet, "w2", "w1", 1).await;

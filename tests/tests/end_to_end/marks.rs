@@ -123,7 +123,7 @@ async fn no_taint_is_left_after_a_rollback() {
 
 // Invariant: NODE-5
 #[tokio::test]
-async fn failed_taint_removal_is_reported_until_a_later_attempt_succeeds() {
+async fn leftover_taints_are_reported_until_they_are_removed() {
     let mut fleet = small_fleet().await;
     let fault = until_w1_is_in_hand(&fleet).await;
     fleet.kill_agent("cp1").unwrap();

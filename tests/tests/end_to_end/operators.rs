@@ -75,7 +75,7 @@ async fn retry_after_a_failed_step_skips_completed_steps() {
 /// While a node holds a lease, `liftlock token revoke` refuses to revoke the node's certificate
 /// unless `--fenced` is given.
 #[tokio::test]
-async fn revoking_a_nodes_certificate_during_its_lease_requires_the_fenced_option() {
+async fn certificate_of_a_lease_holder_can_be_revoked_only_with_the_fenced_option() {
     let fleet = small_fleet().await;
     let fault = pause_at(&fleet, "cp1", &Point::KubeadmStarted);
     run(&fleet, &[&APPLY[..], &["--on-failure", "roll-back-cluster"]].concat()).await;

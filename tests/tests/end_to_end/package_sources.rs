@@ -174,8 +174,8 @@ async fn offline_nodes_install_local_packages_only_if_the_checksums_match() {
     put_offline(&fleet, archive_name);
     start_agents(&mut fleet, "apt in /var/lib/offline").await;
 
-    // One file does not match the list of checksums: no node is upgraded, and the error names the
-    // file and both checksums.
+    // Damage one file, so that it no longer matches the list of checksums. Then no node may be
+    // upgraded. The error must name the file, its actual checksum and the expected checksum.
     let kubelet = tree(&fleet, "w1").at(OFFLINE).join("kubelet_1.31.2-1.1_amd64.deb");
     let good = fs::read(&kubelet).unwrap();
     fs::write(&kubelet, "another").unwrap();

@@ -39,7 +39,7 @@ fn every_node_was_raised_twice(fleet: &Fleet, history: &[HistoryEvent]) {
 
 // Invariant: PATH-3
 #[tokio::test]
-async fn path_continues_after_a_coordinator_crash_between_its_stops() {
+async fn upgrade_continues_if_the_coordinator_crashes_between_two_stops() {
     let mut fleet = Fleet::start(&two_stops(3, 2)).await.unwrap();
     let first = apply(&fleet, accepting(&[])).await;
     assert_eq!((first.stop, first.onward[0].to_version.as_str()), (1, "v1.31.2"));
@@ -128,7 +128,7 @@ async fn etcd_is_upgraded_first_if_the_target_needs_a_newer_etcd() {
 }
 
 #[tokio::test]
-async fn cluster_rollback_after_a_failed_etcd_upgrade_restores_etcd_on_all_nodes() {
+async fn cluster_rollback_undoes_a_failed_etcd_upgrade_on_all_nodes() {
     let fleet = fleet_between(BEFORE, NEEDS_ETCD, Shape::new(3, 2)).await;
     let point = Point::KubeadmManifestReplaced("etcd".to_owned());
     Fault::arm(&tree(&fleet, "cp2"), &point, &Action::Fail("timed out".to_owned())).unwrap();

@@ -55,8 +55,8 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     fault.disarm().unwrap();
     ends(&fleet, RolloutPhase::Aborted).await;
 
-    // The document's rollout was aborted. So the coordinator must not apply the document again,
-    // even after a restart or a later check of the folder.
+    // The rollout for this document was aborted. The coordinator must not apply the document again,
+    // even after it restarts or rereads the folder.
     restart_coordinator(&mut fleet).await;
     let nodes = fleet.nodes();
     fleet.operator().await.unwrap().wait_for_facts(&nodes, LIMIT).await.unwrap();

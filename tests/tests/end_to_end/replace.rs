@@ -91,7 +91,7 @@ async fn control_plane_is_replaced_without_losing_quorum() {
 
 // Invariant: REPLACE-1
 #[tokio::test]
-async fn dead_control_plane_is_replaced_after_its_etcd_member_is_removed() {
+async fn replacing_a_dead_control_plane_removes_its_etcd_member_first() {
     let mut fleet = fleet(3, 1).await;
     fleet.kill_agent("cp3").unwrap();
     let machine = fleet.cluster.machine("cp3").unwrap();

@@ -103,9 +103,9 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
 
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Progressing", "True", "Running").await;
-    // The running rollout belongs to the `UpgradePlan` named `autumn`. A second `UpgradePlan` must
-    // wait for this rollout to end, even if it has the same target version. If the policy of
-    // `autumn` is edited, `autumn` itself must report `Waiting`.
+    // The `UpgradePlan` named `autumn` started the running rollout. A second `UpgradePlan` must
+    // wait until the rollout ends, even with the same target version. `autumn` must also report
+    // `Waiting` after its policy is edited.
     deliver(&fleet, "same", "v1.31.2", CONSENT);
     let why = until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
     assert!(why.starts_with("the rollout of plan p-"), "{why}");

@@ -1,4 +1,4 @@
-//! Workers that are upgraded in parallel.
+//! Tests the parallel upgrade of workers.
 
 use std::collections::BTreeSet;
 

@@ -132,8 +132,9 @@ fn set_xattr(path: &Utf8Path, name: &str, value: &[u8]) {
     rustix::fs::setxattr(path.as_str(), name, value, rustix::fs::XattrFlags::empty()).unwrap();
 }
 
-/// Creates files in protected folders. Together, the files cover every kind of file property that a
-/// file system can store.
+/// Creates files in protected folders. The files include a hard link, a symbolic link, a named pipe
+/// and a sparse file. They also have different modes, an extended attribute and an old modification
+/// time.
 fn everything(node: &NodeTree) {
     let cni = node.at("/etc/cni/net.d");
     put(&cni.join("10-flannel.conflist"), b"{}", 0o640);
@@ -153,15 +154,15 @@ fn everything(node: &NodeTree) {
     put(&node.at("/etc/default/shop/order"), b"1", 0o600);
 }
 
-/// Adds a protection rule for `/etc/default/shop`, which has no default rule. The package manager
-/// can still write to this path.
+/// Protects `/etc/default/shop`, which is not protected by default. The package manager can still
+/// write to this path.
 fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }
 
 /// This test edits files in `/root`, where the upgrade cannot write.
 #[tokio::test]
-async fn protected_file_is_not_restored_if_the_upgrade_has_no_write_access_to_it() {
+async fn agent_leaves_an_edited_protected_file_alone_if_the_upgrade_cannot_write_to_it() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();

@@ -36,8 +36,8 @@ struct Behaviour {
     fail: AtomicU32,
     /// How many times a fake step's child process is killed halfway through the step.
     killed: AtomicU32,
-    /// The number of runs in which a fake step reports success, although it has made only the first
-    /// of its two changes.
+    /// How many times a fake step falsely reports success after making only the first of its two
+    /// changes.
     deceive: AtomicU32,
     /// How many times the agent crashes while a fake step runs.
     die: AtomicU32,
@@ -285,9 +285,9 @@ fn step_is_skipped_if_its_work_is_already_done() {
 // Invariant: CRASH-2
 #[test]
 fn agent_finishes_its_steps_after_a_crash_at_any_journal_write() {
-    // Simulate a crash at each journal write in turn. `at` numbers the writes from 0. A step writes
-    // one record before it runs (even `at`) and one after its two changes (odd `at`). The last
-    // write records the end of the lease.
+    // Simulate a crash at each journal write in turn. `at` is the index of the write, from 0. Each
+    // step writes two records: one before its changes (even `at`) and one after them (odd `at`).
+    // The last write records the end of the lease.
     for at in 0..=2 * STEPS.len() {
         for fault in FAULTS {
             let bench = Bench::new(Behaviour::default());
@@ -386,8 +386,8 @@ fn second_lease_reuses_the_rollback_data_of_the_first() {
     let bench = Bench::new(Behaviour { fail: all(1), ..Behaviour::default() });
     assert!(bench.ended(header(7)).failure.is_some());
     bench.journals().close(&header(7).plan, FencingToken(7)).unwrap();
-    // The first lease left the node half changed. During the second lease, each fake step asserts
-    // that its captured state is still the state from before the first lease.
+    // The first lease left the node half changed. In the second lease, each fake step asserts that
+    // its rollback data still describes the node's original state.
     assert_eq!(bench.ended(header(8)).failure, None);
     assert_eq!(bench.effects(), 6);
 }

@@ -26,7 +26,7 @@ pub(super) fn entry(status: &Stat, kind: Kind, xattrs: BTreeMap<Name, Name>) -> 
     }
 }
 
-/// The metadata that show whether a file was changed.
+/// Extracts the file metadata that is used to detect changes.
 pub(super) fn stamp(status: &Stat) -> Stamp {
     let moment = |seconds, nanoseconds: u64| Moment(seconds, u32::try_from(nanoseconds).unwrap_or_default());
     Stamp {

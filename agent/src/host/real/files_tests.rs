@@ -175,7 +175,7 @@ async fn copying_a_folder_into_itself_is_refused() {
 
 /// A symbolic link is restored as a symbolic link.
 #[tokio::test]
-async fn restored_file_has_the_mode_and_type_of_its_backup() {
+async fn restored_file_has_the_same_mode_and_type_as_its_backup() {
     let place = NodeFolder::new();
     let backup = place.put("backup/ca.key", "secret", 0o600);
     let target = place.put("pki/ca.key", "changed, and longer", 0o644);
@@ -260,7 +260,7 @@ async fn only_regular_files_are_copied_into_the_state_folder() {
 }
 
 #[tokio::test]
-async fn links_are_resolved_only_inside_the_configured_root() {
+async fn resolving_a_symlink_fails_if_it_leads_outside_the_root_folder() {
     let place = NodeFolder::new();
     place.put("srv/etcd/member/db", "data", 0o600);
     fs::create_dir_all(place.at("var/lib")).unwrap();

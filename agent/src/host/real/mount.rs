@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn file_descriptor_identifies_the_mount_that_contains_the_file() {
+    fn mount_of_a_file_is_found_from_its_file_descriptor() {
         let file = rustix::fs::open("/proc", rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap();
         assert_eq!(of(&file).unwrap().unwrap().kind, "proc");
     }

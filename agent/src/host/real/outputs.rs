@@ -1,6 +1,6 @@
-//! Stores the output of the commands that steps run, for operators. The output comes from the log
-//! that the command's systemd unit writes. The stored text has no secrets and no terminal codes,
-//! and its size is limited. [`crate::host::outputs`] reads the stored text.
+//! Stores the output of each step's commands, so that operators can read it later. The output comes
+//! from the log of the command's systemd unit. Secrets and terminal codes are removed, and the size
+//! is limited. [`crate::host::outputs`] reads the stored text.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;

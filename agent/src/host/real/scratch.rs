@@ -56,7 +56,8 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = remove(self.path()) {
-            tracing::warn!(path = %self.path(), %error, "cannot remove a temporary folder; the agent tries again before the folder's next use");
+            tracing::warn!(path = %self.path(), %error, "cannot remove a temporary folder; the agent will \
+                retry before it uses this folder again");
         }
     }
 }

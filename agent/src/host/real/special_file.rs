@@ -21,8 +21,8 @@ impl SpecialFile {
         Self::open(folder, name, FileType::Symlink, 0)
     }
 
-    /// Creates a pipe or a device that only its owner can use. `device` is 0 for a pipe. Fails with
-    /// `ESTALE` if another program replaces the new file.
+    /// Creates a named pipe or a device file with mode 0600. `device` is the device number, or 0
+    /// for a pipe. Fails with `ESTALE` if another program replaces the new file.
     pub(super) fn node(folder: impl AsFd, name: &str, kind: FileType, device: u64) -> Result<Self> {
         fs::mknodat(&folder, name, kind, Mode::RUSR | Mode::WUSR, device)?;
         Self::open(folder, name, kind, device)
@@ -40,7 +40,8 @@ impl SpecialFile {
         if is_new { Ok(Self(file)) } else { Err(Errno::STALE) }
     }
 
-    /// Sets the owner and the times. This clears the set-id bits, so set the mode afterwards.
+    /// Sets the file's owner and timestamps. Changing the owner clears the setuid and setgid bits,
+    /// so set the mode afterwards.
     pub(super) fn set_owner_and_times(&self, user: u32, group: u32, times: &Timestamps) -> Result<()> {
         fs::chownat(&self.0, "", Some(Uid::from_raw(user)), Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
         fs::utimensat(CWD, self.path(), times, AtFlags::empty())
@@ -51,9 +52,9 @@ impl SpecialFile {
         fs::chmodat(CWD, self.path(), Mode::from_raw_mode(mode), AtFlags::empty())
     }
 
-    /// A path that leads to the open file itself, even if that file is a symbolic link. On older
-    /// kernels, some system calls fail for a file descriptor that was opened with `O_PATH`. These
-    /// calls must use this path instead.
+    /// A path to the open file. If the file is a symbolic link, the path refers to the link itself.
+    /// Older kernels reject `O_PATH` descriptors in some system calls, so these calls must use this
+    /// path instead.
     fn path(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
     }

@@ -39,8 +39,8 @@ const BATCH: usize = 16;
 /// KiB at a time.
 const CHUNK: usize = 128 << 10;
 
-/// The coarsest resolution of timestamps among the file systems that nodes may use (ext3, FAT), in
-/// seconds.
+/// The coarsest timestamp resolution that a node's file system may have, in seconds. Examples of
+/// coarse file systems are ext3 and FAT.
 const COARSEST: i64 = 2;
 
 const FILE: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
@@ -156,9 +156,8 @@ impl<'a> Walk<'a> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs queued jobs of the folder scan. Returns when a job has failed, or when the queue is
-    /// empty and no other thread is running a job. A running job could still add new jobs to the
-    /// queue.
+    /// Runs the queued jobs of the folder scan until one fails or all are done. If the queue is
+    /// empty, waits while other threads still run jobs, because those jobs may queue more.
     fn work(&self) {
         let mut buffer = vec![0; CHUNK];
         let mut queue = self.lock();

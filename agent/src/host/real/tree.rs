@@ -444,8 +444,8 @@ mod tests {
         assert!(to.exists());
     }
 
-    /// An interrupted removal of a folder can leave files behind. The test also checks that
-    /// `remove_all` deletes these files when it is called for the same folder again.
+    /// Also checks that `remove_all` deletes files left over from an earlier, interrupted removal
+    /// of the same folder.
     // Invariant: PROTECT-2
     #[test]
     fn removing_a_folder_does_not_follow_symbolic_links() {

@@ -310,7 +310,7 @@ async fn links_pipes_and_folders_are_restored() {
 }
 
 #[tokio::test]
-async fn folder_is_moved_aside_with_its_content() {
+async fn moving_a_folder_to_the_backup_keeps_its_content() {
     let bench = Bench::new();
     bench.put("d/file", "stray");
     let to = bench.root.join("backup/found/d");

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn endless_line_does_not_fill_the_memory() {
+    async fn very_long_log_line_is_truncated() {
         let (_file, mut log, lines) = log(&vec![b'x'; 1_000_000]);
         log.finish(&lines).unwrap();
         assert_eq!(lines.take(), ["x".repeat(LONGEST_LINE)]);

@@ -53,7 +53,7 @@ pub(super) struct Units {
     outputs: Outputs,
 }
 
-/// The agent's permission to run a command, such as a lease.
+/// Why the agent may run a command, for example because it holds a lease.
 #[derive(Clone, Copy)]
 pub(super) enum Allowed<'a> {
     /// The agent has a lease.
@@ -261,11 +261,10 @@ impl Units {
         }
     }
 
-    /// Starts to record the output of a step's command in a file on the node. If recording fails,
-    /// the command still runs.
+    /// Starts saving a command's output to a file on the node. The command runs even if its output
+    /// cannot be saved.
     ///
-    /// The argument `there` is the state of the command's systemd unit when the agent first queried
-    /// it.
+    /// `there` is the first state that the agent saw for the command's systemd unit.
     async fn keep_output(
         &self,
         log: &mut UnitLog,
@@ -590,7 +589,7 @@ mod tests {
     use crate::host::testing::recorded;
 
     #[test]
-    fn running_unit_is_parsed_with_its_pid_and_start_time() {
+    fn pid_and_start_time_of_a_running_unit_are_read_from_its_systemd_properties() {
         let shown = Shown::parse(recorded!("systemd/show-running"));
         assert!(shown.running() && !shown.ended());
         assert_eq!((shown.main_pid, shown.started_monotonic_us), (2519, 1_110_042_215));
@@ -660,7 +659,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn unit_succeeds_only_if_systemd_reports_success(text in "[A-Za-z]{0,12}(=[a-z0-9-]{0,8})?(\n(ActiveState|SubState|ExecMainCode|MainPID)=[a-z0-9-]{0,8}){0,6}") {
+        fn unit_counts_as_successful_only_if_systemd_says_so(text in "[A-Za-z]{0,12}(=[a-z0-9-]{0,8})?(\n(ActiveState|SubState|ExecMainCode|MainPID)=[a-z0-9-]{0,8}){0,6}") {
             let shown = Shown::parse(&text);
             if shown.end() == End::Well {
                 proptest::prop_assert!(text.contains("ActiveState=active") && text.contains("ExecMainCode=1"));

@@ -107,9 +107,9 @@ fn drain_of_a_control_plane_waits_for_updated_kube_proxy_pods() {
     }
 }
 
-/// Restarts the API server of the only control plane and runs a step 40 s later. By then everything
-/// is ready again, except the program that forwards traffic to Services. Returns the time from the
-/// restart to the end of the step.
+/// Restarts the API server of the only control plane, waits 40 s, and runs `step`. At that point
+/// only the Service proxy is not ready yet. Returns the time from the restart to the end of the
+/// step.
 fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Duration {
     let twin = Twin::new(shape(1, workers));
     if !has_kube_proxy {
@@ -132,8 +132,8 @@ fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
 
-/// Another program does the work of kube-proxy in this cluster. After a restart of the API server,
-/// that program may need two minutes to reconnect and see the current pods.
+/// This cluster uses a replacement for kube-proxy. After the API server restarts, the replacement
+/// may need two minutes to reconnect and see the current pods.
 // Invariant: DRAIN-4
 #[test]
 fn evictions_are_delayed_after_an_api_server_restart_if_the_cluster_has_no_kube_proxy() {

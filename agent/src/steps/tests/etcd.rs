@@ -69,7 +69,7 @@ fn etcd_newer_than_the_planned_release_is_not_downgraded() {
     assert_eq!(leased.changes(), changes);
 }
 
-/// An interrupted etcd upgrade can leave its image tag in `kubeadm-config`.
+/// If an etcd upgrade is interrupted, its temporary image tag can remain in `kubeadm-config`.
 #[test]
 fn leftover_etcd_image_tag_is_removed_from_kubeadm_config() {
     let mut leased = leased(3, "cp2");

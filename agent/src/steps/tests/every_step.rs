@@ -122,11 +122,11 @@ fn every_step_can_safely_be_undone_twice() {
     }
 }
 
-/// Runs the steps repeatedly, with one injected fault per run. The runs cover every combination of
-/// a fault in `faults` and a change to the node. The fault happens just before that change.
+/// Runs the steps many times, and injects one fault per run. Each fault in `faults` is tried just
+/// before each change to the node.
 ///
-/// After each run, calls `then` with the interrupted node, the step's index and a description of
-/// the fault.
+/// After each run, calls the closure `then` with the interrupted node, the step's index and a
+/// description of the fault.
 pub(super) fn struck_everywhere(
     leased: &Leased,
     faults: &[(Fault, Meanwhile)],
@@ -220,8 +220,8 @@ fn interrupted_steps_can_be_undone() {
     }
 }
 
-/// Tests a rollback of all steps of the lease. For each change that the rollback makes, injects a
-/// fault before this change, and checks that the rollback can still be completed.
+/// Tests a rollback of all steps of the lease. Injects a fault before each change of the rollback
+/// in turn, and checks that the rollback can still finish.
 pub(super) fn interrupt_undo(kind: &str, leased: &Leased) {
     let before = leased.picture();
     let mut raised = leased.fork();
@@ -275,7 +275,7 @@ pub(super) fn run_without_lease(kind: &str, leased: &Leased) {
         let when = format!("{kind}: {}", step.name());
         let end = lost.carry(&step);
         assert_eq!(lost.changes(), changes, "{when}");
-        let refused = matches!(&end, End::Failed(why) if why.contains("no longer holds lease"));
+        let refused = matches!(&end, End::Failed(why) if why.contains("has lost lease"));
         assert!(refused || end == End::Done, "{when}: {end:?}");
         if let Some(pre) = lost.captured.get(step.name()) {
             let cx = lost.context(&step);

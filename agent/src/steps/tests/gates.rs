@@ -105,7 +105,7 @@ fn kubeadm_is_not_started_without_enough_disk_space_for_its_etcd_backup() {
 #[test]
 fn kubelet_is_restarted_only_after_its_new_version_is_installed() {
     let (_, mut leased) = one_of_each().remove(2);
-    assert!(leased.fail("restart-kubelet").contains("did not restart it"));
+    assert!(leased.fail("restart-kubelet").contains("did not restart the kubelet"));
     assert_eq!(leased.changes(), [""; 0]);
 }
 

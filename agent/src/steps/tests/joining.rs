@@ -159,7 +159,7 @@ fn join_credentials_are_neither_logged_nor_kept() {
 // Invariant: REPLACE-8
 /// The step `kubeadm-join` fails, and does not run `kubeadm reset` on the node.
 #[test]
-fn existing_node_cannot_join_a_cluster_again() {
+fn joining_fails_if_the_machine_already_belongs_to_a_cluster() {
     let twin = with_machine();
     let mut leased = lease(&twin, "w1", joining(Role::Worker));
     leased.carry_until("kubeadm-join");
@@ -241,7 +241,7 @@ fn machine_with_two_container_runtimes_can_join_and_leave_a_cluster() {
 }
 
 #[test]
-fn joining_worker_stores_the_ca_in_the_configured_folder() {
+fn worker_stores_the_ca_in_the_configured_folder_when_it_joins() {
     let twin = with_machine();
     let folder = "/etc/kubernetes/ssl";
     for node in ["cp1", "cp2", "cp3"] {

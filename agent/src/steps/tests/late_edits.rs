@@ -18,7 +18,7 @@ use crate::twin::{Fault, Meanwhile, Twin};
 const SCHEDULER: &str = "/etc/kubernetes/manifests/kube-scheduler.yaml";
 const COMMAND: &str = "    - kube-scheduler\n";
 
-/// The first control plane, right before kubeadm starts.
+/// Returns the first control plane in its state just before kubeadm starts.
 fn before_kubeadm() -> Leased {
     let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     leased.carry_until("kubeadm-upgrade-apply");

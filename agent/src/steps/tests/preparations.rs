@@ -79,9 +79,9 @@ fn etcd_at(leased: &Leased, named: &str, folder: &str, bytes: usize) {
 fn disk_space_estimate_includes_etcd_data_wherever_it_is_stored() {
     let database = 8 * usize::try_from(MIB).unwrap();
     let step = Step::MeasureSpace { role: Role::ControlPlane };
-    // The estimate counts four copies of etcd's data: kubeadm's two copies of the data folder, the
-    // snapshot, and the snapshot's trial restore. If the folder is a symbolic link, kubeadm copies
-    // only the link. Then only the snapshot and its trial restore count.
+    // The space estimate includes four copies of etcd's data: two that kubeadm makes, the snapshot,
+    // and the test restore of the snapshot. If the data folder is a symbolic link, kubeadm copies
+    // only the link, so the estimate includes only two copies.
     for (named, folder, copies) in [("/srv/etcd", "/srv/etcd", 4), ("/var/lib/etcd", "/srv/etcd", 2)] {
         let leased = control_plane();
         etcd_at(&leased, named, folder, database);

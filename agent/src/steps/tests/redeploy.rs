@@ -148,7 +148,7 @@ fn interrupted_redeploy_either_continues_or_tells_the_operator_to_retry() {
 }
 
 #[test]
-fn node_still_works_after_a_failed_redeploy() {
+fn node_still_works_if_replacing_its_operating_system_fails() {
     let mut leased = worker();
     leased.twin.world().replacing = Replacing::Fails;
     let why = fails(&mut leased);
@@ -199,7 +199,7 @@ fn host_can_be_rolled_back_only_until_its_operating_system_is_replaced() {
         let (at, end) = leased.unwind_from(leased.steps.len() - 1).unwrap_err();
         let End::Failed(why) = end else { panic!("{kind}: {end:?}") };
         assert_eq!(at, redeploy, "{kind}");
-        says(&why, &["was replaced as a whole", "`liftlock retry"]);
+        says(&why, &["its whole operating system was replaced", "`liftlock retry"]);
     }
 }
 

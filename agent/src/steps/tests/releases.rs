@@ -33,8 +33,9 @@ fn containers(leased: &Leased) -> Containers {
     running.into_iter().map(|container| (container.name, container.created_at_ns)).collect()
 }
 
-/// Runs the lease up to and including the step `verify-node`. Returns the running containers before
-/// and after this step. Asserts that no container restarts in the minute after the step.
+/// Runs the steps of the lease up to and including `verify-node`. Returns two lists of running
+/// containers: one from before `verify-node` and one from after it. Asserts that no container
+/// restarts in the following minute.
 fn verified(mut leased: Leased) -> (Containers, Containers) {
     leased.carry_until("verify-node");
     let before = containers(&leased);

@@ -13,7 +13,7 @@ pub const PKI: &str = "/etc/kubernetes/pki";
 /// The default path of the cluster's CA certificate.
 pub const AUTHORITY: &str = "/etc/kubernetes/pki/ca.crt";
 
-/// The kubelet's credentials. Without this file a kubelet runs nothing.
+/// The file with the kubelet's credentials. Without this file, the kubelet starts no pods.
 pub const KUBELET_CONF: &str = "/etc/kubernetes/kubelet.conf";
 
 const BOOTSTRAP_CONF: &str = "/etc/kubernetes/bootstrap-kubelet.conf";

@@ -101,9 +101,9 @@ impl State {
         }
     }
 
-    /// Fails if kubeadm needs the path of the container runtime's socket, but finds it neither in
-    /// the Node's annotation nor in the kubelet's instance configuration. kubeadm needs this path
-    /// up to version 1.34 (`util/config/cluster.go`).
+    /// Fails if kubeadm needs the path of the CRI socket and cannot find it. kubeadm looks in the
+    /// Node's annotation and in the kubelet's instance configuration. It needs the path up to
+    /// version 1.34 (`util/config/cluster.go`).
     pub fn require_cri_socket(&self) -> Result<(), String> {
         if self.names_cri_socket || self.has_instance_config || !self.kubeadm.needs_cri_socket() {
             return Ok(());
@@ -428,7 +428,8 @@ impl Run<'_> {
     }
 }
 
-/// The error of a preflight check. `--force` does not override it.
+/// Returns kubeadm's error message for a failed preflight check. kubeadm fails with this error even
+/// with `--force`.
 fn fatal(check: &str, why: &str) -> String {
     format!(
         "[preflight] Some fatal errors occurred:\n\t[ERROR {check}]: {why}\n\

@@ -102,8 +102,8 @@ pub(super) async fn examine(
         async move {
             let place = Place::Node(entry.name.clone());
             let mut checks = nodes::check(&entry, is_reported, version);
-            // An older coordinator cannot ask agents to check their machines. With such a
-            // coordinator, `clock` is `None`.
+            // `clock` is `None` if the coordinator's version is too old to ask agents to check
+            // their machines.
             if let Some(clock) = clock.filter(|_| entry.connected) {
                 checks.extend(of_agent(client, &entry, clock).await);
             }

@@ -23,9 +23,9 @@ const BAR: usize = 10;
 /// longer explanation is cut off; `liftlock status` shows all of it.
 const REASON: usize = 5;
 
-/// The number of lines reserved for command output and events, below the table of nodes. A page
-/// with fewer than 20 lines reserves half of its lines instead. On such a page, command output
-/// takes precedence over events.
+/// The number of lines reserved below the table of nodes for command output and events. If fewer
+/// than 20 lines are available, half of them are reserved, and command output takes precedence over
+/// events.
 const DETAILS: usize = 10;
 
 /// This line marks a text that was cut off for lack of room.
@@ -296,8 +296,8 @@ fn section(title: &str, mut shown: Vec<Line<'static>>, paint: Paint, room: usize
     [Line::default()].into_iter().chain(title).chain(shown).collect()
 }
 
-/// Draws the output of the newest command on the selected node. The last `below` lines are hidden,
-/// because the operator has scrolled up.
+/// Draws the output of the selected node's newest command. `below` is the number of lines by which
+/// the operator has scrolled up from the end.
 fn log(model: &Model, below: usize, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let Some(node) = model.focus() else { return Vec::new() };
     let output = &model.output;

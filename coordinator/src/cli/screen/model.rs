@@ -164,7 +164,7 @@ pub(super) enum Wish {
 pub(super) enum Request {
     /// Pause the rollout. Like `liftlock pause`, this needs no confirmation.
     Pause,
-    /// Ask what will happen if the operator resumes the rollout or retries a node.
+    /// Preview the effect of resuming the rollout or of retrying a node.
     Preview(Order),
     /// Resume the rollout or retry a node, after the operator has confirmed this.
     Give(Order),

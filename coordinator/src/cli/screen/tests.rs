@@ -91,7 +91,7 @@ fn output(model: &mut Model, text: &str, is_first: bool) {
 }
 
 #[test]
-fn running_upgrade_fits_on_an_80_column_screen() {
+fn upgrade_progress_fits_on_an_80_column_screen() {
     let nodes = vec![node("cp1", NodePhase::Raised), at("cp2", "kubeadm-upgrade-node")];
     let message = rollout(RolloutPhase::Running, nodes);
     let expected_end_ms = NOON + 45 * MINUTE;
@@ -249,7 +249,7 @@ fn node_with_a_lease_stays_visible_if_another_node_is_selected() {
 }
 
 #[test]
-fn view_of_a_halted_rollout_opens_with_the_rolled_back_node_selected() {
+fn full_screen_view_preselects_the_rolled_back_node_if_the_rollout_is_halted() {
     let nodes = vec![
         node("cp1", NodePhase::Raised),
         node("w1", NodePhase::Prepared),

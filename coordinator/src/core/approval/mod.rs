@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::rollout::membership::steps_back;
 
-/// The maximum number of package digests in one proposal. The number is limited because all digests
-/// are sent to every node, together with that node's signed steps.
+/// The maximum number of package digests that operators can sign at once. The limit is needed
+/// because every node receives all digests along with its signed steps.
 pub const MOST_DIGESTS: usize = 256;
 
 /// The timestamp of a plan's first signature may be at most this many milliseconds in the future.

@@ -160,7 +160,7 @@ mod tests {
 
     // Invariant: SIGN-5
     #[test]
-    fn review_of_a_plan_detects_unrequested_steps() {
+    fn plan_review_detects_steps_that_the_operator_did_not_request() {
         let (policy, role) = (Policy::default(), Role::Worker);
         let honest = under_lease(role, TO, &policy, None);
         assert_eq!(proposal(honest.clone()).flaw(), None);

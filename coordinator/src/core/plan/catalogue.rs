@@ -191,8 +191,8 @@ impl Catalogue {
                 None => Err(flaw(
                     text,
                     release.span(),
-                    "this entry has no effect, because Liftlock does not know how to upgrade this release \
-                     of etcd to a newer minor version: remove the entry",
+                    "this entry has no effect, because Liftlock cannot upgrade this etcd release to a \
+                     newer minor version: remove the entry",
                 )),
             }
         });
@@ -230,7 +230,7 @@ impl Catalogue {
         chosen.max().copied().unwrap_or(next.before)
     }
 
-    /// Whether the catalogue has no list of versions, so that every version is allowed.
+    /// Whether every version is allowed. This is the case if the catalogue has no list of versions.
     pub fn is_open(&self) -> bool {
         self.entries.is_none()
     }

@@ -77,7 +77,7 @@ impl EtcdMinor {
         MINORS.iter().find(|minor| release < minor.first)
     }
 
-    /// The minor's name: `3.6`.
+    /// The name of this etcd minor version, such as `3.6`.
     pub fn name(&self) -> String {
         format!("{}.{}", self.first.major, self.first.minor)
     }
@@ -122,8 +122,8 @@ pub fn due(
     begun.or_else(|| too_early(cluster, target).map(|(minor, _)| catalogue.etcd_before(minor)))
 }
 
-/// Returns an error message if kubeadm-config pins etcd to a release that the kubeadm of `target`
-/// cannot start. The message says what to do.
+/// Returns an error message if kubeadm-config pins an etcd release that is too old for kubeadm at
+/// version `target`. The message says what to do.
 pub fn pin_that_breaks(cluster: &ControlPlaneReport, target: KubernetesVersion) -> Option<String> {
     let pinned = pinned(cluster)?;
     let refuses = |minor: &&EtcdMinor| {

@@ -242,8 +242,7 @@ impl What {
         matches!(self, Self::Blocked { on_blocked: OnBlocked::Pause, .. } | Self::Refused(_))
     }
 
-    /// Whether this finding is always shown. For all other findings, there is a limit on how many
-    /// are shown.
+    /// Whether this finding is exempt from the limit on how many findings are shown.
     pub fn is_always_told(&self) -> bool {
         matches!(self, Self::Blocked { .. } | Self::Refused(_))
     }

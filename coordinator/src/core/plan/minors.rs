@@ -25,7 +25,7 @@ pub struct Minors {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Minor {
-    /// The number of the minor: 20 for 1.20.
+    /// The minor version number: 20 for Kubernetes 1.20.
     pub minor: u16,
     /// The information that minors.toml still lacks about this minor; `None` if the entry is
     /// complete.
@@ -39,8 +39,7 @@ pub struct Minor {
     /// Each entry has a URL as evidence.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
-    /// Flag values that this minor version refuses, although the previous minor version accepted
-    /// them.
+    /// Flag values that are valid in the previous minor version but invalid in this one.
     #[serde(default)]
     pub refused: Vec<RefusedValue>,
     /// The new requirements that this minor version places on nodes.
@@ -55,7 +54,7 @@ pub struct Minor {
 pub struct Unread {
     /// The last pre-release that the table covers, such as `v1.38.0-beta.0`.
     pub after: String,
-    /// The changes that were announced for this minor version and that no gate checks.
+    /// The announced changes in this minor version that are not checked by any gate.
     pub announced: String,
     /// The source of the information in `announced`.
     pub source: String,
@@ -159,7 +158,7 @@ pub enum Requirement {
     Containerd {
         /// The first containerd release that has the feature: `1.6.0`
         at_least: String,
-        /// The feature that older containerd releases lack, such as `CRI v1`.
+        /// The required feature, such as `CRI v1`. Older containerd releases do not have it.
         lacks: String,
         /// True if the requirement has been announced, but no release is known to enforce it yet.
         #[serde(default)]
@@ -208,7 +207,7 @@ impl Minors {
         self.rows.iter().find(|row| row.requires.iter().any(what)).map(|row| row.minor)
     }
 
-    /// The minors after `from`, up to and including `to`.
+    /// The Kubernetes minor versions after `from`, up to and including `to`.
     pub fn entered(&self, from: u16, to: u16) -> impl Iterator<Item = &Minor> {
         self.rows.iter().filter(move |row| from < row.minor && row.minor <= to)
     }
@@ -245,8 +244,8 @@ mod tests {
 
     use super::*;
 
-    /// The first minor version that the tests check for missing entries in minors.toml. The tests
-    /// compare each version with its two neighbours. For example, if 1.32 and 1.34 both remove
+    /// From this minor version on, the tests look for missing entries in minors.toml. They compare
+    /// each version with the previous and the next one. For example, if 1.32 and 1.34 both remove
     /// kubelet flags, 1.33 also needs an entry about kubelet flags.
     const FIRST_COMPARED: u16 = 31;
 
@@ -256,7 +255,7 @@ mod tests {
 
     // Invariant: PATH-7
     #[test]
-    fn table_of_minors_has_every_kubernetes_minor_from_1_19_to_1_38() {
+    fn version_table_covers_every_kubernetes_minor_version_from_1_19_to_1_38() {
         let minors: Vec<u16> = read().rows.iter().map(|row| row.minor).collect();
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
@@ -265,7 +264,7 @@ mod tests {
     /// versions N-1 and N+1 both removed kubelet flags. The entry for version N must then list
     /// removed kubelet flags too, or state that there are none.
     #[test]
-    fn table_covers_a_kind_of_removal_for_a_minor_version_if_both_neighbours_list_it() {
+    fn version_table_covers_a_kind_of_removal_if_the_previous_and_next_versions_list_it() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {

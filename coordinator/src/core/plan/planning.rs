@@ -23,13 +23,14 @@ use crate::core::plan::sequence::{
 use crate::core::plan::situation::{Candidate, Situation};
 use crate::core::plan::strategy;
 
-/// Makes the plan that upgrades this cluster to the target.
+/// Makes the plan that upgrades this cluster to the target version.
 ///
-/// The same report, target and policy give the same plan with the same hash.
+/// The same inputs always give the same plan and the same hash.
 ///
 /// # Errors
-/// All closed gates that the operator did not accept, in the order in which they would stop an
-/// upgrade.
+///
+/// Returns a refusal for each closed gate that the operator has not accepted. The refusals are in
+/// the order in which the gates would block an upgrade.
 pub fn make_plan(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -46,8 +47,8 @@ pub fn make_plan(
 pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<Refusal>> {
     let (target, mut causes) = (situation.target, Causes::new());
     let Some(cluster) = situation.cluster() else {
-        // Without a report about the cluster, only the gates that check the agents' own machines
-        // can run.
+        // Without facts about the cluster, check only the gates that concern the individual
+        // machines.
         let mut refusals: Vec<Refusal> =
             gates::all().flat_map(|gate| gate.on_machines(situation, policy, &mut causes)).collect();
         refusals.push(Refusal::no_report(situation.unreported()));

@@ -108,8 +108,8 @@ impl<'a> Arrangement<'a> {
         self.ranks.get(node).copied()
     }
 
-    /// The worker's pool and zone, which decide which other workers may be upgraded at the same
-    /// time. `None` if the worker is upgraded alone.
+    /// The worker's pool and zone. They determine which workers may be upgraded together. `None` if
+    /// the worker is upgraded alone.
     pub(super) fn place(&self, node: &NodeName) -> Option<Place> {
         self.places.get(node).cloned()
     }

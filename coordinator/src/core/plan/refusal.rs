@@ -28,7 +28,7 @@ impl Refusal {
         self.acceptable && policy.accepts(self.rule)
     }
 
-    /// Whether the reason for the refusal is that the cluster already runs the target version.
+    /// Whether the upgrade is refused because the cluster already runs the target version.
     pub fn is_nothing_to_do(&self) -> bool {
         self.rule == NOTHING_TO_DO
     }
@@ -37,8 +37,8 @@ impl Refusal {
         Self { rule, message: message.into(), acceptable: false }
     }
 
-    /// Merges refusals that are equal except for the name of their node. A merged refusal names all
-    /// affected nodes.
+    /// Merges refusals that differ only in the node's name. The merged refusal lists all affected
+    /// nodes.
     pub(crate) fn joined<'a>(refusals: impl IntoIterator<Item = (&'a NodeName, Self)>) -> Vec<Self> {
         let messages = refusals.into_iter().map(|(node, Self { rule, message, acceptable })| {
             (Some(node.clone()), message, (rule, acceptable))

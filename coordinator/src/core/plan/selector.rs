@@ -107,7 +107,8 @@ fn requirement(text: &str) -> Result<Requirement, String> {
             (Some("notin"), None) => Rule::NotIn(values),
             _ => {
                 return Err(format!(
-                    "\"{text}\" is not valid: write \"KEY in\" or \"KEY notin\" before the list"
+                    "\"{text}\" is not valid: a list of values must come after a key and `in` or `notin`, \
+                     as in `zone in (a,b)`"
                 ));
             }
         };
@@ -203,7 +204,7 @@ mod tests {
             ("pool in (a", "is not closed"),
             ("pool in a)", "has no opening one"),
             ("pool in ((a))", "cannot be nested"),
-            ("pool among (a)", "write \"KEY in\""),
+            ("pool among (a)", "must come after a key and `in` or `notin`"),
             ("po ol=a", "\"po ol\" is not a valid label key"),
             ("pool=a b", "\"a b\" is not a valid label value"),
             ("Example.com/pool", "is not a valid label key"),

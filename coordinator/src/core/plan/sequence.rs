@@ -46,9 +46,9 @@ pub fn without_etcd(mut steps: Vec<Step>) -> Vec<Step> {
     steps
 }
 
-/// Whether the plan is for a cluster with an external etcd. This is the case if a control plane's
-/// steps include a backup of the node but no snapshot of etcd. Returns false if the plan backs up
-/// no control plane.
+/// Whether the plan is for a cluster with an external etcd. Returns true if the plan backs up a
+/// control plane without taking a snapshot of etcd there. Returns false if the plan backs up no
+/// control plane.
 pub fn is_for_external_etcd(plan: &Plan) -> bool {
     let backs_up_only_itself = |node: &PlannedNode| {
         let has = |wanted: fn(&Step) -> bool| node.steps.iter().any(wanted);
@@ -147,8 +147,8 @@ pub fn prepare_to_join(version: KubernetesVersion) -> Vec<Step> {
     vec![Step::RefreshPackages {}, Step::FetchPackages { version }, Step::MeasureSpace { role: Role::Worker }]
 }
 
-/// The steps with which a machine joins the cluster: install the packages of the cluster's version,
-/// run `kubeadm join`, and verify the node.
+/// The steps that add a machine to the cluster: install the packages for the cluster's version, run
+/// `kubeadm join`, and verify the node.
 pub fn join(role: Role, version: KubernetesVersion, policy: &Policy) -> Vec<Step> {
     let ignore_preflight_errors = policy.ignore_preflight_errors.clone();
     let mut steps = vec![

@@ -75,8 +75,8 @@ impl<'a> Situation<'a> {
         Self { ahead: true, ..self }
     }
 
-    /// Whether this situation describes a later stop of a path. If so, the report about the cluster
-    /// is only a prediction.
+    /// Whether this `Situation` is for a later stop of an upgrade path. The cluster state in it is
+    /// then only a prediction.
     pub fn is_ahead(&self) -> bool {
         self.ahead
     }

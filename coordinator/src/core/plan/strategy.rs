@@ -135,8 +135,8 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
              it from one of them"
         ));
     }
-    // Require an explicit list of the machines that join as workers. Otherwise a replaced control
-    // plane could rejoin the cluster as a worker.
+    // The operator must list the machines that will join as workers. Otherwise the machine of an
+    // old control plane could rejoin the cluster as a worker.
     if strategy == Strategy::Surge && replaces_workers(policy) && workers.with.is_empty() {
         refuse(&format!(
             "controlPlanes.strategy is surge and workers.strategy is {}, but workers.with is empty: list the \

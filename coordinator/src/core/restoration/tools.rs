@@ -26,12 +26,11 @@ pub enum Tools {
 }
 
 impl Tools {
-    /// Chooses how to run etcd's tools on a node. Prefers the installed tools. But if the tools in
-    /// the image support `--bump-revision` and the installed tools do not, chooses the image.
+    /// Chooses whether to run etcd's tools from the node's installation or from its etcd image.
+    /// Prefers the installed tools, unless only the image's tools support `--bump-revision`.
     ///
-    /// `program` is the installed program that restores snapshots, `image` is the node's etcd
-    /// image, and `etcd` is the node's etcd version. Pass an empty string for any of these that the
-    /// node does not have.
+    /// `program` is the installed program that restores snapshots. `image` is the node's etcd
+    /// image, and `etcd` is its etcd version. Each argument is empty if the node has no such value.
     pub fn of(program: String, image: String, etcd: String) -> Self {
         let installed = Some(program).filter(|program| !program.is_empty()).map(Self::Installed);
         let image = Some(image).filter(|image| !image.is_empty()).map(Self::Image);
@@ -75,9 +74,9 @@ impl Tools {
         }
     }
 
-    /// Returns the command that restores a snapshot. This command runs either directly on the node
-    /// or in a container with etcd's image. The closure `command` builds the command line for a
-    /// given program, such as `etcdutl`.
+    /// Returns the command that restores a snapshot, either directly on the node or in an etcd
+    /// container. The closure `command` takes a program name, such as `etcdutl`, and returns the
+    /// command line.
     pub(super) fn restore(&self, data_dir: &str, command: impl FnOnce(&str) -> Argv) -> Argv {
         let command = command(self.restorer());
         match self {
@@ -88,8 +87,8 @@ impl Tools {
         }
     }
 
-    /// The command that runs `etcdctl` on the node, either directly or in etcd's image. `data_dir`
-    /// is the folder with the member's data.
+    /// Returns the command that runs `etcdctl` on the node, either directly or in etcd's container
+    /// image. `data_dir` is the data folder of the node's etcd member.
     pub(super) fn etcdctl(&self, data_dir: &str, etcdctl: Argv) -> Argv {
         match self {
             Self::Installed(_) | Self::Missing(_) => etcdctl,

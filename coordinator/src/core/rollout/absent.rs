@@ -1,5 +1,5 @@
-//! Handles nodes whose agent is not connected. The rollout either waits for such a node, or
-//! continues without it because its Node no longer exists.
+//! Handles nodes whose agent is not connected. The rollout waits for such a node, or continues
+//! without it if the Node object no longer exists.
 
 use std::collections::BTreeSet;
 
@@ -54,9 +54,9 @@ impl Rollout {
         said(due.into_iter().map(|(planned, _)| planned), ["is next", "are next"], &is_revoked)
     }
 
-    /// Whether a rollback is stuck, which means that it cannot continue with its next node. An
-    /// operator may abort a stuck rollback. The closure `is_stuck` returns true for a node whose
-    /// rollback cannot start, for example because the node is lost.
+    /// Whether a rollback is stuck: its next node cannot be rolled back. An operator may abort a
+    /// stuck rollback. `is_stuck` returns true if a node's rollback cannot start, for example
+    /// because the node is lost.
     pub fn rollback_is_stuck(&self, is_stuck: impl Fn(&NodeName) -> bool) -> bool {
         // Pass 0 to `due` as the current time. The time does not affect which node is rolled back
         // next.

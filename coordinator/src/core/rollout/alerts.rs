@@ -70,7 +70,7 @@ pub enum AnswerError {
     /// Prometheus reports an error.
     #[error("Prometheus answered with the status {0:?} instead of \"success\"")]
     Status(String),
-    /// The answer reports success but has no data.
+    /// Prometheus' response has the status "success" but contains no data.
     #[error("the response from Prometheus to /api/v1/alerts contains no data")]
     NoData,
 }

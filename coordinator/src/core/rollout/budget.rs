@@ -47,8 +47,8 @@ pub enum Wait {
         /// The remaining soak time, in milliseconds.
         left_ms: u64,
     },
-    /// The next node must wait, and no other variant describes why. The string says what the node
-    /// waits for.
+    /// The next node waits for a reason that has no variant of its own. The string says what the
+    /// node waits for.
     #[error("{0}")]
     For(String),
 }
@@ -89,13 +89,13 @@ impl NodeState {
 }
 
 impl Rollout {
-    /// Returns the nodes that can get a lease now, in order, each with the lease's purpose. Nodes
-    /// that already hold a lease are not included. A rollback handles one node at a time, normally
-    /// in the reverse order of the upgrade. `now_ms` is in milliseconds since the Unix epoch.
+    /// Returns the nodes that can get a lease now, in order, each with the purpose of its lease.
+    /// Skips nodes that already hold a lease. A rollback handles one node at a time, normally in
+    /// the reverse order of the upgrade. `now_ms` is in milliseconds since the Unix epoch.
     ///
     /// # Errors
     ///
-    /// The reason why no node can get a lease now.
+    /// If no node can get a lease now, the error says why.
     pub fn due(&self, now_ms: u64) -> Result<Vec<(&PlannedNode, Purpose)>, Wait> {
         match self.phase() {
             Phase::Running => {}
@@ -199,12 +199,13 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Finds a node to retry before `planned` is upgraded. The node must be in the pool of
-    /// `planned`, and in the zone of all current lease holders. `planned` may be in another zone.
+    /// Finds a node to retry before `planned` is upgraded. This node must be in the same pool as
+    /// `planned`, and in the same zone as all nodes that hold a lease now. The zone of `planned`
+    /// does not matter.
     ///
-    /// The retry goes first to avoid a deadlock: a node that awaits a retry counts against
-    /// `maxUnavailable`, so it can block `planned`. The retry does not reduce availability, because
-    /// the node is already unavailable.
+    /// A node that waits for a retry counts against `maxUnavailable`, so it can block `planned`.
+    /// Retrying it first avoids this deadlock. The retry does not reduce availability, because the
+    /// node is already unavailable.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -297,9 +298,9 @@ impl Rollout {
         self.nodes.iter().filter_map(NodeState::raised_at_ms).max()
     }
 
-    /// Returns the first failure that must halt the rollout, with its node. The failure budget
-    /// allows some workers to fail without a halt. It never covers a control plane, a canary, or a
-    /// node whose certificate was revoked during its lease.
+    /// Returns the node and the error of the first failure that must halt the rollout. Workers may
+    /// fail without a halt, up to the failure budget. That budget never applies to a control plane,
+    /// a canary, or a node whose certificate was revoked during its lease.
     pub(super) fn beyond_the_failure_budget(&self) -> Option<(&PlannedNode, &str)> {
         let budget = usize::try_from(self.plan.policy.workers.failure_budget).unwrap_or(usize::MAX);
         let covered = budget > 0 && self.bearable().count() <= budget;

@@ -15,7 +15,7 @@ named! {
         DrainBlocked = "drain-blocked",
         /// A step takes much longer than usual.
         StepSlow = "step-slow",
-        /// A command still runs although its lease was revoked.
+        /// A lease was revoked, but one of its commands is still running.
         CommandRuns = "command-runs",
         /// An agent is not connected.
         AgentAway = "agent-away",
@@ -31,7 +31,7 @@ named! {
         Soak = "soak",
         /// Prometheus reports firing alerts, or does not answer.
         Alerts = "alerts",
-        /// A gate is closed, or the next node cannot start because another condition is not met.
+        /// A closed gate or another unmet condition delays the upgrade of the next node.
         Gate = "gate",
         /// Too many nodes of the pool are unavailable.
         Budget = "budget",

@@ -1,9 +1,9 @@
-//! The windows, alerts and hooks of a rollout. These settings decide when the upgrade of a node may
-//! start.
+//! The maintenance windows, alerts and hooks of a rollout. These settings decide when a node's
+//! upgrade may start.
 //!
-//! These settings are not part of the plan or its hash. The plan determines what is done to each
-//! node, and that is what an operator approves. The settings can only delay a node's upgrade, so an
-//! operator may change them while the rollout runs.
+//! They are not part of the plan or its hash. An operator approves the plan, which says what is
+//! done to each node. These settings can only delay a node's upgrade, so an operator may change
+//! them during the rollout.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,8 @@ use crate::core::rollout::window::Window;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Conduct {
-    /// Upgrades of nodes start only in these windows, or at any time if the list is empty.
+    /// The maintenance windows in which a node's upgrade may start. If the list is empty, the
+    /// upgrade may start at any time.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub windows: Vec<Window>,
     /// Selects the alerts that delay the upgrade of a node. Applies only if the coordinator queries

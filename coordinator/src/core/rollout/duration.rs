@@ -51,9 +51,9 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// Uses earlier rollouts to estimate how long a lease will take. A rollout counts only if its
-    /// `redeploy` setting is the same as in `policy`, because replacing a node's whole system takes
-    /// longer.
+    /// Estimates the duration of a lease from earlier rollouts. Replacing a node's whole system
+    /// takes longer than an ordinary upgrade. So only rollouts with the same `redeploy` setting as
+    /// `policy` are used.
     pub fn of<'a>(policy: &Policy, earlier: impl IntoIterator<Item = &'a Rollout>) -> Self {
         let drain_ms = u64::from(policy.drain_timeout_seconds).saturating_mul(1000);
         Self { medians: medians(policy, earlier), assumed_ms: drain_ms.saturating_add(ASSUMED_MS) }

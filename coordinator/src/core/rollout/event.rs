@@ -42,7 +42,7 @@ pub enum Event {
         node: NodeName,
         /// The lease under which the step runs.
         token: FencingToken,
-        /// The step's index, and which attempt at the step this is.
+        /// The step's index and attempt number.
         progress: Progress,
     },
     /// A lease ended.
@@ -186,10 +186,7 @@ pub enum TransitionError {
         plan: String,
     },
     /// The node no longer holds the lease with this fencing token.
-    #[error(
-        "node {node} no longer holds lease {token} ({present}), so it must not start another step under \
-         lease {token}"
-    )]
+    #[error("node {node} no longer holds lease {token} ({present}) and must not start another step")]
     StaleToken {
         /// The node's name.
         node: NodeName,
@@ -209,7 +206,7 @@ pub enum TransitionError {
     },
     /// The Node no longer exists, but the rollout cannot continue without it.
     #[error(
-        "the Node {node} was deleted, but the rollout cannot continue without it. The node's state in the \
+        "the rollout cannot continue, because the Node {node} was deleted. The node's state in the \
          rollout is {state}: see `liftlock status`"
     )]
     Needed {

@@ -5,14 +5,15 @@ use crate::core::rollout::duration::Expected;
 use crate::core::rollout::{NodeState, Phase, Rollout};
 
 impl Rollout {
-    /// Estimates when the upgrade of the last node will end, in milliseconds since the Unix epoch.
-    /// The estimate assumes that each lease takes as long as earlier leases with the same node role
-    /// and the same kind of work. `progressed_at_ms` is the time when the rollout last made
-    /// progress or got a command from an operator.
+    /// Estimates when the last node's upgrade will end, in milliseconds since the Unix epoch. Each
+    /// lease is assumed to take as long as earlier, similar leases (same node role, same kind of
+    /// work). `progressed_at_ms` is the time of the rollout's last progress or last operator
+    /// command.
     ///
-    /// Returns `None` before the first lease, and in every phase except `Running`. Also returns
-    /// `None` if the duration of a lease cannot be estimated because the cluster has had no such
-    /// lease before.
+    /// Returns `None` in these cases:
+    /// - No lease has been granted yet.
+    /// - The phase is not `Running`.
+    /// - A lease has no earlier, similar lease to estimate from.
     pub fn expected_end_ms(&self, expected: &Expected, progressed_at_ms: u64) -> Option<u64> {
         if self.phase() != Phase::Running || !self.nodes.iter().any(NodeState::is_begun) {
             return None;
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn time_spent_in_a_pause_delays_the_estimated_end_of_the_rollout() {
+    fn waiting_between_nodes_delays_the_estimated_end_of_the_rollout() {
         let upgraded = [granted("w1", 1), ended_at("w1", 1, None, 40)];
         let rollout = after(&pooled(&["w1@w", "w2@w"], vec![pool("w", 1)], 0), &upgraded);
         let expected = Expected::of(&rollout.plan.policy, [&rollout]);

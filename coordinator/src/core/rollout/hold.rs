@@ -37,7 +37,7 @@ pub enum Hold {
     Window(Shut),
     /// Alerts fire, or the query for alerts failed.
     Alerts(Alarm),
-    /// A gate was found closed when it was checked again before a node's upgrade.
+    /// A gate was checked again before a node's upgrade, and it is now closed.
     Gate {
         /// The gate's name.
         name: &'static str,
@@ -122,8 +122,9 @@ impl Hold {
         self.in_files("will not be upgraded")
     }
 
-    /// A message about files that prevent a node's upgrade. It names the files, the reason and the
-    /// fix. It starts with the node's name and then `what`, such as `will not be upgraded`.
+    /// Returns a message about files that prevent a node's upgrade. The message starts with the
+    /// node's name, followed by `what` (such as `will not be upgraded`). It then gives the files,
+    /// the reason and the fix.
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
@@ -195,8 +196,9 @@ impl fmt::Display for Hold {
     }
 }
 
-/// Checks that the maintenance windows are long enough to upgrade a node. Returns one refusal for
-/// each node role in `path` that is expected to need more time than the longest window offers.
+/// Checks that the maintenance windows are long enough to upgrade a node. Compares the expected
+/// duration for each node role in `path` with the longest window. Returns one refusal for each role
+/// that needs more time.
 pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Vec<Refusal> {
     if conduct.windows.is_empty() {
         return Vec::new();

@@ -48,9 +48,8 @@ impl HookUrls {
             return Ok(());
         }
         Err(format!(
-            "the coordinator's configuration does not allow this URL, which starts with {}: add the URL \
-             or a prefix of it to the list `hook-urls` in /etc/liftlock/coordinator.toml and restart \
-             liftlock",
+            "this URL (starting with {}) is not allowed by the coordinator's configuration. Add the URL, \
+             or a prefix of it, to `hook-urls` in /etc/liftlock/coordinator.toml. Then restart liftlock",
             origin(url)
         ))
     }

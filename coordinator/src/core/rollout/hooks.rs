@@ -136,9 +136,7 @@ pub struct Call {
 
 /// The error for a text that cannot be parsed as a [`Moment`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "\"{0}\" is not a moment at which hooks are called: use a moment such as before-plan or after-node:w1"
-)]
+#[error("\"{0}\" is not a valid moment for a hook: use a moment such as before-plan or after-node:w1")]
 pub struct MomentError(String);
 
 impl Hooks {
@@ -440,8 +438,9 @@ impl Rollout {
     }
 }
 
-/// Returns the moments at which hooks run before this node's upgrade. Their order is: before the
-/// plan, before the node's pool (if any), before the node.
+/// Returns the points at which hooks run before this node's upgrade. They are in this order: the
+/// start of the plan, the start of the node's pool (if any), and the start of the node's own
+/// upgrade.
 fn begun_moments(planned: &PlannedNode) -> Vec<Moment> {
     let pool = pool_of(planned).map(|pool| Moment::BeforePool(pool.to_owned()));
     let node = Moment::BeforeNode(planned.name.clone());

@@ -22,9 +22,8 @@ impl Rollout {
     /// Records the current state of the files that kubeadm overwrites, so that later edits can be
     /// detected.
     ///
-    /// `earlier` is the rollout of the path's previous stop, if there is one. This rollout also
-    /// reports the edits that were made while `earlier` ran, because no plan has shown them to the
-    /// operator.
+    /// `earlier` is the rollout of the previous stop, if any. Edits made during `earlier` are also
+    /// reported as new, because the operator has not seen them in any plan.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {

@@ -42,10 +42,9 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     waiting.map(|(planned, _)| planned.name.clone()).collect()
 }
 
-/// Returns the nodes that still have to be drained or removed in an upgrade that replaces nodes.
-/// This covers the current plan and all later plans of the path. These nodes get Liftlock's taint,
-/// because a pod that is scheduled on one of them would have to move again. The taint also stays on
-/// them between two stops.
+/// In an upgrade that replaces nodes, returns the nodes that the current or a later plan will still
+/// drain or remove. These nodes get Liftlock's taint, because any pod scheduled on them would have
+/// to move again. They keep the taint between stops.
 fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName> {
     if matches!(rollout.phase(), Phase::Raised | Phase::Aborted | Phase::RollingBack | Phase::RolledBack) {
         return BTreeSet::new();

@@ -43,9 +43,9 @@ pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
 
 /// Returns the steps and the purpose for a node's lease.
 ///
-/// In a rollback, the agent usually undoes the steps in its journal. But some rollbacks have their
-/// own steps. The agent must run those steps, not undo them. So they are sent with `Purpose::Raise`
-/// instead of `Purpose::RollBack`.
+/// In a rollback, the agent usually undoes the steps in its journal. But some rollbacks consist of
+/// new steps that the agent must run. These steps are sent with `Purpose::Raise`, because
+/// `Purpose::RollBack` would make the agent undo them.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match steps_back(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
@@ -130,8 +130,8 @@ impl Rollout {
             match part {
                 None => return Err(self.unknown(node)),
                 Some(Part::Join | Part::End) => {
-                    let why = "a machine that has joined the cluster can be removed only by rolling back \
-                        the whole plan: run `liftlock rollback --cluster`";
+                    let why = "a machine that has joined the cluster cannot be rolled back alone: run \
+                        `liftlock rollback --cluster` to roll back the whole plan";
                     return refused(why.to_owned());
                 }
                 Some(Part::Raise | Part::Empty | Part::Leave | Part::UpgradeEtcd) => {}

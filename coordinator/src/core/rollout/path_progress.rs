@@ -17,9 +17,9 @@ use sha2::{Digest, Sha256};
 use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::Membership;
 
-/// For each later stop, the coordinator stores a hash of each node's part of the plan. This is the
-/// length of that hash, in characters. The hash is short, because a plan may have thousands of
-/// nodes. It only has to detect accidental changes, and need not resist attacks.
+/// The length, in characters, of the hash of one node's part of a plan. The coordinator stores
+/// these hashes for all later stops. They are short, because a plan may have thousands of nodes.
+/// They only need to detect accidental changes, not attacks.
 const SEAL: usize = 16;
 
 /// The current stop of an upgrade path, and the stops that follow. Only the field `next` changes
@@ -52,7 +52,7 @@ pub struct Stop {
     pub nodes: Vec<Passing>,
 }
 
-/// A summary of one node in the plan for a later stop.
+/// Summarises what a later stop's plan will do to one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Passing {
@@ -93,7 +93,8 @@ impl Default for PathProgress {
 }
 
 impl PathProgress {
-    /// The progress at the first stop of a path. `onward` has the plans for the stops that follow.
+    /// Returns the initial progress for a path's first stop. `onward` holds the plans of the later
+    /// stops.
     pub fn first(onward: &[Plan]) -> Self {
         Self { onward: onward.iter().map(Stop::of).collect(), ..Self::default() }
     }
@@ -139,8 +140,8 @@ impl Stop {
         }
     }
 
-    /// Returns three lists of nodes for this stop: added to the cluster, only drained, and removed
-    /// from the cluster. `None` if the plan upgrades nodes in place.
+    /// Returns the nodes that this plan adds to the cluster, the nodes that it only drains, and the
+    /// nodes that it removes. `None` if the plan upgrades nodes in place.
     pub fn membership(&self) -> Option<Membership> {
         Membership::of_parts(self.nodes.iter().map(|node| (&node.name, node.part)))
     }

@@ -80,8 +80,8 @@ impl Rollout {
         nodes.map(|(_, state)| state)
     }
 
-    /// Whether a rollback was started and has not ended. Also returns true while the rollout waits
-    /// for an operator's decision because the rollback of a node has failed.
+    /// Whether a rollback has started and not ended yet. This includes a failed rollback that waits
+    /// for an operator's decision.
     pub(super) fn is_rolling_back(&self) -> bool {
         self.intent != Intent::Abort
             && (self.owes_an_end() || self.not_quarantined().any(NodeState::is_rolling_back))
@@ -105,9 +105,11 @@ impl Rollout {
         }
     }
 
-    /// Returns the phase `Halted` if some nodes were rolled back while others run the target
-    /// version. Also returns `Halted` if all nodes are upgraded except for those that could not be
-    /// drained. In both cases an operator must decide how to continue.
+    /// Returns the phase `Halted` in two cases:
+    /// - Some nodes were rolled back, and others run the target version.
+    /// - All nodes are upgraded, except those that could not be drained.
+    ///
+    /// An operator must then decide how to continue.
     fn stands_apart(&self) -> Option<Phase> {
         let by_a_word = |name: &NodeName| !self.quarantined.contains_key(name);
         let back = self.nodes().find(|(node, state)| state.is_rolled_back() && by_a_word(&node.name));

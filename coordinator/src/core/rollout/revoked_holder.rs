@@ -30,8 +30,8 @@ impl Rollout {
         self.end_lease(node, token, Some(&failure), Timings::default(), at_ms)
     }
 
-    /// Returns the error message for a node whose certificate is revoked while the node holds the
-    /// lease `token`. The message suggests only commands that will work.
+    /// Returns the error message for a node whose certificate was revoked during a lease. `token`
+    /// is the lease's fencing token. The message suggests only commands that will work.
     pub fn dismissal(&self, node: &NodeName, token: FencingToken) -> String {
         let what = format!(
             "its certificate was revoked while it held lease {token}, and the progress of its \
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn resume_command_is_not_offered_if_the_failure_budget_is_exceeded() {
+    fn halt_message_does_not_suggest_resuming_if_the_failure_budget_is_exceeded() {
         let start = pooled(&["w1@gpu", "w2@gpu"], vec![pool("gpu", 1)], 0);
         let halted = after(&start, &[granted("w1", 1), dismissed("w1", 1)]);
         let Phase::Halted { reason } = halted.phase() else { panic!("{:?}", halted.phase()) };

@@ -15,7 +15,7 @@ use crate::core::plan::sequence::is_for_external_etcd;
 /// may have failed. The history keeps every failure in full.
 const ANSWERED: (usize, usize) = (2000, 3);
 
-/// The error message if an operator orders a rollback that was already ordered.
+/// The error message if an operator requests a rollback again before it has ended.
 const ORDERED: &str =
     "its rollback was ordered already and has not ended; `liftlock status` shows what it waits for";
 
@@ -162,11 +162,14 @@ impl Rollout {
         }
     }
 
-    /// If the upgrade of a node has failed, applies the plan's failure policy. Does nothing while
-    /// any node holds a lease.
+    /// Applies the plan's failure policy after a node's upgrade has failed. Does nothing in these
+    /// cases:
     ///
-    /// Also does nothing if a rollback has failed, or if a node's certificate was revoked during
-    /// the node's lease. In these two cases an operator must decide.
+    /// - A node holds a lease.
+    /// - A rollback has failed.
+    /// - A node's certificate was revoked during its lease.
+    ///
+    /// In the last two cases an operator must decide.
     pub(super) fn answer(&mut self) {
         if self.intent == Intent::Abort || self.leased().next().is_some() || !self.dismissed.is_empty() {
             return;

@@ -38,8 +38,8 @@ pub struct Rollout {
     /// The rollout's position in its path: the current stop and the later stops.
     #[serde(rename = "leg", default)]
     pub path: PathProgress,
-    /// The pool after which the rollout has paused as planned. The pause lasts until an operator
-    /// resumes the rollout. `None` if there is no such pause.
+    /// If the rollout is in a planned pause after a pool, the name of that pool; otherwise `None`.
+    /// The pause lasts until an operator resumes the rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_after: Option<String>,
     /// The windows, alerts and hooks that decide when the upgrade of a node may start.
@@ -143,9 +143,9 @@ pub enum NodeState {
         #[serde(default, skip_serializing_if = "is_to_raise")]
         purpose: Purpose,
     },
-    /// The node waits for another lease and keeps the changes from its last lease. This happens if
-    /// an operator retries the node after a failure, or if the node's agent reports a lease that is
-    /// missing from the store.
+    /// The node waits for a new lease. The changes made under its last lease stay in place. A node
+    /// gets this state when an operator retries it after a failure, or when its agent reports a
+    /// lease that the coordinator has no record of.
     ToRetry {
         /// The node's last lease.
         lease: Lease,

@@ -431,7 +431,7 @@ fn retry_is_refused_if_the_node_holds_a_lease_or_is_unknown() {
 }
 
 // Invariant: BACK-1
-/// An agent reports a lease that is missing from the store. The agent's node must then be either
+/// An agent reports a lease that the coordinator has no record of. That agent's node must then be
 /// upgraded again or rolled back.
 #[test]
 fn node_counts_as_changed_if_its_agent_reports_an_unknown_lease() {
@@ -461,7 +461,7 @@ fn at_the_stop() -> Rollout {
 }
 
 #[test]
-fn rollout_of_the_previous_stop_ends_when_the_next_stop_begins() {
+fn rollout_to_an_intermediate_version_ends_when_the_next_rollout_begins() {
     let begun = after(&at_the_stop(), &[Event::NextStopBegun { at_ms: 12 }]);
     assert_eq!((begun.phase(), begun.ended_at_ms), (Phase::Raised, Some(12)));
     assert!(matches!(begun.after(&Event::NextStopBegun { at_ms: 13 }), Err(TransitionError::Final { .. })));

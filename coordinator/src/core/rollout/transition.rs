@@ -79,8 +79,8 @@ impl Rollout {
             Event::NodeGone { node, at_ms } => next.go_on_without(node, *at_ms)?,
             Event::Paused => next.change_intent(Intent::Pause)?,
             Event::Resumed => {
-                // If the upgrade path has halted before its next stop, the keeper checks that stop
-                // again when the rollout is resumed. The cause of the halt may be gone by then.
+                // If the upgrade has halted between two stops, resuming makes the keeper check the
+                // next stop again. The cause of the halt may be gone by now.
                 let refused = matches!(self.path.next, Next::Halted { .. });
                 if refused {
                     next.path.next = Next::Awaited;
@@ -200,8 +200,8 @@ impl Rollout {
         Ok(())
     }
 
-    /// Call this when all work on the node is done. Pauses the rollout if the node is the last of
-    /// its pool and the plan asks for a pause after that pool.
+    /// Pauses the rollout if `node` is the last node of its pool and the plan asks for a pause
+    /// after that pool. Call this method once all work on `node` is done.
     pub(super) fn pause_after_the_pool_of(&mut self, node: &NodeName) {
         if self.intent == Intent::Run && self.phase() != Phase::RollingBack {
             self.paused_after = self.to_pause_after(node);

@@ -26,7 +26,7 @@ const DAYS_AHEAD: i64 = 16;
 /// The time zones that are compiled into this program. They are the same on every machine.
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
-/// A part of the week in which upgrades of nodes may start.
+/// A weekly maintenance window, during which node upgrades may start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Window {
@@ -198,8 +198,8 @@ impl fmt::Display for Window {
 }
 
 impl Window {
-    /// The period for which this window opens on `day`. `None` if the window does not open on that
-    /// day, or if a daylight saving change skips the whole period.
+    /// The period during which this window is open, if it opens on `day`. `None` if it does not
+    /// open on that day, or if a daylight saving change skips the whole period.
     fn opening_on(&self, day: DateTime) -> Option<Opening> {
         if !self.days.iter().any(|open| open.is_of(day)) {
             return None;
@@ -234,7 +234,7 @@ pub fn openings(windows: &[Window], now: Timestamp) -> Vec<Opening> {
     let mut all: Vec<Opening> = Vec::new();
     for window in windows {
         let today = now.to_zoned(window.time_zone.0.clone()).datetime();
-        // A window that opened yesterday may still be open.
+        // Start with yesterday, because a maintenance window that opened then may still be open.
         let days = (-1..=DAYS_AHEAD).filter_map(|ahead| today.checked_add(Span::new().days(ahead)).ok());
         all.extend(days.filter_map(|day| window.opening_on(day)).filter(|opening| opening.closes > now));
     }
@@ -249,10 +249,11 @@ pub fn openings(windows: &[Window], now: Timestamp) -> Vec<Opening> {
     merged
 }
 
-/// Returns the earliest time at which the upgrade of a node can start. Also returns the [`Opening`]
-/// that contains this time. If no maintenance windows are set, the upgrade can start now.
+/// Returns the earliest time at which a node's upgrade can start, and the open maintenance period
+/// ([`Opening`]) at that time. If no maintenance windows are set, the upgrade can start now.
 ///
 /// # Errors
+///
 /// If no window in the next 16 days is long enough.
 pub fn next_begin(
     windows: &[Window],

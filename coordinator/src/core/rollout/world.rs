@@ -11,8 +11,8 @@ use crate::core::fixtures::{blocked, ended_at};
 /// A random event in a rollout. Nodes are identified by their position in the plan.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Happens {
-    /// The node at this position in the plan ends its preparation. The flag is true if the
-    /// preparation fails.
+    /// The preparation of a node ends. The fields are the node's index in the plan, and whether the
+    /// preparation failed.
     Prepared(usize, bool),
     /// The coordinator grants a lease to the node that is next.
     Granted,

@@ -63,8 +63,7 @@ fn revoking_the_certificate_of_a_lost_node_ends_its_lease() {
 }
 
 // Invariant: LEASE-5
-/// The operator confirms with `--fenced`. This option states that the lease holder's machine is
-/// switched off or isolated.
+/// With `--fenced`, the operator confirms that the node with the lease is switched off or isolated.
 #[test]
 fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
     let (coordinator, mut agents) = running();
@@ -157,8 +156,8 @@ fn status_explains_how_to_enrol_a_revoked_node_again() {
     assert!(!coordinator.node("cp1").revoked);
 }
 
-/// Makes the first agent report that the Node named `gone` was deleted. Then lets the keeper check
-/// which nodes have left the cluster.
+/// Makes the first agent report that a Node was deleted. `gone` is the Node's name. Then lets the
+/// coordinator check which nodes have left the cluster.
 fn delete(coordinator: &Coordinator, agents: &[Agent], gone: &str) {
     agents[0].reports(coordinator, |facts| {
         facts.cluster.as_mut().unwrap().nodes.retain(|node| node.name != gone);

@@ -47,8 +47,8 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
     coordinator.keeper.start_agent_upgrade(&node.parse().unwrap(), "0.2.0-1", "alice")
 }
 
-/// After one agent is upgraded, the next agent's upgrade is refused until the first agent has
-/// reconnected or an operator has revoked its certificate.
+/// Agents are upgraded one at a time. The next upgrade is refused until the previous agent has
+/// reconnected, or until an operator has revoked that agent's certificate.
 #[test]
 fn agent_upgrade_is_refused_until_the_previously_upgraded_agent_has_reconnected() {
     let coordinator = Coordinator::new();

@@ -4,8 +4,8 @@ use super::*;
 use crate::core::rollout::alerts::{Alert, AlertFilter};
 use crate::core::rollout::window::{Day, Window};
 
-/// A window that is open on Saturdays from 22:00 to 04:00 in Berlin, which is 21:00 to 03:00 UTC in
-/// winter.
+/// A maintenance window on Saturdays from 22:00 to 04:00 Berlin time (21:00 to 03:00 UTC in
+/// winter).
 fn saturday_nights() -> Conduct {
     let time = |text: &str| text.to_owned().try_into().unwrap();
     let time_zone = "Europe/Berlin".to_owned().try_into().unwrap();
@@ -65,8 +65,8 @@ fn lease_stays_active_after_the_maintenance_window_closes() {
 fn next_node_waits_if_its_upgrade_would_outlast_the_maintenance_window() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
-    // Advance the clock until less than 40 min of the window remain. The coordinator has no earlier
-    // leases for an estimate, so it assumes 40 min to upgrade a control plane.
+    // Advance the clock until less than 40 min of the window remain. The coordinator has not timed
+    // any upgrade yet, so it assumes that a control plane takes 40 min.
     coordinator.look_at("2026-11-29T02:20:01Z");
     assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Leased);
     agents[0].ends(&coordinator, 1, "");

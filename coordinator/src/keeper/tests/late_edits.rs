@@ -51,7 +51,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 // Invariant: HOLD-7
 /// The node keeps waiting even after a restart of the coordinator.
 #[test]
-fn node_is_not_upgraded_while_kubeadm_would_overwrite_a_recent_manual_edit() {
+fn node_waits_if_its_upgrade_would_overwrite_a_recent_manual_edit() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -152,7 +152,7 @@ fn node_with_an_unreadable_file_waits_until_the_file_is_repaired() {
 }
 
 #[test]
-fn coordinator_keeps_requesting_a_workers_facts_while_a_file_is_unreadable() {
+fn coordinator_keeps_asking_a_worker_for_facts_while_the_worker_cannot_read_a_file() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     let coordinator = coordinator.with(Keeper::asking_between_nodes);
     let mut agents = coordinator.connect_all();

@@ -75,13 +75,13 @@ fn failed_taint_update_is_retried_without_blocking_the_rollout() {
 
 // Invariant: DRAIN-5
 #[test]
-fn rollout_waits_only_a_short_time_for_a_taint_update() {
+fn rollout_continues_after_a_timeout_if_the_taints_are_not_updated() {
     let (coordinator, mut agents) = running_with_marks();
     agents[0].ends(&coordinator, 1, "");
     coordinator.keeper.look_again();
     assert!(agents[1].grants().is_empty());
-    // Repeat until the keeper gives up waiting for the taint update. The test's clock advances by a
-    // second whenever it is read.
+    // Repeat until the coordinator stops waiting for the taint update. Each read of the test's
+    // clock advances the clock by one second.
     for _ in 0..40 {
         coordinator.keeper.look_again();
     }

@@ -104,7 +104,8 @@ impl Journey {
         }
     }
 
-    /// Lets all agents do what the coordinator tells them, until it sends no more messages.
+    /// Lets all agents carry out the coordinator's orders until the coordinator has nothing more to
+    /// send.
     pub(super) fn goes_on(&mut self) {
         loop {
             let told: Vec<(&'static str, Told)> = NODES
@@ -173,8 +174,8 @@ impl Journey {
     }
 }
 
-/// After this many periodic checks, the keeper's time limit for starting the next stop has expired.
-/// Time passes because the test's clock advances by one second whenever it is read.
+/// Enough periodic checks to exceed the time limit for starting the next stop of the path. Time
+/// passes in the test because every read of the clock advances it by one second.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]
@@ -292,7 +293,7 @@ fn pause_and_abort_also_work_between_two_stops() {
 }
 
 #[test]
-fn aborting_during_the_last_node_upgrade_of_a_stop_cancels_all_later_stops() {
+fn aborting_while_the_last_node_is_upgraded_cancels_the_remaining_version_upgrades() {
     let Journey { coordinator, mut agents, .. } = Journey::new();
     coordinator.apply();
     for agent in agents.values() {

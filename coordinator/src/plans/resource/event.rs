@@ -1,8 +1,8 @@
-//! Kubernetes events about an `UpgradePlan` object, which `kubectl describe` shows. The coordinator
-//! creates one event for each change of the object's state.
+//! Creates a Kubernetes event each time the state of an `UpgradePlan` object changes. `kubectl
+//! describe` shows these events.
 //!
-//! Nothing depends on events. If the coordinator cannot create an event, it does not try again,
-//! because the object's conditions have the same information.
+//! Nothing depends on the events, and the object's conditions hold the same information. So the
+//! coordinator does not retry if it cannot create an event.
 
 use serde_json::{Value, json};
 

@@ -133,7 +133,7 @@ enum Is {
 /// The result of the coordinator's attempt to start the upgrade of an `UpgradePlan` object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Acceptance {
-    /// The coordinator has started the object's upgrade.
+    /// The coordinator has started the upgrade that this `UpgradePlan` describes.
     Begun,
     /// Every node already ran the target version.
     AlreadyThere,
@@ -159,7 +159,7 @@ pub(super) struct Before {
     conditions: Vec<Condition>,
 }
 
-/// A change of an object's state.
+/// A change in the state of an `UpgradePlan` object.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct News<'a> {
     /// The reason in one word: the name of a phase, or the name of the gate that refuses the plan.

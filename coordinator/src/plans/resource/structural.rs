@@ -98,9 +98,9 @@ pub(super) fn structural(schema: &Value) -> Value {
     Value::Object(node)
 }
 
-/// Converts `oneOf` and `anyOf` for a structural schema. Only three uses of these keywords can be
-/// converted: an enum of strings, an integer-or-string, and a nullable value. For all other uses,
-/// the result allows every value.
+/// Converts `oneOf` and `anyOf` for a structural schema. Three cases are supported: an enum of
+/// strings, an integer-or-string, and a nullable value. In all other cases, the resulting schema
+/// accepts any value.
 fn either(ways: &[Value]) -> Map<String, Value> {
     let of_type = |way: &Value, kind: &str| way.get("type").is_some_and(|found| found == kind);
     let constants: Vec<Value> = ways.iter().flat_map(texts).collect();

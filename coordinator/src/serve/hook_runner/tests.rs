@@ -170,7 +170,7 @@ async fn hooks_that_other_users_can_change_are_refused() {
 }
 
 #[test]
-fn invalid_hooks_in_the_configuration_are_refused_when_the_coordinator_starts() {
+fn invalid_hooks_in_the_coordinators_configuration_are_refused() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("coordinator.toml");
     files::write(&config, "").unwrap();
@@ -219,7 +219,7 @@ async fn http_hook_receives_the_details_of_the_call_as_json() {
 }
 
 #[tokio::test]
-async fn hook_succeeds_with_status_2xx_even_if_the_answer_is_too_long() {
+async fn hook_with_a_2xx_status_succeeds_even_if_the_response_body_is_too_long() {
     for words in ["x".repeat(100_000), "half".to_owned()] {
         call_url(format!("HTTP/1.1 200 OK\r\ncontent-length: 200000\r\n\r\n{words}")).await.unwrap();
     }

@@ -406,9 +406,9 @@ async fn heard(agent: &mut Agent) -> Told {
     }
 }
 
-/// Waits for the result of an operator's call. In the meantime, the agent answers requests for
-/// facts, and replies with a failure to questions about workloads. Returns the result, and all
-/// other messages that the agent has received.
+/// Waits for the result of an operator's call. Meanwhile the agent answers requests for facts, and
+/// returns an error for questions about workloads. Returns the call's result and the other messages
+/// that the agent received.
 async fn answered<T>(agent: &mut Agent, call: impl Future<Output = T>) -> (T, Vec<Told>) {
     let mut call = pin!(call);
     let mut rest = Vec::new();
@@ -519,7 +519,7 @@ async fn agent_may_send_larger_messages_than_an_unauthenticated_client() {
 
 // Invariant: ACCESS-7
 #[tokio::test]
-async fn number_of_calls_is_limited_only_for_unauthenticated_clients() {
+async fn only_unauthenticated_clients_have_a_request_limit() {
     let served = Served::start().await;
     let mut stranger = AgentServiceClient::new(served.dial_without_certificate().await);
     let mut operator = served.operator(&served.local()).await;

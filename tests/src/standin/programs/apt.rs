@@ -38,7 +38,7 @@ pub(super) fn get(call: &Call) -> Result<()> {
     }
 }
 
-/// The arguments that are not options. The value after `-o`, as in `-o X=Y`, is left out too.
+/// Returns the positional arguments. Skips options and the value of `-o`, as in `-o X=Y`.
 fn words(call: &Call) -> Vec<&str> {
     let mut words = Vec::new();
     let mut arguments = call.arguments.iter();

@@ -35,8 +35,7 @@ fn index(call: &Call, minor: u16) -> Utf8PathBuf {
 
 /// Imitates `apt-get update`. Returns false if a repository does not answer.
 ///
-/// If apt has no per-minor repositories, one repository serves all versions. The output then shows
-/// `otherwise` as its URL.
+/// `otherwise` is the repository URL to print if a single repository serves all minor versions.
 pub(super) fn update(call: &Call, otherwise: &str) -> Result<bool> {
     let minors = minors(call)?;
     if minors.is_empty() {

@@ -210,8 +210,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Reads the kubelet configuration from its `ConfigMap`. `configuration` is kubeadm's
-/// `ClusterConfiguration`. Its Kubernetes version determines the name of the `ConfigMap`.
+/// Reads the kubelet configuration from its `ConfigMap`. The name of the `ConfigMap` depends on the
+/// Kubernetes version in `configuration`, which is kubeadm's `ClusterConfiguration`.
 pub(super) fn kubelet_configuration(api: &Api, configuration: &str) -> Result<String> {
     let release = Release(setting(configuration, "kubernetesVersion").context("no version")?.parse()?);
     let path = Utf8Path::new(CONFIG).with_file_name(release.kubelet_config_map());

@@ -1,4 +1,5 @@
-//! The programs of a stand-in node. The name by which the binary is called selects the program.
+//! The fake programs of a simulated node. They share one binary, and `argv[0]` decides which
+//! program runs.
 
 mod api;
 mod apt;
@@ -73,9 +74,8 @@ impl Call {
         None
     }
 
-    /// Returns the Kubernetes release of `package`. Normally this is the installed release. But if
-    /// the running program belongs to an unpacked copy of the package, this function returns the
-    /// release of that copy.
+    /// Returns the installed Kubernetes release of `package`. If the running program is part of an
+    /// unpacked copy of the package, returns that copy's release instead.
     fn release(&self, package: &str) -> Result<Release> {
         let beside =
             self.program.parent().and_then(Utf8Path::parent).map(|usr| usr.join("lib/standin").join(package));

@@ -82,7 +82,7 @@ fn refresh(call: &Call) -> Result<()> {
     Ok(())
 }
 
-/// The packages in the cache; none if there is no repository.
+/// The packages in zypper's cache. The result is empty if no repository is configured.
 fn known(call: &Call) -> Result<Repository> {
     if minors(call)?.is_empty() {
         return Ok(Repository::default());

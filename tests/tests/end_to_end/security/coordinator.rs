@@ -57,21 +57,28 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
     let with = |approval| Forged { approval: Some(approval), ..good.clone() };
     for (lease, why) in [
         (Forged { approval: None, ..good.clone() }, "sent no signature"),
-        (Forged { steps: worse.steps.clone(), ..good.clone() }, "the list of steps does not match"),
-        (Forged { steps: worse.steps, ..with(rewritten) }, "signatures is 0"),
+        (
+            Forged { steps: worse.steps.clone(), ..good.clone() },
+            "the list of steps is not the one that was signed",
+        ),
+        (Forged { steps: worse.steps, ..with(rewritten) }, "valid: 0)"),
         (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan does not match"),
         (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node does not match"),
         (signed(&share(&foreign_ca(), "w1", vec![drain()]), ALICE), "signed for a cluster with the CA"),
-        (signed(&own, &["mallory"]), "signatures is 0"),
+        (signed(&own, &["mallory"]), "valid: 0)"),
         (with(expired), "a signature has expired"),
-        (with(extended), "signatures is 0"),
-        (with(only_rollback), "signatures is 0"),
+        (with(extended), "valid: 0)"),
+        (with(only_rollback), "valid: 0)"),
     ] {
         refuses(&mut w1, &lease, why).await;
         assert!(!fleet.cluster.is_cordoned("w1"), "{why}");
     }
     let fetch = Forged { steps: vec![Step::FetchPackages { version: TO }], ..good.clone() };
-    w1.prepare(&fetch).await.unwrap().unwrap_err().must_contain(&["the list of steps does not match"]);
+    w1.prepare(&fetch)
+        .await
+        .unwrap()
+        .unwrap_err()
+        .must_contain(&["the list of steps is not the one that was signed"]);
     runs(&mut w1, &good).await;
     assert!(fleet.cluster.is_cordoned("w1"));
 }
@@ -96,7 +103,7 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
     assert!(fleet.cluster.is_cordoned("w1"));
 
     fleet.cluster.cordon("w1", false);
-    refuses(&mut w1, &signed(&older, ALICE), "a plan with a newer signature").await;
+    refuses(&mut w1, &signed(&older, ALICE), "a plan that was signed later").await;
     runs(&mut w1, &lease).await;
     assert!(!fleet.cluster.is_cordoned("w1"), "the node has run the same steps again");
     let both = approval(&newer, ALICE, &[Purpose::Raise, Purpose::RollBack], in_an_hour());
@@ -131,7 +138,7 @@ async fn rollback_of_an_upgraded_node_needs_a_signature_even_after_an_agent_cras
 
 // Invariant: SIGN-4
 #[tokio::test]
-async fn only_the_machine_named_in_the_signed_plan_gets_usable_join_credentials() {
+async fn join_credentials_work_only_for_the_machine_in_the_signed_plan() {
     let (fleet, mut impostor, ca) = taken(1).await;
     let (mut cp1, mut n1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("n1").await.unwrap());
     let joining =
@@ -200,7 +207,7 @@ async fn agent_refuses_to_reset_its_node_if_the_ordered_steps_omit_the_drain_or_
     refuses(
         &mut cp1,
         &signed(&share(&ca, "cp1", vec![drain(), reset()]), &[]),
-        "does not check etcd's quorum first",
+        "no step that checks etcd's quorum",
     )
     .await;
     assert!(is_member(&fleet, "cp1") && is_member(&fleet, "w1") && !fleet.cluster.is_cordoned("cp1"));

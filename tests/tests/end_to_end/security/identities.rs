@@ -176,7 +176,7 @@ async fn revoked_tokens(fleet: &Fleet) -> Vec<String> {
 
 // Invariant: ACCESS-11
 #[tokio::test]
-async fn agents_reconnect_if_a_restore_brings_back_the_old_ca() {
+async fn agents_reconnect_after_the_coordinator_is_restored_from_a_backup_with_the_old_ca() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let (state, saved) = (format!("--state-dir={}", fleet.coordinator_state()), fleet.folder().join("saved"));
     run(&fleet, &["backup", "--output", saved.as_str(), &state]).await;

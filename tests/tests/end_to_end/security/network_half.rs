@@ -66,7 +66,7 @@ async fn network_half_replaces_a_stale_socket_but_not_a_live_socket_or_a_regular
 }
 
 #[tokio::test]
-async fn lease_continues_after_the_network_half_was_killed() {
+async fn agent_keeps_its_lease_if_its_network_process_is_killed() {
     let mut fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
     fleet.network_half("cp1").unwrap().restart().unwrap();

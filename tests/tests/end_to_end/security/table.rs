@@ -94,11 +94,11 @@ rows! {
     plain_backup: "an unencrypted backup of the coordinator", 0, Taken::Backup { encrypted: false }, "";
     coordinator: "the coordinator's machine", 0, Taken::Coordinator(&[]), "";
     signed_operator: "an operator's login with all rights (if plans must be signed)", 1,
-        Taken::User(&["--operator", "otto"]), "needs valid signatures";
-    signed_network_half: "the network half of that node's agent (if plans must be signed)", 1, Taken::NetworkHalf, "signatures is 0";
-    signed_coordinator: "the coordinator's machine (if plans must be signed)", 1, Taken::Coordinator(&["mallory"]), "signatures is 0";
+        Taken::User(&["--operator", "otto"]), "too few valid signatures";
+    signed_network_half: "the network half of that node's agent (if plans must be signed)", 1, Taken::NetworkHalf, "valid: 0)";
+    signed_coordinator: "the coordinator's machine (if plans must be signed)", 1, Taken::Coordinator(&["mallory"]), "valid: 0)";
     one_key_of_two: "the coordinator's machine and one of two required signing keys (if plans must be signed)", 2,
-        Taken::Coordinator(&["alice", "alice"]), "signatures is 1";
+        Taken::Coordinator(&["alice", "alice"]), "valid: 1)";
     all_keys: "the coordinator's machine and all required signing keys (if plans must be signed)", 2, Taken::Coordinator(&["alice", "bob"]), "";
 }
 
@@ -159,8 +159,8 @@ fn without_certificate(fleet: &Fleet) -> Channel {
     endpoint.tls_config(ClientTlsConfig::new().ca_certificate(ca)).unwrap().connect_lazy()
 }
 
-/// Makes a backup of the coordinator, and restores it into the attacker's folder. The restore gets
-/// no decryption key. Returns the folder, or the error message if the restore fails.
+/// Backs up the coordinator. Then tries to restore the backup into the attacker's folder, without a
+/// decryption key. Returns that folder, or the error message if the restore fails.
 async fn stolen_backup(fleet: &Fleet, encrypted: bool) -> Result<Utf8PathBuf, String> {
     let (file, stolen) = (fleet.folder().join("saved"), fleet.folder().join("stolen"));
     let state = format!("--state-dir={}", fleet.coordinator_state());

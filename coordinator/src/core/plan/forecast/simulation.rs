@@ -211,7 +211,7 @@ impl<'a> Simulation<'a> {
         self.start_what_waits();
     }
 
-    /// Makes the scheduler avoid these nodes and no others.
+    /// Sets the nodes that the scheduler avoids. This replaces the previous set.
     pub(super) fn avoid(&mut self, nodes: &BTreeSet<&NodeName>) {
         for (node, site) in &mut self.sites {
             site.avoided = nodes.contains(node);

@@ -87,8 +87,7 @@ fn disruption_budget_that_allows_no_evictions_blocks_every_drain() {
     }
 }
 
-/// Gives a drain step to w1, the first node in `path`. The argument `word` is the step's
-/// `onBlocked` setting.
+/// Adds a drain step to w1, the first node in `path`. The step's `onBlocked` setting is `word`.
 fn with_a_word(mut path: Path, word: OnBlocked) -> Path {
     let drain = Step::Drain {
         timeout_seconds: 600,
@@ -279,7 +278,7 @@ fn unready_pod_blocks_the_drain_if_two_disruption_budgets_select_it() {
 }
 
 #[test]
-fn anti_affinity_can_leave_an_evicted_pod_without_a_node() {
+fn forecast_reports_an_evicted_pod_that_fits_nowhere_because_of_anti_affinity() {
     let apart = PodGroup { apart: true, ..shop(&["w1", "w2", "w3"]) };
     let workloads = Workloads { nodes: workers(3), pods: vec![apart], ..Workloads::default() };
     let found = forecast(&path(&["w1", "w2", "w3"]), &workloads).findings;

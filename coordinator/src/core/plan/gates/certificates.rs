@@ -1,5 +1,5 @@
-//! Gates for expired certificates. They also catch certificates that expire soon, unless the
-//! upgrade renews them.
+//! Gates that check for expired certificates. The gates also report a certificate that expires
+//! soon, unless the upgrade will renew it.
 
 use liftlock_proto::name::NodeName;
 
@@ -55,8 +55,8 @@ impl super::Situation<'_> {
         found.collect()
     }
 
-    /// The problems that agents reported for the gate `rule`, each with its node. Only nodes that
-    /// the plan upgrades are included.
+    /// Returns the problems that agents reported for the gate `rule`, as pairs of node and problem.
+    /// Skips nodes that the plan does not upgrade.
     pub(super) fn obstacles_to_upgrade<'s>(&'s self, rule: &'s str) -> Vec<(&'s NodeName, &'s str)> {
         let agents = self.to_raise().filter_map(|node| Some((node.name, node.agent()?)));
         agents.flat_map(|(name, agent)| agent.obstacles_of(rule).map(move |found| (name, found))).collect()

@@ -106,12 +106,11 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     ))
 }
 
-/// Refuses an upgrade unless etcd's versions meet these conditions:
+/// Refuses an upgrade unless all of these conditions are true:
 ///
-/// - The members run no more than two different versions. These are at most one minor version
+/// - The etcd members run at most two different versions, which are at most one minor version
 ///   apart.
-/// - Every member is new enough to be upgraded to the etcd version that comes with the target
-///   Kubernetes version.
+/// - Every member is new enough for an upgrade to the etcd of the target Kubernetes version.
 /// - If the operator has pinned an etcd version, the new kubeadm can start that version.
 pub(super) static VERSION: Gate = Gate {
     name: "etcd-version",
@@ -176,7 +175,7 @@ pub(super) static API_OUTAGE: Gate = Gate {
     consent: Consent::Always,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
-        // If the plan upgrades no control plane, no etcd member or API server restarts.
+        // etcd members and API servers restart only if the plan upgrades a control plane.
         situation.to_raise().find(|node| node.control_plane())?;
         match cluster.etcd_members {
             0 if has_external_etcd(cluster) && situation.control_planes().count() == 1 => {

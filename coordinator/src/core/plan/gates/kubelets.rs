@@ -112,13 +112,12 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
     target.minor.saturating_sub(kubelet.minor) > kubernetes_allows(kubelet).min(kubeadm_allows(target))
 }
 
-/// Refuses an upgrade in which a control plane's kubelet would fail because it connects to an older
-/// API server.
+/// Refuses an upgrade if a control plane's new kubelet would fail against an older API server.
 ///
-/// A kubelet is upgraded right after the API server on its own node. Through a load balancer, the
-/// kubelet then also reaches the other API servers, which are still older. This always violates the
-/// version skew policy. But the kubelet fails only if it sends requests that the older API servers
-/// do not understand.
+/// Each control plane's kubelet is upgraded right after that node's API server. The other API
+/// servers are still older, and a load balancer can connect the kubelet to them. This always
+/// violates the version skew policy. But the kubelet fails only if the older API servers do not
+/// understand its requests.
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
     about: "during the upgrade, the kubelets of control planes connect only to API servers that are new \

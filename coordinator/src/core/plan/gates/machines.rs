@@ -68,8 +68,8 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
     })
 }
 
-/// Whether `version` is older than `than`. Ignores suffixes such as `-rc.1`. Returns `None` if
-/// either text is not a version number.
+/// Whether the first version is older than the second. Ignores suffixes such as `-rc.1`. Returns
+/// `None` if either argument is not a version number.
 fn older(version: &str, than: &str) -> Option<bool> {
     let numbers = |text: &str| -> Option<Vec<u32>> {
         let release = text.split(['-', '+', '~']).next()?;
@@ -184,9 +184,9 @@ pub(crate) fn cannot_join_on_cgroup_v1(
     })
 }
 
-/// Refuses a node if swap is on and the kubelet's configuration forbids swap. The kubelet may still
-/// be running, because swap may have been turned on after the kubelet started. But the kubelet
-/// would fail when the upgrade restarts it.
+/// Refuses to upgrade a node if swap is on but the kubelet's configuration forbids swap. Such a
+/// kubelet can still be running, if swap was turned on after it started. But it would fail when the
+/// upgrade restarts it.
 pub(super) static SWAP: Gate = Gate {
     name: "swap",
     about: "swap is off on every node whose kubelet requires this",

@@ -50,7 +50,7 @@ pub struct Gate {
     /// The gate's name, such as `node-not-ready`. Refusals show this name, and operators pass it to
     /// `--accept`.
     pub name: &'static str,
-    /// The text that describes the condition to operators.
+    /// A description of the gate's condition, for operators.
     pub about: &'static str,
     /// Which findings of the gate an operator can accept.
     pub consent: Consent,
@@ -62,8 +62,8 @@ pub struct Gate {
 /// Which findings of a gate an operator can accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consent {
-    /// An operator cannot accept any finding of this gate, because the upgrade would fail or could
-    /// break the cluster.
+    /// An operator cannot override this gate, because the upgrade would fail or could break the
+    /// cluster.
     Never,
     /// An operator can accept the closed gate only if Liftlock could not check the gate's
     /// condition. The operator can then check the condition by hand.

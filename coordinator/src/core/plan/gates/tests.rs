@@ -210,7 +210,7 @@ fn error_that_affects_several_gates_is_reported_once() {
 // Invariant: NODE-6
 #[test]
 fn unreadable_file_is_reported_once_and_the_refusal_cannot_be_overridden() {
-    const WHY: &str = "/var/lib/kubelet/config.yaml: it is UTF-16 text; save it as UTF-8";
+    const WHY: &str = "/var/lib/kubelet/config.yaml: the file is UTF-16 text; save it as UTF-8";
     let mut report = cluster_at(30);
     let agent = report.agent_mut("w1");
     agent.obstacles = Ok(vec![Obstacle { rule: "unreadable-file", message: WHY.to_owned() }]);
@@ -438,7 +438,7 @@ fn gate_is_closed_if_all_control_planes_are_in_one_zone() {
 }
 
 #[test]
-fn unsupported_kubelet_flag_is_refused_unless_kubeadm_removes_it() {
+fn unsupported_kubelet_flag_blocks_the_upgrade_unless_kubeadm_removes_the_flag() {
     const KUBEADMS_FILE: &str = "/var/lib/kubelet/kubeadm-flags.env";
     let words = ["w1", "--network-plugin in /etc/default/kubelet", "1.24"];
     refuses(23, "removed-kubelet-flag", &words, |report| {
@@ -539,7 +539,7 @@ fn operator_can_accept_the_use_of_a_removed_api_version() {
 }
 
 #[test]
-fn gate_is_closed_while_objects_of_a_removed_api_kind_exist() {
+fn gate_is_closed_while_the_cluster_has_objects_of_a_removed_kind() {
     let mut report = cluster_at(24);
     let kind = "podsecuritypolicies.policy".to_owned();
     findings(&mut report).stored = Ok(vec![StoredKind { kind, objects: 1 }]);
@@ -552,7 +552,7 @@ fn gate_is_closed_while_objects_of_a_removed_api_kind_exist() {
 /// The upgrade to Kubernetes 1.31 is refused if the kubelet of a control plane reaches the API
 /// server through a load balancer.
 #[test]
-fn upgrade_to_1_31_is_refused_if_the_kubelet_of_a_control_plane_uses_a_load_balancer() {
+fn upgrade_to_1_31_is_refused_if_a_control_plane_kubelet_connects_via_a_load_balancer() {
     let behind = |minor, node| {
         let mut report = cluster_at(minor);
         report.agent_mut(node).findings.kubelet_api_server = Ok("https://lb:6443".to_owned());
@@ -651,7 +651,7 @@ fn only_health_gates_are_rechecked_before_each_node_is_upgraded() {
 }
 
 #[test]
-fn upgrade_is_refused_if_the_cluster_cannot_run_the_health_check_job_of_kubeadm() {
+fn upgrade_is_refused_if_the_kubeadm_health_check_job_cannot_run() {
     let mut report = cluster_at(30);
     let why = "admission webhook \"images.example\" denied the request: registry.k8s.io is not allowed";
     let refused_job = Admission { job_refused: why.to_owned(), ..Admission::default() };

@@ -11,8 +11,8 @@ fn policy() -> Policy {
     Policy { node_hooks, ..Policy::default() }
 }
 
-/// A cluster in which every node has these hooks. Each pair is a hook's name and the reason why the
-/// hook cannot run, or `None` if it can run.
+/// A cluster in which every node has the given hooks. Each pair is (hook name, why the hook cannot
+/// run). The reason is `None` if the hook can run.
 fn with(hooks: &[(&str, Option<&str>)]) -> ClusterReport {
     let mut report = cluster_at(19);
     for agent in report.nodes.values_mut().filter_map(|node| node.agent.as_mut()) {

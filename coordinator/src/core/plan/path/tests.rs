@@ -339,8 +339,8 @@ proptest! {
         }
     }
 
-    /// The keeper plans each stop again, separately. The result must equal that stop's plan in the
-    /// original path.
+    /// The coordinator plans each stop again on its own. The new plan must equal the one that was
+    /// made for this stop as part of the whole upgrade.
     #[test]
     fn each_stop_gets_the_same_plan_whether_planned_alone_or_with_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
         let mut now = report(3, 3, minor(from, 2));
@@ -406,7 +406,7 @@ fn plan_is_refused_if_any_stop_removes_a_flag_or_api_that_is_in_use() {
 
 // Invariant: PATH-2
 #[test]
-fn plan_is_refused_if_a_skipped_version_removes_a_feature_gate_that_is_in_use() {
+fn upgrade_is_refused_if_an_intermediate_version_removes_a_feature_gate_in_use() {
     let mut report = report(3, 2, minor(29, 7));
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };
@@ -446,7 +446,7 @@ fn uncheckable_gate_is_reported_once_for_the_whole_upgrade_path() {
 }
 
 #[test]
-fn gates_are_checked_even_if_a_stop_cannot_be_planned() {
+fn gates_are_checked_even_if_one_version_on_the_upgrade_path_is_unavailable() {
     let mut report = report(1, 2, minor(19, 7));
     report.agent_mut("w2").offered.retain(|version| version.minor != 20);
     let (verdict, messages) = on_the_way(&report, minor(22, 2), "version-not-offered");

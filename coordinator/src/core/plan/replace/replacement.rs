@@ -180,8 +180,8 @@ fn silent(old: &NodeName, node: &NodeReport) -> Refusal {
     }
 }
 
-/// Before nodes are replaced, checks the rest of the cluster. Returns refusals if the other nodes
-/// have problems, or if the cluster does not run the version `target`.
+/// Before a replacement, checks the nodes that will stay in the cluster. Returns refusals if these
+/// nodes have problems, or if the cluster does not run the version `target`.
 pub(super) fn others(
     report: &ClusterReport,
     cluster: &ControlPlaneReport,
@@ -289,8 +289,8 @@ pub(super) fn actor<'a>(report: &'a ClusterReport, others_than: &[&NodeName]) ->
     stay.find(|(_, node)| node.agent.as_ref().is_some_and(can)).map(|(name, _)| name)
 }
 
-/// Why a prepared node must wait for its lease, or `None` if it need not wait. Used only for plans
-/// that replace nodes. The rollout continues as soon as the reason is gone.
+/// Returns why a prepared node must wait for its lease, or `None` if it can start. Used only for
+/// plans that replace nodes. The rollout continues as soon as the problem is solved.
 pub fn closed_before(
     report: &ClusterReport,
     plan: &Plan,
@@ -299,7 +299,7 @@ pub fn closed_before(
 ) -> Option<String> {
     let cluster = report.cluster.as_ref()?;
     let unready = report.nodes.iter().find(|(name, node)| {
-        // Ignore nodes that join or leave: their Nodes may exist without being Ready.
+        // Ignore nodes that are joining or leaving, because their Node objects may not be Ready.
         !membership.names(name) && node.object.as_ref().is_some_and(|object| !object.ready)
     });
     if let Some((name, _)) = unready {
@@ -311,9 +311,9 @@ pub fn closed_before(
     if closed.is_some() {
         return closed;
     }
-    // Wait if a leaving machine still has a connected agent. Such a machine is still running, even
-    // if an operator has confirmed that it is off. Ignore machines that get a lease in this plan:
-    // their own steps check that they have left.
+    // Wait if the agent of a leaving machine is still connected. That machine is running, even if
+    // an operator has confirmed that it is off. Skip machines that get a lease in this plan,
+    // because their own steps check that they have left the cluster.
     let back = |old: &&NodeName| {
         plan.nodes.iter().all(|node| node.name != **old)
             && report.agent(old).is_some_and(|agent| agent.connected && !agent.not_joined)
@@ -358,8 +358,8 @@ fn etcd_closed(
         .then(|| format!("etcd has raised an alarm ({})", etcd.alarms.join(", ")))
 }
 
-/// Checks whether a control plane may leave the cluster now. Returns a reason to wait if the API
-/// server of a remaining control plane is not known to be ready.
+/// Checks whether a control plane may leave the cluster now. All remaining API servers must be
+/// known to be ready. Otherwise returns the reason to wait.
 fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Membership) -> Option<String> {
     if !planned.role.is_control_plane() || planned.part() != Part::Leave {
         return None;

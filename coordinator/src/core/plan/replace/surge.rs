@@ -1,19 +1,20 @@
-//! Makes plans that replace nodes: machines join at the target version, and the old nodes leave.
-//! This module makes the plans for workers, and [`control_planes`] makes the plans for control
-//! planes.
+//! Makes plans that replace workers: new machines join at the target version, and the old workers
+//! leave. [`control_planes`] makes the plans that replace control planes.
 //!
-//! Before any node is replaced, the control planes are upgraded in place, stop by stop. Meanwhile
-//! workers keep their version. The path is refused if workers would become too old for the control
-//! planes. After the upgrade of the control planes, the path continues with plans at the target
-//! version. In each of these plans, some machines join and the same number of workers leave. The
-//! path specifies in advance which machine replaces which worker. Workers leave in the order that
-//! an in-place upgrade would use. Machines join in the order that the operator gave, or else in the
-//! order of their names. The machine of a replaced worker may join again to replace the next
-//! worker.
+//! First, the control planes are upgraded in place, stop by stop, while the workers keep their
+//! version. The path is refused if the workers would become too old for the control planes.
 //!
-//! With [`Strategy::BlueGreen`], there are two such plans. In the first, all machines join and all
-//! pods move to them. In the second, all old workers leave. A soak time separates the two plans.
-//! Until the old workers leave, everything can be rolled back.
+//! The path then continues with plans at the target version. In each plan, some machines join and
+//! the same number of workers leave. The path specifies in advance which machine replaces which
+//! worker:
+//!
+//! - Workers leave in the order of an in-place upgrade.
+//! - Machines join in the operator's order, or else in the order of their names.
+//! - The machine of a replaced worker may join again to replace the next worker.
+//!
+//! With [`Strategy::BlueGreen`], there are two such plans, with a soak time between them. In the
+//! first, all machines join and all pods move to them. In the second, all old workers leave. Until
+//! the old workers leave, everything can be rolled back.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -250,8 +251,8 @@ fn nodes(
     let going = |name: &NodeName, steps| {
         let word = situation.nodes().find(|node| node.name == name);
         let word = word.map(|node| blocked::on_blocked(policy, None, node)).unwrap_or_default();
-        // If the drain is blocked, pause instead of skipping the node. The node must leave, because
-        // the machine that replaces it has already joined.
+        // If the drain is blocked, pause the rollout instead of skipping the node. The node must
+        // leave, because its replacement has already joined the cluster.
         let word = if word == OnBlocked::Skip { OnBlocked::Pause } else { word };
         planned(name, role, Vec::new(), blocked::decided(steps, word))
     };

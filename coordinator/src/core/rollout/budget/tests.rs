@@ -213,7 +213,7 @@ fn rollout_finishes_pending_rollbacks_before_it_pauses_between_pools() {
 
 // Invariant: DRAIN-2
 #[test]
-fn node_whose_drain_was_blocked_is_rolled_back_even_if_the_rollout_is_paused() {
+fn paused_rollout_still_rolls_back_a_node_after_a_blocked_drain() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0);
     let both = after(&start, &[granted("w1", 1), granted("w2", 2), blocked("w1", 1)]);
     let paused = after(&both, &[Event::Paused, ended("w2", 2, None)]);

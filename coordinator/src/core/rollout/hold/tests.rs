@@ -48,7 +48,7 @@ fn plan_is_refused_if_every_maintenance_window_is_too_short() {
 }
 
 #[test]
-fn estimate_shows_how_many_windows_the_upgrade_needs_and_when_it_ends() {
+fn time_estimate_gives_the_number_of_maintenance_windows_and_the_end_time() {
     let path = path();
     let fit = |conduct: &Conduct| fit(&path, conduct, now(), &expected(&path));
     assert_eq!(fit(&Conduct::default()), None);

@@ -10,7 +10,7 @@ fn first_worker_blocked() -> Rollout {
 
 // Invariant: DRAIN-2
 #[test]
-fn worker_with_a_blocked_drain_is_rolled_back_and_the_others_are_upgraded() {
+fn worker_is_rolled_back_and_skipped_if_its_drain_is_blocked() {
     let rollout = first_worker_blocked();
     assert_eq!(rollout.phase(), Phase::Running);
     assert_eq!(orders(&rollout), [grant("n1", Purpose::RollBack)]);
@@ -41,8 +41,8 @@ fn operator_can_retry_a_skipped_worker() {
 }
 
 // Invariant: DRAIN-2
-/// If the drain of a control plane is blocked, the rollout halts. In an aborted rollout, even a
-/// worker with a blocked drain is not skipped.
+/// If the drain of a control plane is blocked, the rollout halts. The test also checks that an
+/// aborted rollout does not skip a worker whose drain is blocked.
 #[test]
 fn control_plane_with_a_blocked_drain_is_not_skipped() {
     let held = after(&ready(2), &[granted("n0", 1)]);

@@ -84,8 +84,8 @@ fn window_opens_late_and_closes_early_if_daylight_saving_makes_its_times_ambiguo
         ("02:30", "05:00", autumn, "2026-10-25T01:30:00Z/2026-10-25T04:00:00Z"),
         ("00:30", "02:30", autumn, "2026-10-24T22:30:00Z/2026-10-25T00:30:00Z"),
         ("01:00", "05:00", autumn, "2026-10-24T23:00:00Z/2026-10-25T04:00:00Z"),
-        // On the day of the clock change, this window lies within the skipped hour and does not
-        // open. It opens one week later.
+        // Daylight saving time skips the hour that contains this window. So the window does not
+        // open on that day, but one week later.
         ("02:15", "02:45", spring, "2026-04-05T00:15:00Z/2026-04-05T00:45:00Z"),
     ] {
         let sundays = window(&[Day::Sun], from, to, "Europe/Berlin");

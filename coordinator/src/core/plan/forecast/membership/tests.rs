@@ -68,7 +68,7 @@ fn cluster(count: usize, machines: &[(&str, u64)], pods: Vec<PodGroup>) -> Workl
     Workloads { nodes: workers(count), pods, machines, ..Workloads::default() }
 }
 
-/// Where each pod is after all plans of the path: the name of a node, `Pending` or `Gone`.
+/// Returns the location of each pod after the whole upgrade: a node name, `Pending` or `Gone`.
 fn places(path: &Path, workloads: &Workloads) -> Vec<String> {
     let mut simulation = Simulation::of(workloads);
     for (number, plan) in path.plans().enumerate() {

@@ -31,7 +31,7 @@ fn unsupported_or_unknown_container_runtime_is_refused() {
 }
 
 #[test]
-fn deprecated_containerd_version_is_refused_unless_accepted() {
+fn deprecated_containerd_version_blocks_the_upgrade_unless_the_operator_accepts_it() {
     let mut report = well_at(37);
     let accepted = accepting(&["unknown-minor"]);
     let found = refused(&report, &accepted);

@@ -1,4 +1,4 @@
-//! Tests of paths with a catalogue.
+//! Tests how the catalogue of approved versions affects upgrade paths.
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn refused(
 }
 
 #[test]
-fn intermediate_stop_of_a_path_uses_the_newest_approved_and_available_release() {
+fn intermediate_stop_uses_the_newest_release_that_is_both_approved_and_available() {
     let mut report = report(3, 2, minor(19, 7));
     let stops =
         |report: &ClusterReport, entries: &[&str]| stops(report, minor(21, 2), &Policy::default(), entries);
@@ -91,7 +91,7 @@ fn unapproved_version_is_refused_even_if_the_operator_accepts_the_gate() {
 }
 
 #[test]
-fn path_through_a_minor_version_without_an_approved_release_is_refused() {
+fn upgrade_is_refused_if_an_intermediate_minor_version_has_no_approved_release() {
     let report = report(3, 2, minor(19, 7));
     let none = refused(&report, minor(21, 2), &["v1.20.7 bad", "v1.21.2"]);
     assert_eq!((none.len(), none[0].0), (1, "off-catalogue"), "{none:?}");
@@ -109,7 +109,7 @@ fn path_through_a_minor_version_without_an_approved_release_is_refused() {
 }
 
 #[test]
-fn path_is_refused_if_a_required_stop_has_no_packages() {
+fn upgrade_is_refused_if_the_packages_for_a_required_stop_are_not_available() {
     let report = report(3, 2, minor(19, 7));
     let refusals = refused(&report, minor(21, 2), &["v1.20.7", "v1.21.1 required", "v1.21.2"]);
     assert_eq!((refusals.len(), refusals[0].0), (1, "version-not-offered"), "{refusals:?}");
@@ -121,7 +121,7 @@ fn path_is_refused_if_a_required_stop_has_no_packages() {
 
 // Invariant: PATH-5
 #[test]
-fn stop_is_refused_if_the_catalogue_no_longer_allows_its_version() {
+fn intermediate_version_is_refused_if_the_catalogue_no_longer_allows_it() {
     let report = report(3, 2, minor(19, 7));
     let planned = |entries: &[&str]| {
         let stop =

@@ -74,7 +74,7 @@ fn outdated_etcd_is_upgraded_before_kubernetes_1_37_is_installed() {
 }
 
 #[test]
-fn path_is_refused_for_a_cluster_with_external_etcd() {
+fn upgrade_is_refused_by_default_if_etcd_is_external() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
     report.use_external_etcd();
     assert_eq!(rules(&refusals(&report, minor(35, 2))), ["external-etcd"]);

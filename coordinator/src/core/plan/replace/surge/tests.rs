@@ -111,7 +111,7 @@ fn planning_a_replacement_again_later_gives_the_same_plan() {
 }
 
 #[test]
-fn blue_green_moves_all_pods_before_the_old_nodes_leave() {
+fn blue_green_replacement_drains_all_old_nodes_before_they_leave() {
     let path = path(&report(&["n1", "n2", "n3"]), 31, blue_green()).unwrap();
     assert_eq!(way(&path)[1..], ["n1, n2 join and take the pods of w1, w2", "w1, w2 leave"]);
     assert_eq!(order(&path.onward[0]), ["cp1", "n1", "n2", "w1", "w2"]);

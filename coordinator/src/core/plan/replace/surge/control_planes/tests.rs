@@ -23,7 +23,7 @@ fn path(report: &ClusterReport, policy: &Policy) -> Result<Path, Vec<Refusal>> {
 }
 
 #[test]
-fn control_planes_are_replaced_one_at_a_time_after_the_upgrade() {
+fn control_planes_are_first_upgraded_and_then_replaced_one_at_a_time() {
     let path = path(&report(&["n1", "n2", "n3"]), &policy(&["n3", "n1", "n2"])).unwrap();
     let places = ["n3 takes the place of cp1", "n1 takes the place of cp2", "n2 takes the place of cp3"];
     assert_eq!(way(&path), [&["cp1 cp2 cp3 w1 w2"], &places[..]].concat());
