@@ -116,8 +116,8 @@ fn fill(tree: &Utf8Path, files: usize, bytes: usize) -> Result<Vec<Utf8PathBuf>>
     Ok(paths)
 }
 
-/// Lists each folder and calls `stat` on each entry. Every check for changes must do at least this
-/// much work.
+/// Lists each folder and calls `stat` on each entry. This is the minimum work needed to detect
+/// changed files.
 fn walk(root: &Utf8Path) -> Result<u64> {
     fn below(folder: &OwnedFd) -> Result<u64> {
         let mut seen = 0;
@@ -141,8 +141,8 @@ fn open(folder: impl AsFd, name: impl rustix::path::Arg, flags: OFlags) -> Resul
     Ok(rustix::fs::openat(folder, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
 }
 
-/// Opens, reads and hashes each file, on `threads` threads. The agent must do at least this much
-/// work when it reads protected paths for the first time.
+/// Opens, reads and hashes each file, using the given number of threads. This is the benchmark's
+/// baseline: the agent's first scan of protected paths cannot do less work.
 fn hash_all(paths: &[Utf8PathBuf], threads: usize) -> Result<()> {
     let next = AtomicUsize::new(0);
     let work = || -> Result<()> {

@@ -1,5 +1,5 @@
-//! Identifies a Kubernetes cluster by the hashes of its CA. Each certificate of the CA has one
-//! hash, in the format that `kubeadm join` uses: `sha256:` followed by the SHA-256 of the public
+//! Identifies a Kubernetes cluster by the hashes of its CA certificates, one hash per certificate.
+//! A hash has the format that `kubeadm join` uses: `sha256:` followed by the SHA-256 of the public
 //! key (SPKI).
 
 use camino::Utf8Path;

@@ -75,8 +75,8 @@ pub struct Settings {
     /// `--listen-client-urls` in etcd's manifest.
     #[arg(long, value_name = "URL")]
     pub etcd_endpoint: Option<String>,
-    /// How long a step retries while the API server does not answer, such as 90s. After that, the
-    /// step fails. The default is 3m.
+    /// How long a step keeps retrying if the API server does not answer. After this time, the step
+    /// fails. Example: 90s. The default is 3m.
     #[arg(long, value_name = "DURATION")]
     pub api_timeout: Option<SignedDuration>,
     /// While kubeadm upgrades this control plane, stop the old API server as soon as it can no
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn configuration_file_in_utf16_is_read() {
+    fn agent_can_read_a_utf16_configuration_file() {
         let text = "\u{feff}node = 'cp1'\r\n";
         let disk = MemoryDisk::default();
         disk.put(DEFAULT_FILE.into(), &text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>());

@@ -132,8 +132,8 @@ impl ClusterConfiguration {
     }
 }
 
-/// Returns a flag's name with `-` instead of `_`, so that names can be compared. Kubernetes'
-/// components accept `--log_dir` for `--log-dir` (k8s.io/component-base, cli/flag/flags.go:
+/// Replaces `_` with `-` in a flag's name, so that names can be compared. Kubernetes components
+/// treat `--log_dir` and `--log-dir` as the same flag (k8s.io/component-base, cli/flag/flags.go:
 /// `WordSepNormalizeFunc`).
 pub(crate) fn spelled(name: &str) -> String {
     name.replace('_', "-")

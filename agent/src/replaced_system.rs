@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::{Host, HostError, HostResult, Layout};
 
-/// The file in the agent's state folder that records the replacement of the system.
+/// This file records that the node's operating system was replaced. It is in the agent's state
+/// folder.
 const NAME: &str = "redeployed.json";
 
 /// The record that this node's operating system was replaced. On the new system, the agent works in
@@ -26,8 +27,8 @@ pub struct Record {
     pub plan: PlanId,
     /// The fencing token of the lease under which the system was replaced.
     pub token: FencingToken,
-    /// The absolute paths that were exported and then restored. A folder's path stands for
-    /// everything in the folder. On a simulated node, the paths omit the node's root folder.
+    /// The absolute paths that were exported and then restored. A folder's path also covers the
+    /// folder's contents. On a simulated node, `/` in these paths means the node's root folder.
     pub paths: Vec<Utf8PathBuf>,
 }
 

@@ -82,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    /// After a mistake in `[signing]`, the node must not fall back to accepting unsigned plans.
+    /// If `[signing]` contains a mistake, the node must not fall back to accepting unsigned plans.
     #[test]
     fn invalid_signing_settings_are_refused() {
         let key = PrivateKey::from(Ed25519Keypair::from_seed(&[1; 32])).public_key().to_openssh().unwrap();

@@ -44,7 +44,7 @@ pub struct Live {
 /// most gRPC clients accept only 4 MiB, and the same message also contains the plans.
 const FINDINGS: usize = 1000;
 
-/// Converts a gate and its result to a message.
+/// Converts a gate and the result of its check to a gRPC message.
 pub fn gate((gate, verdict, findings): (&Gate, Verdict, Vec<String>)) -> v1::Gate {
     let consent = match gate.consent {
         Consent::Never => v1::GateConsent::Never,
@@ -277,8 +277,8 @@ pub fn refusal(refusal: Refusal) -> v1::Refusal {
     v1::Refusal { rule: rule.to_owned(), message, acceptable }
 }
 
-/// Makes the gRPC message with the forecast and the expected duration of a path. `met` is the
-/// forecast, or the reason why there is no forecast.
+/// Builds a gRPC message from an upgrade's forecast and its expected duration. The argument `met`
+/// is either the forecast or the reason why there is none.
 pub fn forecast(met: Result<Forecast, String>, durations: Durations) -> v1::Forecast {
     let (unknown, Forecast { mut findings, bound_otherwise, .. }) = match met {
         Ok(forecast) if !forecast.unmeasured.is_empty() => (unmeasured(&forecast.unmeasured), forecast),
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_drain_is_kept_when_a_long_forecast_is_truncated() {
+    fn truncated_forecast_still_reports_a_refused_drain() {
         let finding = |number: usize, what| Finding {
             node: "w1".parse().unwrap(),
             to_version: "v1.31.2".parse().unwrap(),

@@ -225,7 +225,7 @@ fn follow(kind: &str) -> Trace {
             }
             WaitStatus::Signaled(thread, signal, _) if thread == process => panic!("the child got {signal}"),
             WaitStatus::Exited(..) | WaitStatus::Signaled(..) => continue,
-            // Every new thread first stops with this signal.
+            // Under ptrace, every new thread begins in a stopped state, with the signal `SIGSTOP`.
             WaitStatus::Stopped(thread, Signal::SIGSTOP) if known.insert(thread) => {
                 let options = Options::PTRACE_O_TRACECLONE
                     | Options::PTRACE_O_TRACESYSGOOD

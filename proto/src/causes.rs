@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn find_cause_finds_a_tls_error_wrapped_in_an_io_error() {
+    fn tls_error_is_found_even_if_it_is_wrapped_in_an_io_error() {
         assert!(matches!(find_cause(&wrapped()), Some(rustls::Error::InvalidCertificate(_))));
     }
 

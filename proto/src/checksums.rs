@@ -59,7 +59,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn output_of_sha256sum_is_read(
+        fn checksum_parser_reads_the_output_of_sha256sum(
             files in prop::collection::btree_map("[a-z][a-z0-9 ._-]{0,9}(/[a-z]{1,5})?", "[0-9a-fA-F]{64}", 0..6),
             mark in "[ *]",
             line_end in "\r?\n",

@@ -252,8 +252,8 @@ fn is_refusal(status: &Status) -> bool {
             | Code::FailedPrecondition
             | Code::Unimplemented
     );
-    // A status with a `source` is a local error, not an answer from the coordinator. So it is not a
-    // refusal.
+    // If `status.source()` is set, the error arose locally and did not come from the coordinator.
+    // Such an error is not a refusal.
     final_word && status.source().is_none()
 }
 

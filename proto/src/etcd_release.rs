@@ -19,7 +19,7 @@ pub struct EtcdRelease {
     pub patch: u16,
 }
 
-/// The text is not a release of etcd.
+/// The error for a text that is not a valid etcd version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{text}\" is not a release of etcd: write it as 3.MINOR.PATCH, such as 3.5.32")]
 pub struct EtcdReleaseError {
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_releases_are_ordered_by_their_numbers() {
+    fn etcd_versions_are_compared_numerically() {
         assert!(EtcdRelease::new(3, 5, 26) > EtcdRelease::new(3, 5, 9));
         assert!(EtcdRelease::new(3, 6, 0) > EtcdRelease::new(3, 5, 26));
     }

@@ -1,7 +1,8 @@
-//! The maximum cluster size at which Liftlock waits for new kube-proxy pods.
+//! Liftlock waits for new kube-proxy pods only in small clusters. This module defines the size
+//! limit.
 //!
-//! After kubeadm has changed their `DaemonSet`, Kubernetes replaces these pods one by one. So the
-//! wait would be too long in a large cluster.
+//! After kubeadm changes the kube-proxy `DaemonSet`, Kubernetes replaces the pods one by one. In a
+//! large cluster, the wait would be too long.
 
 /// Liftlock waits for the new kube-proxy pods only if the cluster has at most this many nodes. In a
 /// larger cluster, replacing all pods can take longer than the upgrade itself: kubelets of 1.20 can

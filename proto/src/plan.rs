@@ -35,7 +35,7 @@ named! {
         /// The lease is for running the plan's steps, not for undoing them.
         #[default]
         Raise = "raise",
-        /// Under this lease, the agent undoes the steps of the plan in reverse order.
+        /// The lease is for a rollback: the agent undoes the plan's steps in reverse order.
         RollBack = "roll-back",
     }
 }

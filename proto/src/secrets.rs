@@ -34,7 +34,7 @@ const JSON_WEB_TOKEN: &str = "eyJ";
 /// file.
 const QUOTES: &str = "TOML parse error at line ";
 
-/// Describes a configuration file for a bug report: its settings as JSON, without their secrets.
+/// Returns the settings of a configuration file as JSON, for a bug report. Secrets are masked.
 /// `text` is the content of the file, or `None` if the file does not exist.
 pub fn described(file: &str, text: Option<&str>) -> String {
     match text.map(toml::from_str::<Value>) {

@@ -25,7 +25,8 @@ struct Code {
     module: Utf8PathBuf,
     /// The declared submodules that have files of their own.
     declared: Vec<Utf8PathBuf>,
-    /// The paths that the code uses, relative to the crate root, such as `host/real/files/found`.
+    /// The Rust paths that the code refers to. Each starts at the crate root and is written with
+    /// slashes, such as `host/real/files/found`.
     used: BTreeSet<Utf8PathBuf>,
 }
 

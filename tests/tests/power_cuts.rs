@@ -367,7 +367,7 @@ fn backup_steps() -> [Step; 2] {
     [Step::EtcdSnapshot {}, Step::BackUpNode { role: Role::FirstControlPlane }]
 }
 
-/// Runs a step as the engine does: it checks the step, and runs it if it is not done.
+/// Runs a step unless its check shows that it is already done. The engine does the same.
 fn carry(host: &Host, step: &Step) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

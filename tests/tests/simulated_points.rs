@@ -56,8 +56,8 @@ fn node_replacement_survives_an_agent_crash_after_any_journal_write() {
 }
 
 // Invariant: WORKER-1
-/// The test repeats the upgrade many times and crashes the coordinator once in each run. In total,
-/// it crashes the coordinator before and after every commit to the store.
+/// Repeats the upgrade with one coordinator crash per run. Every commit to the store gets two runs:
+/// one with a crash before the commit, and one with a crash after it.
 #[test]
 fn max_unavailable_is_respected_after_any_coordinator_crash() {
     let pool = PoolTerms {

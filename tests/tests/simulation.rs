@@ -25,8 +25,8 @@ fn random_faults_break_no_invariant() {
 // Invariant: CRASH-1
 #[test]
 fn rollout_recovers_automatically_from_a_crash_at_any_point() {
-    // To save time, crash only at every 23rd point of the rollout. `cargo simulate --points` tests
-    // every point.
+    // To save time, test only every 23rd possible crash point. `cargo simulate --points` tests all
+    // of them.
     let report = every_point(23, JOBS, &authority().unwrap());
     if let Some((schedule, violation)) = &report.broken {
         panic!("{violation}\nwith {schedule}");

@@ -1,5 +1,6 @@
-//! Compares the stand-ins with transcripts of the real programs, recorded on a real cluster. Also
-//! compares the steps in the agent's tests with the steps that the coordinator plans.
+//! Compares the fake programs with transcripts of the real programs. The transcripts were recorded
+//! on a real cluster. Also checks that the agent's tests use the same steps that the coordinator
+//! plans.
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]

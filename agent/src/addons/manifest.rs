@@ -82,7 +82,8 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
             return Err(format!("{place}: {field} must be set to a non-empty string"));
         }
     }
-    // Check these values, because the agent uses them in API paths.
+    // Validate the object's API version, kind, namespace and name, because the agent uses them in
+    // API paths.
     let parts = [
         ("apiVersion", &name.api_version, 1),
         ("kind", &name.kind, 0),

@@ -23,9 +23,9 @@ const FIELDS: usize = 6;
 const LONGEST_FIELD: usize = 120;
 const LONGEST_MESSAGE: usize = 600;
 
-/// Returns the changes that would result from applying the add-on set of `version`, or the reason
-/// why the set cannot be applied. `digest` is the set's digest as recorded in the plan. This
-/// function only queries the API server and changes nothing.
+/// Previews the add-on set of `version`. Returns what applying the set would change, or why the set
+/// cannot be applied. `digest` is the set's digest in the plan. This function only queries the API
+/// server and changes nothing.
 pub async fn preview(
     host: &Host,
     addons: &Addons,

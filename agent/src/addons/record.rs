@@ -60,7 +60,7 @@ impl Record {
         })
     }
 
-    /// Writes the record to the cluster.
+    /// Writes this record of the applied add-ons to its `ConfigMap`.
     pub async fn write(&self, cx: &Context) -> HostResult<()> {
         let (name, resource) = (name(), Resource::config_maps());
         let json = serde_json::to_string(self)

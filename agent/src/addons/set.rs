@@ -43,7 +43,7 @@ pub struct Set {
 pub type Trusted = Result<Set, String>;
 
 impl Set {
-    /// Reads the add-on set from the folder with this name.
+    /// Reads the add-on manifests in the subfolder `name` of the add-on folder.
     pub async fn read(host: &Host, addons: &Addons, name: &str) -> HostResult<Trusted> {
         let folder = directory(host, addons).join(name);
         if let Some(why) = distrust(host.trees.as_ref(), &host.layout, &folder).await? {

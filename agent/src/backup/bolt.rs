@@ -20,7 +20,8 @@ const VERSION: u32 = 2;
 /// pages (4).
 const PAGE_HEADER: usize = 16;
 const ELEMENT: usize = 16;
-/// The total size, in bytes, of the fields that precede the checksum in a meta page.
+/// The offset of the checksum in a bbolt meta page, in bytes, counted from the end of the page
+/// header.
 const META: usize = 56;
 /// The size of a bucket's header: root page (8 bytes) and sequence (8).
 const BUCKET_HEADER: usize = 16;
@@ -39,7 +40,7 @@ const LONGEST: u64 = 1 << 30;
 pub struct Contents {
     /// The revision of the last change in the database.
     pub revision: u64,
-    /// The number of keys that exist after the last change.
+    /// The number of keys in the database at its latest revision.
     pub keys: u64,
 }
 
@@ -123,7 +124,7 @@ impl Store {
     }
 }
 
-/// The root of a bucket's tree.
+/// The root of a bucket's B+ tree in etcd's database.
 #[derive(Debug, Clone)]
 enum Bucket {
     Page(u64),

@@ -178,8 +178,8 @@ impl Folder {
         Ok(json)
     }
 
-    /// Marks the backup folder as closed after a rollback. The folder is kept, but later leases of
-    /// this plan make a new backup.
+    /// After a rollback, marks this backup as closed, so that it is not reused. The folder is kept.
+    /// If the node is upgraded again under the same plan, the agent makes a new backup.
     pub async fn close(&self, cx: &Context) -> HostResult<()> {
         if cx.host.files.exists(&self.path).await? {
             let closed = self.path.join(CLOSED);

@@ -1,6 +1,6 @@
-//! Chooses old backups and removes them. This happens only while the node has no lease: after a
-//! successful rollout, or if an operator runs `liftlock backups prune`. The coordinator refuses the
-//! operator's request while a rollback could need the backups.
+//! Chooses old backups and removes them. This happens after a successful rollout, or when an
+//! operator runs `liftlock backups prune`. It never happens while the node has a lease. The
+//! coordinator refuses `liftlock backups prune` as long as a rollback could need the backups.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::retention::{Retention, Size};

@@ -19,8 +19,8 @@ pub const FACTS: &str = "etcd-snapshot.json";
 pub struct SnapshotFacts {
     /// The snapshot's size in bytes, including the digest at its end.
     pub size: u64,
-    /// The snapshot's SHA-256, in lower-case hexadecimal. The digest at the end of the snapshot is
-    /// not part of the hashed data.
+    /// The snapshot's SHA-256, in lower-case hexadecimal. It covers the whole file except the
+    /// checksum at the end.
     pub sha256: String,
     /// The revision of the last change in the snapshot.
     pub revision: u64,

@@ -1,4 +1,4 @@
-//! The agent's own files on the file system of this machine.
+//! Stores the agent's own files on the local file system.
 
 #![expect(
     clippy::disallowed_methods,

@@ -8,7 +8,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 
 use crate::disk::{Appender, Disk};
 
-/// Files in memory. Clones share the files.
+/// An in-memory disk. All clones of this value share the same files.
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Mutex<State>>);
 

@@ -98,7 +98,7 @@ async fn machine(host: &Host, node: &NodeName) -> Vec<Check> {
     checks
 }
 
-/// Checks a systemd service. `None` if the machine does not have it.
+/// Checks a systemd service. Returns `None` if the machine has no such service.
 async fn service(host: &Host, service: &str, node: &NodeName) -> Option<Check> {
     match host.commands.read(&systemctl_show_service(service), ASKING).await {
         Ok(shown) => Check::of_service(service, &shown, &format!("on {node}")),

@@ -28,11 +28,11 @@ pub struct Difference {
     pub made: String,
 }
 
-/// Returns the reason why the manifests cannot be compared with those that kubeadm would write.
-/// Returns `None` if a comparison is possible.
+/// Returns why the node's manifests cannot be checked for edits, or `None` if they can.
 ///
-/// kubeadm must have the same minor version as the running API server. Otherwise it would write
-/// different manifests, and these differences would look like an operator's edits.
+/// The check compares them with the manifests that kubeadm would write. So kubeadm must have the
+/// same minor version as the running API server. Otherwise, differences between the versions would
+/// look like an operator's edits.
 pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
     (kubeadm.minor != running.minor).then(|| {
         format!(
@@ -120,7 +120,8 @@ mod tests {
         assert_eq!(made.trim_end(), written.trim_end(), "without the flag the manifest is the original one");
     }
 
-    /// kubeadm must have the same minor version as the running API server.
+    /// The manifests can be compared only if kubeadm has the same minor version as the running API
+    /// server.
     #[test]
     fn manifests_are_not_compared_if_kubeadm_and_the_api_server_differ_in_minor_version() {
         let [older, newer] = ["v1.30.4", "v1.31.2"].map(|version| version.parse().unwrap());

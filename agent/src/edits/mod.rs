@@ -61,14 +61,14 @@ pub struct Edits {
     pub patches: Vec<Patch>,
 }
 
-/// An operator's changes to one file, and the patches that keep these changes.
+/// An operator's edits to one file, and the kubeadm patches that preserve these edits.
 #[derive(Default)]
 struct Compared {
     edits: Vec<Edit>,
     patches: Vec<Patch>,
 }
 
-/// A file in the folder for `--patches`.
+/// A patch file that kubeadm reads from its `--patches` folder.
 #[derive(Debug, PartialEq)]
 pub struct Patch {
     /// The name of the component to patch, such as `kube-apiserver` or `kubeletconfiguration`.
@@ -140,13 +140,14 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Finds an operator's changes to a file. `path` is one of [`REWRITTEN`], and `copy` is the
-    /// file's earlier content. `kubeadm` is the kubeadm version that is about to overwrite the
-    /// file.
+    /// Finds an operator's changes to the file at `path`, by comparing the file with its earlier
+    /// content, `copy`. `path` must be one of [`REWRITTEN`]. `kubeadm` is the version of kubeadm
+    /// that is about to overwrite the file.
     ///
-    /// The result includes patches that preserve the changes. [`late_patches`] returns the file
-    /// names of these patches. The result is `None` if the file at `path` is missing or damaged,
-    /// for example after a power cut.
+    /// The result includes patches that preserve the changes. [`late_patches`] returns their file
+    /// names.
+    ///
+    /// Returns `None` if the file is missing or damaged, for example after a power cut.
     pub async fn since(
         host: &Host,
         kubeadm: KubernetesVersion,

@@ -95,7 +95,7 @@ fn own_container(component: &str, manifest: &mut Value) -> Own {
     }
 }
 
-/// The flags in a command. The values of each flag are in their original order.
+/// Maps each flag in a command to its values. If a flag is repeated, its values keep their order.
 fn flags(command: &[String]) -> BTreeMap<String, Vec<String>> {
     let mut flags = BTreeMap::<_, Vec<_>>::new();
     for word in command.iter().filter(|word| word.starts_with("--")) {

@@ -62,7 +62,7 @@ pub struct Context {
     pub node: NodeName,
     /// The plan that the lease belongs to.
     pub plan: PlanId,
-    /// The step's name, for reports and unit names.
+    /// The step's name. It appears in reports and in the names of systemd units.
     pub step: &'static str,
     /// The lease under which the step runs.
     pub lease: Arc<Lease>,
@@ -81,9 +81,10 @@ impl Context {
     }
 
     /// The name of the transient systemd unit in which this step runs a command. `what` is a short
-    /// name for the command. The unit's name is the same after a restart of the agent, and under a
-    /// later lease of the same plan. So the agent can find a command that still runs, and does not
-    /// start it twice.
+    /// name for the command.
+    ///
+    /// The unit name stays the same across agent restarts and across the leases of one plan. The
+    /// agent can therefore find a command that is still running, instead of starting it twice.
     pub fn unit(&self, what: &str) -> String {
         format!("liftlock-{}-{}-{what}", self.plan, self.step)
     }
@@ -132,7 +133,7 @@ pub struct PrepareContext {
     pub node: NodeName,
     /// The plan for which this node is being prepared.
     pub plan: PlanId,
-    /// The step's name, for reports and unit names.
+    /// The step's name. It appears in reports and in the names of systemd units.
     pub step: &'static str,
     /// Receives the step's output, and how long its commands and waits took.
     pub reporter: Arc<dyn Reporter>,

@@ -188,7 +188,7 @@ pub struct Journal {
 pub(crate) struct Reading {
     pub(crate) header: Header,
     pub(crate) state: State,
-    /// How many bytes of the file are complete records.
+    /// The total size of the complete records in the file, in bytes.
     length: usize,
 }
 

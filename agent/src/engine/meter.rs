@@ -51,7 +51,8 @@ impl Meter {
         self.busy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long child processes, waits and the etcd snapshot have taken so far during this lease.
+    /// The time that this lease has spent so far on child processes, on waiting, and on the etcd
+    /// snapshot.
     pub(crate) fn spent(&self) -> Spent {
         let busy = self.busy();
         let ms = |on| busy.get(&on).map_or(0, Moments::ms);

@@ -180,8 +180,8 @@ impl Journals {
     }
 
     fn create(&self, mut lease: Header, entries: &[Entry]) -> Result<Journal, JournalError> {
-        // An older lease of this plan may have left the node half changed. The new lease therefore
-        // inherits the node's original state, which the older lease captured.
+        // An older lease of this plan may have left the node half changed. So the new lease reuses
+        // the record of the node's original state from that older lease.
         let earlier = entries.iter().filter(|entry| entry.plan == lease.plan && entry.token < lease.token);
         let newest = earlier.max_by_key(|entry| entry.token).map(|entry| self.read(entry)).transpose()?;
         if lease.purpose == Purpose::RollBack && newest.as_ref().is_none_or(lacks_first_lease) {
@@ -358,7 +358,7 @@ mod tests {
 
     // Invariant: BACK-2
     #[test]
-    fn rollback_without_a_journal_is_refused() {
+    fn rollback_is_refused_if_the_node_has_no_journal_of_the_upgrade() {
         let disk = MemoryDisk::default();
         let back = |token| Header { purpose: Purpose::RollBack, ..header(token) };
         assert!(matches!(journals(&disk).begin(back(8)), Err(JournalError::NothingKnown { .. })));

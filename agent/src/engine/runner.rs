@@ -107,7 +107,7 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// An engine that continues where the journal ends.
+    /// Creates an engine that resumes the lease after the journal's last record.
     pub(crate) fn new(journal: Box<Journal>, gear: Gear) -> Self {
         let clock = &gear.host.clock;
         let before = clock.unix_ms().saturating_sub(journal.header().granted_at_ms);

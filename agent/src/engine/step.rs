@@ -22,8 +22,8 @@ pub enum Observed {
     Done,
 }
 
-/// The state that a step captured before it ran. It is enough to undo the step. The engine writes
-/// this state to the journal before the step runs.
+/// The data that is needed to undo a step. Before the step runs, it captures this data, and the
+/// engine writes the data to the journal.
 pub type PreState = serde_json::Value;
 
 /// How the engine retries a step.
@@ -73,12 +73,11 @@ pub enum StepFailure {
     /// The drain timed out because a `PodDisruptionBudget` blocked it.
     #[error(transparent)]
     Blocked(HostError),
-    /// The step ran, but did not complete: the check after the run shows that work is missing, or
-    /// the step was interrupted too many times.
+    /// The step ran but is incomplete. Either its final check failed, or the step was interrupted
+    /// too many times.
     #[error("{0}")]
     Unproven(String),
-    /// The step's saved state cannot be parsed. The step saved this state before it changed the
-    /// node.
+    /// The data that the step saved for a rollback cannot be parsed.
     #[error("cannot parse the data that this step saved for a rollback: {0}")]
     PreState(#[from] serde_json::Error),
 }
@@ -91,20 +90,19 @@ impl From<LeaseLost> for StepFailure {
 
 /// One step of a node's upgrade.
 ///
-/// The engine first calls `check`. If the step is complete already, the engine notes this in the
-/// journal and does not run the step. Otherwise the engine calls `capture`, writes the journal,
-/// calls `run`, calls `check` again, and writes the result to the journal.
+/// The engine first calls `check`. If the step is already complete, the engine notes this in the
+/// journal and skips the step. Otherwise the engine calls `capture`, writes the journal, calls
+/// `run`, calls `check` again, and writes the result to the journal.
 ///
-/// After a crash the engine always starts with `check`, and `run` gets the state that the first
-/// attempt captured. The engine may then call any method again, so a repeated call must lead to the
-/// same state as a single call.
+/// Every method must be idempotent, because the engine may call it again after a crash. The engine
+/// then starts with `check`, and passes `run` the state that the first attempt captured.
 #[async_trait]
 pub trait StepRunner: Send + Sync {
     /// Examines the machine to find out whether the step is done, partly done or not done. The
     /// engine calls this after every crash, so it must be cheap and change nothing.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure>;
-    /// Captures what `undo` needs. Changes nothing. Most steps capture nothing, because the node's
-    /// backup contains everything that they change.
+    /// Records the state that `undo` will need, without changing the node. Most steps record
+    /// nothing, because `undo` can restore everything from the node's backup.
     async fn capture(&self, _: &Context) -> Result<PreState, StepFailure> {
         Ok(PreState::Null)
     }

@@ -154,7 +154,8 @@ pub enum StepState {
 pub struct Runs {
     /// How many times the step was started.
     pub started: u32,
-    /// The number of runs that failed. A run that neither failed nor succeeded was interrupted.
+    /// How many times the step failed. An interrupted run counts neither as a failure nor as a
+    /// success.
     pub failed: u32,
 }
 

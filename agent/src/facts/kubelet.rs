@@ -48,7 +48,7 @@ struct Flag {
 async fn read(host: &Host) -> HostResult<KubeletFacts> {
     let mut flags = Vec::new();
     for file in flag_files(host).await? {
-        // Missing files are ignored. The kubelet's own unit ignores them too.
+        // Ignore a missing file, as the kubelet's systemd unit does.
         let Some(text) = host.files.read(&host.layout.at(file.as_str())).await? else {
             continue;
         };

@@ -35,8 +35,8 @@ pub const VANISHING: [(&str, &[&str]); 11] = [
     ),
 ];
 
-/// Checks which Kubernetes kinds still have objects in the cluster. Checks only the kinds that a
-/// Kubernetes release removes ([`VANISHING`]).
+/// Checks whether the cluster still has objects of the kinds that Kubernetes releases remove.
+/// [`VANISHING`] lists these kinds.
 pub(crate) async fn stored(host: &Host) -> StoredFacts {
     let kinds = count(host).await;
     told(kinds.map(|kinds| StoredFacts { unread: String::new(), kinds }), |facts| &mut facts.unread)

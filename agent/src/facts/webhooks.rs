@@ -16,8 +16,8 @@ const CONFIGURATIONS: [&str; 2] = [
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
 ];
 
-/// Finds the webhooks that run on only one node and block new pods while they are down. Returns
-/// each webhook with the name of its node.
+/// Finds admission webhooks that are a single point of failure: they run on only one node, and they
+/// block new pods while they are down. Returns each webhook with the name of its node.
 pub(super) async fn lone(host: &Host) -> HostResult<Vec<LoneWebhook>> {
     let mut lone = Vec::new();
     for path in CONFIGURATIONS {

@@ -35,8 +35,8 @@ pub enum HostError {
         /// The last lines that the command printed; empty if it printed nothing.
         output: String,
     },
-    /// A signal ended a command, for example because somebody ran `kill` or the kernel was out of
-    /// memory.
+    /// A command was killed by a signal, for example because somebody ran `kill` or the kernel was
+    /// out of memory.
     #[error("`{}` was killed by {signal}{}", argv.join(" "), last_output(output))]
     CommandKilled {
         /// The program and its arguments.

@@ -181,9 +181,9 @@ pub trait Files: Send + Sync {
     /// The total size of the regular files below a path, in bytes. Does not cross mount points or
     /// follow links.
     async fn size_of_tree(&self, path: &Utf8Path) -> HostResult<u64>;
-    /// Syncs a file, or a folder with everything in it. Call this after a program that does not
-    /// sync its own writes. Does nothing if the path does not exist. Follows no link and crosses no
-    /// mount.
+    /// Syncs a file, or a folder with everything in it. Call this after running a program that does
+    /// not sync its own writes. Does nothing if the path does not exist. Does not follow links or
+    /// cross mount points.
     async fn make_durable(&self, path: &Utf8Path) -> HostResult<()>;
     /// Replaces a whole file atomically. Writes a temporary file, syncs it, renames it, and syncs
     /// the folder.
@@ -303,11 +303,12 @@ pub struct CopiedFile {
 pub trait Commands: Send + Sync {
     /// Runs a short command that changes nothing, and returns its standard output.
     async fn read(&self, argv: &Argv, limit: Duration) -> HostResult<String>;
-    /// Runs a command that changes the node, and waits until the command exits. The command runs as
-    /// a transient systemd unit with the name `unit`. After a restart of the agent, a unit with
-    /// that name may still be running. In that case, waits for that unit and does not start another
-    /// one. Each line of output is passed to `lines` as soon as the command prints it. A command
-    /// that exceeds a limit in `bounds` is stopped, and the error says so.
+    /// Runs a command that changes the node, and waits until it exits. The command runs as the
+    /// transient systemd unit `unit`. If that unit is still running from before an agent restart,
+    /// waits for it instead of starting the command again.
+    ///
+    /// Each line of output is passed to `lines` immediately. If the command exceeds a limit in
+    /// `bounds`, it is stopped, and the error says so.
     async fn run(
         &self,
         permit: &Permit,
@@ -422,7 +423,7 @@ pub trait Packages: Send + Sync {
     /// Updates the package lists, but only for the package sources that these files define.
     async fn refresh_from(&self, permit: &Permit, files: &[Utf8PathBuf], lines: &dyn Lines)
     -> HostResult<()>;
-    /// The packages that are on hold.
+    /// The packages that the package manager holds at their current version.
     async fn held(&self) -> HostResult<Vec<String>>;
     /// Updates all package lists.
     async fn refresh(&self, lines: &dyn Lines) -> HostResult<()>;
@@ -544,8 +545,8 @@ pub trait Kube: Send + Sync {
     /// after the node was uncordoned (pkg/controller/nodelifecycle, `doNoScheduleTaintingPass`).
     /// Until the taint is removed, no pod is scheduled on the node.
     async fn wait_until_open(&self, limit: Duration) -> HostResult<bool>;
-    /// The Deployment of the cluster's DNS, which has kubeadm's label `k8s-app: kube-dns`; `None`
-    /// if it does not exist. Needs admin.conf.
+    /// The replica counts of the cluster's DNS Deployment; `None` if there is no such Deployment.
+    /// kubeadm gives this Deployment the label `k8s-app: kube-dns`. Needs admin.conf.
     async fn cluster_dns(&self) -> HostResult<Option<Replicas>>;
     /// Waits until this node's own API server answers /readyz with "ok" and reports that it runs
     /// `version`. Connects to the server directly, not through the load balancer.
@@ -662,8 +663,8 @@ pub struct NodeState {
     pub ready: bool,
     /// The field `spec.unschedulable`, which a cordon sets.
     pub unschedulable: bool,
-    /// The value of the annotation [`CORDONED_BY`]: the plan under which Liftlock cordoned the
-    /// node. `None` if the node is not cordoned, or somebody else cordoned it.
+    /// The plan that was running when Liftlock cordoned the node, read from the annotation
+    /// [`CORDONED_BY`]. `None` if the node is not cordoned, or if somebody else cordoned it.
     pub cordoned_by: Option<String>,
     /// Whether the Node has a `NoSchedule` or `NoExecute` taint. The taint that marks a cordoned
     /// Node does not count.
@@ -799,7 +800,7 @@ pub struct EtcdStatus {
     pub version: String,
     /// The size of the member's database in bytes.
     pub db_size: u64,
-    /// The leader's id; 0 if the member sees none.
+    /// The id of etcd's leader; 0 if this etcd member sees no leader.
     pub leader: u64,
     /// Errors that the member reports about itself.
     pub errors: Vec<String>,

@@ -84,13 +84,13 @@ pub enum Applied {
     },
 }
 
-/// Objects of any kind in the Kubernetes API. Uses admin.conf.
+/// Access to Kubernetes objects of any kind, with the credentials in admin.conf.
 #[async_trait]
 pub trait Objects: Send + Sync {
     /// Finds the API path for objects of this kind. `None` if the API server does not know the
     /// kind.
     async fn resource(&self, api_version: &str, kind: &str) -> HostResult<Option<Resource>>;
-    /// An object; `None` if it does not exist.
+    /// Reads one object from the API server. Returns `None` if the object does not exist.
     async fn object(&self, resource: &Resource, name: &ObjectName) -> HostResult<Option<Value>>;
     /// All objects at this API path. The path may contain a label selector. The result is empty if
     /// the API server does not serve this kind of object.

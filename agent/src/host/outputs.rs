@@ -42,8 +42,8 @@ pub struct Record {
     pub plan: PlanId,
     /// The step's name.
     pub step: String,
-    /// The position of this command among the commands that the step ran for this plan, counted
-    /// from 1.
+    /// The command's sequence number, starting at 1. Commands are numbered separately for each step
+    /// of each plan.
     pub number: u32,
     /// How many times the step has started this command, including this run.
     pub attempt: u32,
@@ -160,8 +160,7 @@ pub async fn page(
     };
     let after = |line_end: Option<usize>| line_end.map_or(0, |end| end + 1);
     let end = after(bytes.iter().rposition(|byte| *byte == b'\n'));
-    // If the read skipped ahead to the last bytes of the output, it may have started in the middle
-    // of a line. So leave out the first line.
+    // If the beginning of the output was skipped, the first line may be incomplete. Leave it out.
     let begin = if start > offset { after(bytes.iter().position(|byte| *byte == b'\n')) } else { 0 };
     let text = String::from_utf8_lossy(bytes.get(begin..end).unwrap_or_default()).into_owned();
     let next = start.saturating_add(u64::try_from(end).unwrap_or_default());

@@ -24,7 +24,8 @@ pub trait Trees: Send + Sync {
     /// a file's content if its metadata have not changed since the earlier scan
     /// ([`Survey::known`]).
     async fn survey(&self, survey: Survey) -> HostResult<Tree>;
-    /// Sends a regular file to `sink` in chunks. False if the file does not exist.
+    /// Sends the content of a regular file to `sink` in chunks. Returns false if the file does not
+    /// exist.
     async fn read(&self, place: &Place, sink: &mut dyn ChunkSink) -> HostResult<bool>;
     /// Restores an entry with its owner, mode, times and extended attributes. The entry is put in
     /// place atomically by a rename, and survives a crash. For a folder, only the metadata are
@@ -144,7 +145,8 @@ pub struct Tree {
     pub mount: Option<Mount>,
     /// The entry for the scanned folder itself. `None` if this folder does not exist.
     pub root: Option<Entry>,
-    /// The content of each folder, by its path relative to the root. The root's own path is empty.
+    /// The entries of each folder. The key is the folder's path, relative to the root. The key of
+    /// the root itself is the empty path.
     pub folders: BTreeMap<Name, Arc<Listing>>,
 }
 
@@ -162,8 +164,8 @@ pub struct Mount {
     pub kind: String,
     /// The mounted device: `/dev/sda1`.
     pub source: String,
-    /// The folder of the file system that is mounted here. Usually this is the file system's root
-    /// folder, `/`.
+    /// Which folder of the mounted file system appears at this mount point. Usually `/`, which
+    /// means the whole file system.
     pub root: String,
 }
 

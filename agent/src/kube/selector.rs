@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selector_supports_match_labels_and_every_operator() {
+    fn label_selector_supports_exact_matches_and_all_expression_operators() {
         let labels: Labels =
             [("app", "shop"), ("tier", "web")].map(|(k, v)| (k.to_owned(), v.to_owned())).into();
         let selects = |selector: serde_json::Value| {

@@ -79,7 +79,7 @@ impl StaticPod {
         value
     }
 
-    /// The value of a flag that kubeadm always writes.
+    /// Returns the value of `flag`. kubeadm always writes this flag, so a missing flag is an error.
     pub fn required(&self, flag: &str) -> Result<&str, HostError> {
         self.flag(flag).ok_or_else(|| HostError::Malformed {
             what: path(&self.name),

@@ -14,7 +14,7 @@ use crate::host::testing::{NodeFolder, permit, recorded};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// The time limit for tests in which a wait is expected to time out.
+/// A short time limit, for tests that expect a timeout.
 const SHORT: Duration = Duration::from_millis(300);
 
 /// The status and body of an answer.
@@ -178,7 +178,7 @@ async fn evict(answers: impl IntoIterator<Item = Answer>) -> (HostResult<Evictio
 }
 
 #[tokio::test]
-async fn pod_list_of_the_kubelet_is_read_through_the_api_server() {
+async fn agent_asks_the_kubelet_for_its_pods_through_the_api_server() {
     let pod = json!({
         "metadata": {
             "name": "etcd-w1", "namespace": "kube-system", "uid": "0b5f",
@@ -276,7 +276,7 @@ async fn pod_that_was_deleted_or_replaced_counts_as_evicted() {
 
 /// The delete request names the pod's uid, so it cannot delete a new pod that has the same name.
 #[tokio::test]
-async fn pod_deletion_has_the_uid_as_a_precondition() {
+async fn request_to_delete_a_pod_includes_the_pods_uid_as_a_precondition() {
     for (grace, seconds) in [(None, Value::Null), (Some(Duration::ZERO), json!(0))] {
         let server = Server::start([refusal(409, "the UID in the precondition does not match")]).await;
         server.kube().delete_pod(&permit(), &app(), grace).await.unwrap();
@@ -610,9 +610,9 @@ fn bound_pod(name: &str, changes: &Value) -> Value {
     pod
 }
 
-/// Returns the pod groups that the Kubernetes client builds from `pods`. A test server returns one
-/// pod per page. It also returns the node w1, and a disruption budget (policy/v1) that covers all
-/// pods.
+/// Returns the pod groups that the Kubernetes client builds from `pods`. The client reads the pods
+/// from a test server, one pod per page. The server also has the node w1 and a disruption budget
+/// (policy/v1) that covers all pods.
 async fn groups(pods: &[Value]) -> Vec<liftlock_proto::v1::PodGroup> {
     let node = json!({"metadata": {"name": "w1"}, "status": {"allocatable": {"cpu": "4"}}});
     let last = pods.len() - 1;
@@ -676,7 +676,7 @@ async fn pods_that_a_drain_moves_are_grouped_by_workload() {
 }
 
 #[tokio::test]
-async fn disruption_budget_is_reported_with_its_rule_and_status() {
+async fn agent_reports_the_limit_and_the_status_of_each_disruption_budget() {
     let rules = [
         (json!({"minAvailable": "60%"}), "minAvailable: 60%"),
         (json!({"maxUnavailable": 0}), "maxUnavailable: 0"),

@@ -64,10 +64,11 @@ impl Workload {
         self.status.observed_generation >= self.metadata.generation
     }
 
-    /// If the workload has too few ready pods, returns its kind and name, and the numbers of wanted
-    /// and ready pods. A pod counts as ready only if it was created from the current pod template,
-    /// unless the update strategy is `OnDelete`. Always returns `None` for the cluster's DNS, which
-    /// is checked separately.
+    /// Checks whether the workload has too few ready pods. If so, returns its kind and name, and
+    /// the numbers of desired and ready pods.
+    ///
+    /// Pods from an outdated pod template do not count as ready, except with the update strategy
+    /// `OnDelete`. The cluster's DNS is checked separately, so the result for it is always `None`.
     pub(super) fn unready(self, kind: &str) -> Option<(String, Replicas)> {
         let pods = Replicas {
             wanted: self.spec.replicas + self.status.desired_number_scheduled,
@@ -84,7 +85,7 @@ impl Workload {
     fn ready(&self) -> u32 {
         let status = &self.status;
         let ready = status.ready_replicas + status.number_ready;
-        // With `OnDelete` a pod keeps its template until it is deleted.
+        // With the update strategy `OnDelete`, a pod is updated only when someone deletes it.
         if self.spec.update_strategy.r#type == "OnDelete" {
             return ready;
         }

@@ -183,8 +183,8 @@ impl Manager for Apt {
     async fn downloaded(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         let argv = self.looking_for(version, argv::apt_print_uris(name, version)).await?;
         let package = output::package_file(&self.machine.ask(&argv).await?)?;
-        // apt does not copy a package from a `file:` repository. It downloads all other packages
-        // into its archive folder.
+        // apt downloads a package into its archive folder. The exception is a package in a `file:`
+        // repository, which stays where it is.
         let archives = self.machine.layout.at("/var/cache/apt/archives");
         let path = package.local.unwrap_or_else(|| archives.join(&package.name));
         let malformed = |why: String| HostError::Malformed { what: format!("the package {path}"), why };

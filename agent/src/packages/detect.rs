@@ -92,9 +92,9 @@ impl NodePackages {
             Some(manager) => *manager,
             None => match self.detected().await? {
                 Some(manager) => *self.manager.get_or_init(|| manager),
-                // Detection failed, because some or all of the Kubernetes programs are not
-                // installed. Use the default package manager, which reports the details of this
-                // problem.
+                // The package manager could not be detected, because at least one Kubernetes
+                // program is not installed. Use the default package manager, which will report the
+                // details.
                 None => PackageManager::default(),
             },
         };
@@ -129,9 +129,9 @@ impl NodePackages {
     }
 }
 
-/// The package manager of a machine with rpm packages: zypper, if it is installed and has
-/// repositories, or else dnf. Some Red Hat machines have zypper installed but no repositories for
-/// it.
+/// Chooses the package manager for a machine with rpm packages. Returns zypper if it is installed
+/// and has repositories, and dnf otherwise. On some Red Hat machines, zypper is installed but has
+/// no repositories.
 pub(super) async fn rpm_installer(files: &dyn Files, layout: &Layout) -> HostResult<&'static Installer> {
     let by_zypper = files.exists(&layout.at("/usr/bin/zypper")).await?
         && !files.list(&layout.at(ZYPPER.repositories)).await?.is_empty();

@@ -274,8 +274,8 @@ impl Directory {
     }
 
     /// Copies a file from the package folder to the agent's state folder, and checks that the
-    /// copy's SHA-256 equals `expected`. An earlier copy is never reused, because somebody may have
-    /// changed that copy. It is overwritten instead.
+    /// copy's SHA-256 equals `expected`. Always overwrites an existing copy, because somebody may
+    /// have changed it.
     async fn take(&self, file: &str, expected: &str) -> HostResult<Utf8PathBuf> {
         let (path, copy) = (self.path.join(file), self.taken().join(file));
         let refused = |why: String| HostError::Malformed { what: format!("the file {path}"), why };
@@ -400,7 +400,7 @@ mod tests {
         Directory::new(host.layout, host.files, host.trees, folder.into(), format)
     }
 
-    /// A node with a folder of packages for apt.
+    /// Creates a node whose package folder contains `.deb` files.
     fn with_packages() -> (Twin, Directory) {
         let twin = twin();
         let mut list = String::new();

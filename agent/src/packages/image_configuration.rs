@@ -102,7 +102,8 @@ mod tests {
         assert_eq!(given(configuration), expected);
     }
 
-    /// For an external etcd, `kubeadm config images list` gets the endpoints but no certificates.
+    /// If etcd is external, Liftlock passes etcd's endpoints to `kubeadm config images list`, but
+    /// not etcd's certificates.
     #[test]
     fn image_configuration_omits_the_certificates_of_an_external_etcd() {
         let configuration = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\nkubernetesVersion: v1.32.1\n\

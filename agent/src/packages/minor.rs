@@ -133,8 +133,8 @@ fn switches_off(line: &str) -> bool {
         && ["0", "no", "false", "off", "without", "disable"].contains(&value.as_str())
 }
 
-/// Finds the minor version in the URL of a per-minor repository. Returns the position and the value
-/// of the number after `v1.`.
+/// Finds the minor version (the number after `v1.`) in the URL of a per-minor repository. Returns
+/// its position in the URL and its value.
 fn in_url(word: &str) -> Option<(Range<usize>, u16)> {
     let (scheme, rest) = word.trim_end_matches(separates).split_once("://")?;
     let (authority, path) = rest.split_once('/')?;

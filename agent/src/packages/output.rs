@@ -84,7 +84,7 @@ pub(super) fn older_of_two(text: &str) -> Vec<String> {
     older
 }
 
-/// The Kubernetes versions that are offered for every one of the packages, oldest first.
+/// The Kubernetes versions for which all of `packages` are available, oldest first.
 pub(super) fn offered_by_all(rows: &[(String, String)], packages: &[&str]) -> Vec<KubernetesVersion> {
     in_all(rows.iter().filter_map(|(name, version)| Some((name.as_str(), upstream(version)?))), packages)
 }
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn real_version_output_of_kubeadm_and_kubelet_is_parsed() {
+    fn versions_are_parsed_from_the_real_output_of_kubeadm_and_kubelet() {
         let kubeadm = binary_version("kubeadm", recorded!("kubeadm/version-short"));
         let kubelet = binary_version("kubelet", recorded!("kubelet/version"));
         assert_eq!((kubeadm.unwrap(), kubelet.unwrap()), (version("v1.19.7"), version("v1.19.7")));

@@ -68,8 +68,8 @@ pub const DEFAULTS: [(&str, Class); 27] = [
 ];
 
 impl Class {
-    /// Whether the agent compares the content of a path in this class with its earlier content.
-    /// This is true for the classes `sealed` and `managed`.
+    /// Whether the agent checks paths of this class for changed content. True for the classes
+    /// `sealed` and `managed`.
     pub fn is_compared(self) -> bool {
         matches!(self, Self::Sealed | Self::Managed)
     }

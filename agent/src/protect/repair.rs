@@ -1,11 +1,11 @@
-//! Restores changed files of the protection class `sealed`. The changed versions are saved in the
-//! backup folder, so that an intended change is not lost.
+//! Restores changed files of the protection class `sealed`.
 //!
-//! The agent restores only files that the upgrade could have written. If any other file has
-//! changed, somebody else changed it. Restoring that file would destroy their work.
+//! The agent restores only files that the upgrade could have written. Changes to other files are
+//! somebody else's work, and a restore would destroy them.
 //!
-//! A restored file may still have been changed on purpose, by a person or a network add-on. So the
-//! rollout's status lists every restored file and the location of its changed version.
+//! Even so, a person or a network add-on may have changed a restored file on purpose. So the agent
+//! saves the changed version in the backup folder. The rollout's status lists every restored file
+//! and the location of its changed version.
 
 use std::collections::BTreeSet;
 

@@ -65,8 +65,8 @@ impl Rules {
         Self::load_from(host.files.as_ref(), &host.layout).await
     }
 
-    /// Reads the current rules for the protected paths of this node, for callers without a
-    /// [`Host`].
+    /// Reads the current rules for this node's protected paths. Use this function if you do not
+    /// have a [`Host`].
     pub async fn load_from(node: &dyn Files, layout: &Layout) -> HostResult<Self> {
         let mut files = Vec::new();
         let folder = layout.at(FOLDER);

@@ -1,13 +1,13 @@
-//! Restores the files that were saved before a node's operating system was replaced. This is called
-//! an import.
+//! An import restores the files that were saved before a node's operating system was replaced.
 //!
-//! The files were saved under a lease. If the current system has already seen that lease or a newer
-//! one, the system was not replaced, and the import changes nothing.
+//! The files were saved during a lease. If the current system has already seen that lease or a
+//! newer one, the system was not replaced. The import then changes nothing.
 //!
 //! The import writes the fencing token last. After an interruption the token is still missing, so
-//! the import starts again from the beginning. The kubelet's kubeconfig is written just before the
-//! token. The kubelet cannot start without its kubeconfig, so it cannot start etcd while etcd's
-//! data is incomplete.
+//! the import starts again from the beginning.
+//!
+//! The kubelet's kubeconfig is written just before the token. The kubelet cannot start without this
+//! file. This keeps the kubelet from starting etcd with incomplete data.
 
 use std::mem::discriminant;
 
@@ -132,10 +132,11 @@ pub enum ImportError {
     },
 }
 
-/// Restores this node's newest complete set of saved files from the folder `store`.
+/// Restores this node's saved files from the folder `store`. Uses the newest complete set of files.
 ///
-/// Only a newly installed system needs these files. The files were saved under a lease. If this
-/// system already has a record of that lease or a later one, the function does nothing.
+/// Only a newly installed system needs these files. The agent saved them during a lease. If the
+/// system already has a record of that lease or of a later lease, it is not new, and the function
+/// does nothing.
 ///
 /// If `key_file` is given, the files must be encrypted and authenticated with that key.
 pub async fn import(

@@ -45,7 +45,7 @@ pub struct Index {
     /// The paths that must survive the replacement of the node's system. Each of them existed and
     /// was not empty when the export was made.
     pub kept: Vec<Utf8PathBuf>,
-    /// The position of each file's content in [`PACK`].
+    /// Where each file's content is stored in the export's data file ([`PACK`]).
     pub contents: BTreeMap<Hash, Slice>,
 }
 

@@ -10,8 +10,8 @@ use super::{index, key};
 use crate::host::idle::Idle;
 use crate::host::{Host, HostResult};
 
-/// One export: a folder with the data that a node saves before its operating system is replaced.
-/// The data may be incomplete. All exports are subfolders of the store folder.
+/// An export is a folder in which a node saves its data before its operating system is replaced. An
+/// export may be incomplete. All exports are subfolders of the folder in the setting `store`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Export {
     /// The node whose files were exported.

@@ -231,8 +231,8 @@ fn in_words(status: &Status) -> String {
     format!("{} ({:?})", status.message(), status.code())
 }
 
-/// Whether a retry may help. It may help if a registry is unavailable or the runtime restarts. It
-/// cannot help if the runtime does not support the call.
+/// Whether the call may succeed if it is retried. For example, true if a registry is unavailable or
+/// the runtime is restarting, and false if the runtime does not support the call.
 fn transient(status: &Status) -> bool {
     !matches!(status.code(), Code::Unimplemented | Code::InvalidArgument | Code::PermissionDenied)
 }

@@ -15,7 +15,7 @@ use tonic::{Response, transport::Server};
 use super::*;
 use crate::host::testing::{NodeFolder, permit};
 
-/// A runtime with a few containers. It accepts every pull except the pull of `refused:1`.
+/// A fake container runtime with a few containers. It can pull every image except `refused:1`.
 #[derive(Clone, Default)]
 struct Stub {
     /// The paths of the gRPC methods that the client called, in order.

@@ -278,8 +278,8 @@ async fn pin_cluster(place: &Workplace, lease: &Header, share: Option<&Share>) -
     if cluster.is_empty() { Ok(()) } else { write(place, PINNED_CA, &cluster) }
 }
 
-/// Returns the CA that a cluster must have for this machine to join it. The result is empty if the
-/// lease has no join step, or if no CA is pinned.
+/// Returns the hashes of the pinned CA. This machine may join only a cluster that has this CA. The
+/// result is empty if the lease has no join step, or if no CA is pinned.
 fn pinned(place: &Workplace, lease: &Header) -> Result<Vec<String>, Refused> {
     let joins = lease.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. }));
     Ok(if joins { read(place, PINNED_CA)?.unwrap_or_default() } else { Vec::new() })

@@ -333,8 +333,8 @@ impl Duties {
         self.place.tasks.start_blocking(Box::pin(tidying));
     }
 
-    /// Handles a lease from the coordinator: starts, continues or renews it. `known` is the agent's
-    /// earlier report about the files that kubeadm will overwrite.
+    /// Starts, continues or renews a lease that the coordinator has granted. The argument `known`
+    /// describes the files that kubeadm will overwrite, as the agent reported them earlier.
     pub(crate) fn grant(
         &mut self,
         lease: Box<Header>,
@@ -622,7 +622,7 @@ async fn engine(held: &mut Option<Held>) -> Result<Outcome, TaskFailed> {
     }
 }
 
-/// Collects what the engine needs for a lease.
+/// Gathers everything that the engine needs to run the steps of a lease.
 fn gear(
     place: &Workplace,
     plan: &PlanId,

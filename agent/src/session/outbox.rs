@@ -1,6 +1,6 @@
 //! The queue of messages for the coordinator. If the coordinator is slow or unavailable, the queue
-//! drops the oldest lines of command output. So this output never blocks a step, and never causes a
-//! report to be dropped.
+//! drops the oldest lines of command output. This way, command output never blocks a step, and
+//! never pushes a report out of the queue.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -44,7 +44,7 @@ const AT_ONCE: usize = 4;
 /// Liftlock's first release accepts at most 1 MiB per agent message.
 const LARGEST_DESCRIPTION: usize = 1000 * 1024;
 
-/// The tasks that are computing answers to operators' questions, each with the number of its
+/// The running tasks that answer operators' questions. Each task is paired with the number of its
 /// question.
 #[derive(Default)]
 pub(crate) struct Questions(Vec<(u64, Task<Result<ReplyKind, NoReply>>)>);
@@ -68,10 +68,11 @@ enum NoReply {
 pub(crate) type Idleness = Result<Idle, String>;
 
 impl Questions {
-    /// Starts to answer a question. An unknown question is refused with a reason.
+    /// Starts to answer a question from the coordinator. An unknown question is refused with a
+    /// reason.
     ///
-    /// Some questions change the node or the cluster. For these, this method first calls `idle` to
-    /// check that no lease is running.
+    /// Some questions ask the agent to change the node or the cluster. For these, this method first
+    /// calls `idle` to check that the node holds no lease.
     ///
     /// `lease` is the fencing token of the current lease, or 0 if there is none.
     pub(crate) fn ask(
@@ -126,8 +127,8 @@ fn outcome(reply: Result<ReplyKind, NoReply>) -> Outcome {
     }
 }
 
-/// Whether the agent may answer this kind of question only while no lease is running. This is the
-/// case if answering changes the node or the cluster.
+/// Whether answering this kind of question changes the node or the cluster. If so, the agent may
+/// answer only while the node holds no lease.
 fn needs_idleness(kind: &Kind) -> bool {
     matches!(
         kind,

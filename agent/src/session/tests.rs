@@ -43,10 +43,11 @@ const PATIENCE: Duration = Duration::from_mins(1);
 const PLAN: &str = "p-0123456789ab";
 const HOUR: u64 = 3600;
 
-/// A coordinator in memory. It passes each stream to the test.
+/// An in-memory fake of the coordinator. When the agent opens a stream, the fake passes it to the
+/// test.
 struct FakeTransport(mpsc::Sender<Stream>);
 
-/// One agent's stream. The test holds the coordinator's end.
+/// A stream between one agent and the test, which acts as the coordinator.
 struct Stream {
     said: mpsc::Receiver<AgentMessage>,
     tell: mpsc::Sender<Result<CoordinatorMessage, Status>>,
@@ -536,7 +537,7 @@ async fn agent_renews_its_lease_while_a_step_runs() {
 }
 
 #[tokio::test]
-async fn expired_lease_allows_no_changes_until_it_is_granted_again() {
+async fn agent_with_an_expired_lease_changes_nothing_until_it_gets_the_lease_again() {
     let (mut bench, agent, mut stream) = connected().await;
     let held = bench.hold().await;
     stream.tell(Told::Grant(grant(7, Duration::from_secs(2)))).await;
@@ -665,7 +666,7 @@ async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
 
 // Invariant: BACK-2
 #[tokio::test]
-async fn rollback_without_a_journal_succeeds_only_on_an_unchanged_node() {
+async fn node_without_a_journal_can_be_rolled_back_only_if_it_is_unchanged() {
     let (_bench, agent, mut stream) = connected().await;
     // The node has kubeadm v1.19.7. If the plan's target is v1.20.2, the plan cannot have installed
     // this kubeadm, so the node counts as unchanged. If the target is v1.19.7, the plan may have

@@ -1,5 +1,5 @@
-//! Waits for the cluster's controllers and its scheduler. They start evicted pods on other nodes
-//! and keep Services pointing at running pods.
+//! Waits until the cluster's controllers and its scheduler are working. They are needed to start
+//! evicted pods on other nodes, and to keep the endpoints of Services up to date.
 
 use std::time::Duration;
 
@@ -73,9 +73,9 @@ const FEW_NODES_WITHOUT_APPS: u32 = 3;
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Before it evicts the pods in `going`, a drain waits for the new kube-proxy pods. Returns the
-/// maximum number of nodes and the timeout for this wait. In a cluster with more nodes, the drain
-/// does not wait.
+/// A drain waits for the new kube-proxy pods before it evicts the pods in `going`, but only in a
+/// small cluster. Returns the maximum number of nodes in such a cluster, and the timeout of the
+/// wait.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };

@@ -181,8 +181,8 @@ impl StepRunner for KubeadmJoin {
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let command = self.command(cx);
         if !command.is_there(cx).await? {
-            // Remove any old `Mark`, the record that `kubeadm join` has succeeded. Such a mark can
-            // remain if the machine joined earlier and was then reset.
+            // A `Mark` records that `kubeadm join` has succeeded. Remove any old `Mark`, because
+            // the machine may have joined earlier and then been reset.
             Mark::remove(cx).await?;
             if has_traces(cx, self.role).await? {
                 kubeadm_reset::reset(cx, self.role).await?;

@@ -1,8 +1,8 @@
 //! The steps of a plan, one file per step.
 //!
-//! A step accesses the machine only through [`Host`](crate::host::Host). Its `check` reads the
-//! machine's state and never the journal. If the machine does not show whether a command succeeded,
-//! the step writes a [`mark`] after the command.
+//! A step accesses the machine only through [`Host`](crate::host::Host). A step's `check` method
+//! reads the machine's state, never the journal. Some commands leave no visible sign of their
+//! success. After such a command, the step writes a marker file ([`mark`]).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -172,8 +172,8 @@ impl Redeploy {
                 Some(_) if self.is_exported(cx, &replacement).await? => {}
                 _ => {
                     self.stop(cx).await?;
-                    // Files with the protection class `sealed` must never change. Restore them
-                    // first, so that the export contains their original content.
+                    // Files with the protection class `sealed` must keep their original content. If
+                    // any of them has changed, restore it before the export.
                     repair::restore(cx).await?;
                     let export = export::export(cx, &replacement).await?;
                     cx.reporter.line(

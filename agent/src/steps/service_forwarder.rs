@@ -16,23 +16,24 @@ use crate::engine::context::{Context, TimeSpent};
 use crate::host::{HostResult, RunningContainer};
 use crate::kubeadm_addons::KUBE_PROXY;
 
-/// How long the Service proxy (the cluster's replacement for kube-proxy) may take to reconnect
-/// after the API server has restarted.
+/// Some clusters use another Service proxy instead of kube-proxy. This is how long that proxy may
+/// take to reconnect after a restart of the API server.
 ///
-/// The limit is 15 s for the API server to start, plus 60 s for each of two attempts to reconnect.
-/// After a long outage of the API server, client-go waits up to 60 s between attempts
-/// (tools/cache/reflector.go). The first attempt tries to resume the old watch, which the restarted
-/// API server refuses as expired. The second attempt lists all objects again.
+/// The limit allows 15 s for the API server to start, and 60 s for each of two attempts to
+/// reconnect. After a long outage, client-go waits up to 60 s between attempts
+/// (tools/cache/reflector.go). The first attempt tries to resume the old watch, but the API server
+/// answers that the watch has expired. The second attempt lists all objects again.
 const RECONNECTS_WITHIN: Duration = Duration::from_secs(2 * 60 + 15);
 
 /// The static pods that must be running before the API server can answer. Both pods restart after
 /// an upgrade of the kubelet, and etcd may start later than the API server.
 const API: [&str; 2] = ["etcd", "kube-apiserver"];
 
-/// Waits until this node's API server has run for [`RECONNECTS_WITHIN`]. Some clusters use another
-/// program instead of kube-proxy, and that program needs this time to reconnect. Returns at once if
-/// this node is a worker, if the cluster uses kubeadm's kube-proxy, or if the cluster has only one
-/// node.
+/// Some clusters use another Service proxy instead of kube-proxy. This function gives that proxy
+/// time to reconnect: it waits until this node's API server has run for [`RECONNECTS_WITHIN`].
+///
+/// It returns at once on a worker, in a cluster with kubeadm's kube-proxy, and in a single-node
+/// cluster.
 pub(super) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
     loop {
         let left = time_left(cx).await?;

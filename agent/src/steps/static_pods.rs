@@ -24,9 +24,9 @@ const KUBERNETES: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kub
 /// The static pod of a local etcd.
 const ETCD: &str = "etcd";
 
-/// The name prefix of kubeadm's manifest backup folders in /etc/kubernetes/tmp. The rest of each
-/// name is the time of the backup. See `pathManager` in kubeadm 1.20; later versions use the same
-/// names.
+/// kubeadm backs up manifests in folders under /etc/kubernetes/tmp. Each folder's name is this
+/// prefix followed by the time of the backup. See `pathManager` in kubeadm 1.20; later versions use
+/// the same names.
 const KUBEADM_BACKUP: &str = "kubeadm-backup-manifests-";
 
 /// How long static pods may take to restart after a change of their manifests. kubeadm itself gives
@@ -36,8 +36,8 @@ pub(super) const LIMIT: Duration = Duration::from_mins(5);
 /// The short time limit for a check of static pods that should already be healthy.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
-/// How often the agent asks the container runtime about static pods. The runtime has no call that
-/// waits for a container.
+/// How often the agent polls the container runtime for static pods. The agent must poll, because
+/// the runtime's API offers no way to wait for a container.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// Whether a check of the static pods accepts an old container that still runs beside the new one.
@@ -161,7 +161,7 @@ pub(super) async fn etcd_is_local(cx: &Context, backup: Option<&Backup>) -> Host
     if let Some(backup) = backup {
         return Ok(backup.files(&path_of(ETCD)).next().is_some());
     }
-    // If no API server answers, return false: there is then no evidence that etcd is local.
+    // If no API server answers, it is unknown whether etcd is local. Return false in that case.
     let config_map = cx.host.kube.config_map("kubeadm-config").await.ok().flatten();
     Ok(config_map.is_some_and(|yaml| config_map_says_local_etcd(&yaml)))
 }
@@ -344,8 +344,8 @@ async fn wait(
     wait_until_none(cx, what, limit, || unlike_manifests(cx, expected, version, earlier)).await
 }
 
-/// Repeats a check of the static pods until it finds no problem. Logs the problems when they
-/// change. `what` completes the error message "timed out … while waiting for …".
+/// Checks the static pods repeatedly until no problem is left. Logs the list of problems whenever
+/// it changes. On a timeout, the error says "timed out … while waiting for `what`".
 pub(super) async fn wait_until_none<F>(
     cx: &Context,
     what: String,

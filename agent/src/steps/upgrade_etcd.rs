@@ -1,9 +1,10 @@
 //! Upgrades only etcd, within its minor version. The step uses the kubeadm of the current
 //! Kubernetes version.
 //!
-//! kubeadm replaces the static pods whose manifests differ from kubeadm-config. So this step writes
-//! the new etcd release to kubeadm-config, runs kubeadm, and restores kubeadm-config. If the step
-//! is interrupted, the content of kubeadm-config shows whether the restore is still needed.
+//! kubeadm replaces the static pods whose manifests differ from kubeadm-config. So this step
+//! temporarily sets the new etcd release in kubeadm-config, runs kubeadm, and then reverts
+//! kubeadm-config. After an interruption, the step reads kubeadm-config to see whether it still has
+//! to be reverted.
 
 use async_trait::async_trait;
 use liftlock_proto::argv;

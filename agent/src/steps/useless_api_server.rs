@@ -60,10 +60,11 @@ enum Useless {
     Replaced,
 }
 
-/// Finds a running API server that can no longer serve any client, and returns it with the reason.
+/// Finds a running API server that can no longer serve any client. Returns its container and the
+/// reason.
 ///
-/// Returns `None` if two API server containers are running. In that case, one of them may still use
-/// the port, or one of them may be the new API server.
+/// Returns `None` if two API server containers are running, because it is then unclear which one
+/// uses the port and which one is new.
 ///
 /// `new_image` is the image in the API server's manifest, or `None` if the manifest has not changed
 /// during the upgrade.

@@ -15,8 +15,8 @@ const FREE: u16 = 0x10;
 const LEAF: u16 = 0x02;
 const BUCKET: u32 = 1;
 
-/// The database file of an etcd that is at `revision` and contains the keys in `objects`. There may
-/// be at most 60,000 keys.
+/// Builds an etcd database file at `revision`, with the keys in `objects`. The limit is 60,000
+/// keys.
 pub fn database(revision: u64, objects: &[(String, Vec<u8>)]) -> Vec<u8> {
     of_changes(revision, &changes(revision, objects))
 }

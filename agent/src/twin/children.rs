@@ -78,7 +78,7 @@ impl Op {
         })
     }
 
-    /// Carries out this action, after removing it from the front of the systemd unit's queue.
+    /// Removes this action from the front of the systemd unit's queue, and then carries it out.
     fn apply(&self, world: &mut World, node: &str, unit: &str) {
         if let Some(unit) = world.machine_mut(node).and_then(|machine| machine.units.get_mut(unit)) {
             unit.ops.pop_front();

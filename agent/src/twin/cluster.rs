@@ -21,7 +21,7 @@ pub struct NodeObject {
     pub kubelet_version: KubernetesVersion,
     /// `spec.unschedulable`
     pub unschedulable: bool,
-    /// The ID of the plan for which Liftlock cordoned the node, from Liftlock's annotation. `None`
+    /// The ID of the plan that cordoned the node. Liftlock stores this ID in an annotation. `None`
     /// if Liftlock has not cordoned the node.
     pub cordoned_by: Option<String>,
     /// Whether a taint keeps ordinary pods away.

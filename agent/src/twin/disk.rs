@@ -82,7 +82,7 @@ impl Disk {
         }
     }
 
-    /// Renames a file as rename(2) does. Returns whether it existed.
+    /// Renames a file as rename(2) does. Returns whether `from` existed.
     pub fn rename(&mut self, from: &Utf8Path, to: &Utf8Path) -> bool {
         match self.files.remove(from.as_str()) {
             Some(file) => {

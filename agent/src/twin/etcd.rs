@@ -43,7 +43,8 @@ impl NodeTwin {
         }
     }
 
-    /// The version of a member, such as `3.5.15`, from its container's image.
+    /// The version of an etcd member, such as `3.5.15`. It is read from the image tag of the
+    /// member's container.
     fn etcd_version(&self, member: &str) -> Option<String> {
         self.world(|world| {
             let machine = world.machine(member).filter(|machine| machine.powered)?;

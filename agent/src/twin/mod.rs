@@ -109,7 +109,7 @@ impl<T> Outcome<T> {
 pub enum Meanwhile {
     /// The command makes no progress, so it is still running when the agent restarts.
     StillRunning,
-    /// The command runs to its end.
+    /// The command finishes before the agent restarts.
     Ended,
 }
 
@@ -125,7 +125,7 @@ impl Twin {
         Self { world: Arc::new(Mutex::new(self.world().clone())) }
     }
 
-    /// A node, as its agent sees it.
+    /// Returns the `Host` through which an agent accesses this simulated node.
     pub fn host(&self, node: &str) -> Host {
         let twin = Arc::new(NodeTwin::new(Arc::clone(&self.world), node));
         Host {

@@ -45,7 +45,7 @@ pub fn drain_step() -> Step {
     drain_with(OnBlocked::Pause)
 }
 
-/// A drain that handles blocked evictions as `on_blocked` says.
+/// Returns a drain step. `on_blocked` says what the step does if evictions are blocked.
 pub fn drain_with(on_blocked: OnBlocked) -> Step {
     Step::Drain {
         timeout_seconds: 600,

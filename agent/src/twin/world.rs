@@ -37,7 +37,7 @@ const SECOND_CHECK: Duration = Duration::from_secs(5);
 /// after the kubelet has re-established its watch on pods. A real kubelet needs 20 to 45 s for
 /// this. The simulated delay is shorter, to keep the tests fast.
 const BROKEN_WATCH: Duration = Duration::from_secs(4);
-/// How long a kubelet needs to report its status after a start.
+/// The time between a kubelet's start and its first status report.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
 /// How long a newly started kubelet waits before it stops containers that it does not recognise. An
 /// example is a static pod's container from a kubelet of another minor version. The kubelet stops

@@ -80,7 +80,8 @@ impl Backup {
         })
     }
 
-    /// Adds the next CA to the backup. The next CA exists only while the CA is being rotated.
+    /// Adds the new CA of a CA rotation to the backup. `next` is `None` if no rotation is in
+    /// progress.
     #[must_use]
     pub fn with_next_ca(self, next: Option<KeyAndCertificate>) -> Self {
         Self { next_ca_pem: next.map(|next| (next.certificate_pem, next.key_pem)), ..self }

@@ -79,7 +79,7 @@ fn exchange_state(
         StoreError::Locked { .. } => BackupError::Running(state_dir.to_owned()),
         error => BackupError::NotRestored(error),
     })?;
-    // After a restore, the restored CA stays in the store's folder until the coordinator starts.
+    // A restore puts the CA in the store's folder. The CA stays there until the coordinator starts.
     let present_folder = if read_ca(&store)?.is_some() { store.clone() } else { state_dir.join(CA) };
     let (present, present_next) = (read_ca(&present_folder)?, rotation::next_ca(&present_folder)?);
     let Authorities { ca, next, dropped_ca } = Authorities::choose(backup, &present_folder, clock)?;
@@ -100,7 +100,7 @@ fn exchange_state(
     Ok(Restored { earlier: exchange.finish()?, stopped, dropped_ca })
 }
 
-/// The CAs of the restored state.
+/// The certificate authorities that the coordinator has after the restore.
 struct Authorities {
     ca: KeyAndCertificate,
     next: Option<KeyAndCertificate>,
@@ -131,8 +131,8 @@ impl Authorities {
     }
 }
 
-/// Returns the name of the folder that keeps the old store after a restore. The new store is first
-/// built in this folder, and then the two stores are swapped.
+/// Returns the name of a restore's working folder. The restore builds the new store in this folder,
+/// and then swaps it with the old store. Afterwards, the folder holds the old store.
 fn name(clock: &dyn Clock) -> String {
     format!("before-restore-{}", clock.now().strftime("%Y%m%dT%H%M%SZ"))
 }

@@ -36,8 +36,8 @@ pub(super) struct SignArgs {
     /// private key.
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
-    /// How long the signature is valid, from 1m to 90d. If it expires, the upgrade of the next node
-    /// waits for a new signature.
+    /// How long the signature is valid, from 1m (one minute) to 90d (90 days). If the signature
+    /// expires, no further node is upgraded until you sign again.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity, requires = "sign")]
     valid_for: u32,
 }

@@ -131,7 +131,7 @@ impl Found {
     }
 }
 
-/// The newest rollout; `None` if there was none yet.
+/// The newest rollout; `None` if no rollout has been started yet.
 pub(crate) async fn newest_rollout(client: &mut Client) -> Result<Option<Rollout>, CliError> {
     match client.get(GetRequest::default()).await {
         Ok(rollout) => Ok(Some(rollout.into_inner())),

@@ -61,7 +61,7 @@ impl Exit {
         }
     }
 
-    /// The description of the code in `--help` and the manual pages.
+    /// The description of this exit code, as shown in `--help` and the manual pages.
     pub const fn meaning(self) -> &'static str {
         match self {
             Self::Done => "success; for apply: every node runs the target version",

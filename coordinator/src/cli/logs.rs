@@ -70,8 +70,8 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Creates a reader for the output of the commands that ran on `node`. It covers all commands
-    /// of `step`. If `step` is empty, it covers only the newest command.
+    /// Creates a reader for command output from `node`. It reads the output of every command in
+    /// `step`. If `step` is empty, it reads only the output of the newest command.
     pub(crate) fn new(client: Client, node: NodeName, step: String) -> Self {
         Self { client, node, step }
     }

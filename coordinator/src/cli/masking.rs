@@ -8,7 +8,7 @@ use crate::view::history::HistoryEventView;
 use crate::view::logs::LogsView;
 use crate::view::plan::PlanView;
 
-/// The warning for the user after `bundle` or `report` has written a file.
+/// The warning that `liftlock bundle` and `liftlock report` print after writing a file.
 pub(super) const WARNING: &str =
     "Known kinds of secrets are masked. Still, read the file before you send it to others.";
 

@@ -85,7 +85,8 @@ pub struct Cli {
     /// Options that every subcommand accepts.
     #[command(flatten)]
     pub globals: Globals,
-    /// The verb. Without one, `liftlock` shows a summary of the nodes and of the newest rollout.
+    /// The subcommand. If none is given, `liftlock` shows a summary of the nodes and of the newest
+    /// rollout.
     #[command(subcommand)]
     pub verb: Option<Verb>,
 }
@@ -152,7 +153,7 @@ pub enum OperatorVerb {
     /// A gate is a condition that must be true before an upgrade starts. Some gates are checked
     /// again before the upgrade of each node. This command changes nothing.
     Gates(gates::GatesArgs),
-    /// Upgrade the cluster to a version and follow the rollout to its end.
+    /// Upgrade the cluster to a version, and show the progress until the rollout ends.
     #[command(alias = "upgrade")]
     Apply(apply::ApplyArgs),
     /// Sign the plan of the current rollout.
@@ -182,7 +183,8 @@ pub enum OperatorVerb {
     Get(get::GetArgs),
     /// Show the nodes, their versions and their agents.
     Nodes(OutputArgs),
-    /// Show the installed and the available versions, and whether the catalogue approves them.
+    /// Show the installed and the available Kubernetes versions, and whether the version catalogue
+    /// approves them.
     Versions(OutputArgs),
     /// Pause the rollout: finish the node upgrades that are in progress, and start no others.
     ///
@@ -254,10 +256,10 @@ pub enum OperatorVerb {
     /// This command changes nothing. If the coordinator does not answer, the command looks for the
     /// cause.
     Doctor(doctor::DoctorArgs),
-    /// Upgrade the agents of Liftlock on the nodes, one after the other.
+    /// Upgrade Liftlock's agents, one node at a time.
     ///
     /// Each node's package manager installs the new package `liftlock-agent` from the node's own
-    /// repositories. This command is refused while an upgrade of the cluster runs.
+    /// repositories. This command is refused during a cluster upgrade.
     UpgradeAgents(upgrade_agents::UpgradeAgentsArgs),
     /// Collect the data for a bug report in one file, without secrets.
     ///

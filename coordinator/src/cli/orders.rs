@@ -46,10 +46,10 @@ pub struct RetryArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Target {
-    /// The node that failed or was rolled back.
+    /// The node to retry, such as a node that failed or was rolled back.
     #[arg(value_name = "NODE")]
     node: Option<NodeName>,
-    /// The same as the argument NODE.
+    /// The node to retry. This option is an alternative to the argument NODE.
     #[arg(long = "node", value_name = "NODE")]
     named: Option<NodeName>,
 }
@@ -72,7 +72,7 @@ struct Scope {
     /// upgraded after it.
     #[arg(value_name = "NODE")]
     node: Option<NodeName>,
-    /// The same as the argument NODE.
+    /// The node to retry. This option is an alternative to the argument NODE.
     #[arg(long = "node", value_name = "NODE")]
     named: Option<NodeName>,
     /// Roll back every node that the rollout changed, one at a time, starting with the node that

@@ -81,8 +81,8 @@ pub(crate) fn check_file(path: &Path) -> Result<(), CliError> {
     Ok(files::check_folder_of(path)?)
 }
 
-/// Writes text for people to standard output. Escapes control characters, and wraps lines that are
-/// wider than the terminal.
+/// Writes human-readable text to standard output. Escapes control characters, and wraps lines that
+/// are wider than the terminal.
 pub fn tell(text: &str) -> Result<(), CliError> {
     write(&for_terminal(text, columns(io::stdout())))
 }

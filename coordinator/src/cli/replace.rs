@@ -28,9 +28,9 @@ pub struct ReplaceArgs {
     with: NodeName,
     #[command(flatten)]
     start: StartArgs,
-    /// Replace the node although these gates are closed. Possible names: api-outage,
-    /// drain-only-node, node-is-gone. Accept node-is-gone only if OLD is switched off permanently.
-    /// Repeatable.
+    /// Replace the node even if these gates are closed. Possible gates: api-outage,
+    /// drain-only-node, node-is-gone. Accept node-is-gone only if the node OLD is switched off
+    /// permanently. This option can be repeated.
     #[arg(long, help_heading = "Policy", value_name = "NAME,…", value_delimiter = ',')]
     accept: Vec<String>,
     #[command(flatten)]

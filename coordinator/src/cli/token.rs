@@ -69,8 +69,8 @@ struct CreateArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct SubjectArgs {
-    /// Create a token for the agent on this node, and print only the token. NAME must be the name
-    /// of the Kubernetes Node.
+    /// Create a token for the agent on the node NAME, and print only the token. NAME must be the
+    /// name of the Kubernetes Node.
     #[arg(long, value_name = "NAME")]
     node: Option<NodeName>,
     /// Create a token for each of these nodes, such as cp1,cp2,w1. Prints one line for each node:

@@ -44,8 +44,8 @@ pub struct ControlPlaneReport {
     pub etcd_members: u32,
     /// The number of etcd members that answered and are healthy.
     pub etcd_healthy_members: u32,
-    /// The numbers of desired and ready pods of the Deployment `coredns`; `None` if the Deployment
-    /// does not exist.
+    /// How many pods the Deployment `coredns` should have, and how many are ready. `None` if the
+    /// Deployment does not exist.
     pub dns: Fact<Option<Replicas>>,
     /// Other facts about the cluster.
     pub findings: ClusterFindings,
@@ -72,7 +72,7 @@ pub struct ClusterFindings {
     pub unready_workloads: Fact<Vec<Workload>>,
     /// Additional arguments that kubeadm-config sets for control plane components.
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
-    /// The etcd release that kubeadm-config sets.
+    /// The etcd release that is pinned in the `ConfigMap` kubeadm-config.
     pub etcd_pin: Fact<EtcdPin>,
     /// Some Kubernetes releases remove a resource kind permanently, such as
     /// `podsecuritypolicies.policy`. This field counts the stored objects of each such kind.
@@ -125,7 +125,8 @@ impl Default for ClusterFindings {
 pub struct Etcd {
     /// All members, including learners.
     pub members: Vec<EtcdMember>,
-    /// The active alarms, each with its member: `NOSPACE on cp2`
+    /// The active etcd alarms. Each entry names the alarm and the affected member, such as `NOSPACE
+    /// on cp2`.
     pub alarms: Vec<String>,
     /// etcd's storage quota, in bytes. A member refuses writes once its database reaches this size.
     pub quota_bytes: u64,
@@ -177,7 +178,7 @@ pub struct Workload {
 /// An argument that kubeadm-config sets for a component.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExtraArgument {
-    /// The component that gets the argument: `kube-apiserver`
+    /// The component to which the argument is passed, such as `kube-apiserver`.
     pub component: String,
     /// The argument's name with its dashes: `--feature-gates`
     pub flag: String,
@@ -336,7 +337,7 @@ pub struct NodeFindings {
     pub kubelet: Fact<Kubelet>,
     /// Whether the machine uses cgroup v2 only.
     pub cgroup_v2: Fact<bool>,
-    /// The active swap devices: `/dev/sda2`.
+    /// The active swap devices, such as `/dev/sda2`.
     pub swap: Fact<Vec<String>>,
     /// The API server that the kubelet connects to: `https://lb.example:6443`.
     pub kubelet_api_server: Fact<String>,
@@ -409,7 +410,8 @@ pub struct ExpiringCertificate {
 pub struct ApiServer {
     /// The address on which the API server listens: `https://10.0.0.1:6443`.
     pub address: String,
-    /// The answer of `/readyz` if that answer is not "ok"; empty if the API server is ready.
+    /// Why the API server is not ready: a summary of the response from `/readyz`, or the error if
+    /// the request failed. Empty if the API server is ready.
     pub unready: String,
     /// The deprecated API versions that clients have requested since the API server started.
     pub deprecated: Vec<RequestedApi>,
@@ -507,7 +509,8 @@ impl NodeObject {
         self.ready && !self.unschedulable && !self.tainted && !self.runs_windows()
     }
 
-    /// Whether the Node's label `kubernetes.io/os`, which every kubelet sets, is `windows`.
+    /// Whether the Node has the label `kubernetes.io/os=windows`. Every kubelet sets
+    /// `kubernetes.io/os`.
     fn runs_windows(&self) -> bool {
         let system = self.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/os"));
         system.is_some_and(|system| system == "windows")

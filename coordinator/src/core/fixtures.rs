@@ -31,7 +31,7 @@ pub(super) fn version(minor: u16) -> KubernetesVersion {
     KubernetesVersion::new(1, minor, 2)
 }
 
-/// A policy that accepts these gates.
+/// Returns a policy that accepts the gates named in `gates`, as `--accept` does.
 pub(super) fn accepting(gates: &[&str]) -> Policy {
     Policy { accepted: owned(gates), ..Policy::default() }
 }
@@ -178,7 +178,7 @@ impl ClusterReport {
         }
     }
 
-    /// Adds a machine that has not joined.
+    /// Adds a machine that has not joined the cluster.
     pub(super) fn add_machine(&mut self, machine: &str) {
         let mut agent = self.agent_mut("w1").clone();
         agent.not_joined = true;

@@ -1,5 +1,5 @@
-//! Decides which changes of a rollout are worth a notification, and when a failed notification is
-//! sent again.
+//! Decides which changes in a rollout cause a notification. Also decides when to retry a
+//! notification that could not be sent.
 
 use liftlock_proto::named;
 use serde::{Deserialize, Serialize};
@@ -204,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn unchanged_rollout_never_causes_a_second_notification(
+        fn notification_is_not_repeated_while_the_rollout_stays_unchanged(
             kind in 0..5, since_ms in 0..100_000u64, now_ms in 0..2_000_000u64,
         ) {
             let state = match kind {

@@ -170,8 +170,8 @@ impl Situation {
         let peers = self.members.iter().map(|member| format!("{}={}", member.node, member.peer_urls));
         let initial_cluster = peers.collect::<Vec<_>>().join(",");
         let token = format!("liftlock-{}-{}", snapshot.node, snapshot.revision);
-        // Use `--bump-revision` only if the tools on every member support it, because all members
-        // must have the same data.
+        // All etcd members must end up with the same data. So use `--bump-revision` only if the
+        // etcd tools on every member support this flag.
         let skip_revisions = self.members.iter().all(|member| member.tools.skip_revisions());
         let prepare = |member: &Member| stage(PREPARE, member, member.tools.first_to_restore());
         let mut stages: Vec<Stage> = self.members.iter().map(prepare).collect();
@@ -454,8 +454,8 @@ mod tests {
         &lines[position(lines, wanted)]
     }
 
-    /// The commands for an etcd restore make kubeadm ignore the same preflight errors as the
-    /// upgrade did. They also make kubeadm skip kube-proxy if the cluster had none.
+    /// During an etcd restore, kubeadm ignores the same preflight errors as during the upgrade. It
+    /// also skips kube-proxy if the cluster had no kube-proxy.
     #[test]
     fn kubeadm_gets_the_same_options_during_an_etcd_restore_as_during_the_upgrade() {
         let mut situation = situation(1, &[]);
@@ -529,7 +529,7 @@ mod tests {
 
     // Invariant: ETCD-4
     #[test]
-    fn etcd_data_is_moved_aside_and_never_removed() {
+    fn etcd_restore_renames_the_old_data_folder_and_never_deletes_it() {
         for lines in [restored(&situation(3, &[1])), replaced(&situation(3, &[1, 2]), "cp3")] {
             let aside = "--backup=numbered --no-target-directory /var/lib/etcd/member \
                          /var/lib/etcd/member.before-restore";

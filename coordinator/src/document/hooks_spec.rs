@@ -27,7 +27,7 @@ pub struct HooksSpec {
     /// upgrade over several minor versions, these hooks are called for each version.
     #[serde(skip_serializing_if = "is_default")]
     pub after_plan: HookList,
-    /// Called before the first node of each pool of workers is upgraded.
+    /// Called for each pool of workers, before the pool's first node is upgraded.
     #[serde(skip_serializing_if = "is_default")]
     pub before_pool: HookList,
     /// Called after each pool, when all of its workers are upgraded or skipped.
@@ -74,8 +74,8 @@ pub enum HookSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct HookWords {
-    /// The hook's name in the configuration of the coordinator or of the node's agent. A document
-    /// never contains the command itself.
+    /// The hook's name, as defined in the coordinator's configuration or in the agent's
+    /// configuration. An `UpgradePlan` never contains the hook's command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", extend(
         "maxLength" = LONGEST_NAME, "pattern" = NAME_PATTERN, "examples" = ["announce"],

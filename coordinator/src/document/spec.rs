@@ -89,10 +89,10 @@ impl Default for PolicySpec {
     }
 }
 
-// Four fields of `Policy` are not in `PolicySpec`; they are listed after `elsewhere`. Three of them
-// have their own sections in an `UpgradePlan` document: `workers`, `controlPlanes` and `hooks`. The
-// fourth, `replacement`, cannot be set in a document, because replacing a machine is a one-time
-// action.
+// `PolicySpec` lacks four fields of `Policy`. The macro call below lists them after the keyword
+// `elsewhere`. Three of them have their own sections in an `UpgradePlan` document: `workers`,
+// `controlPlanes` and `hooks`. The fourth, `replacement`, cannot be set in a document, because
+// replacing a machine is a one-time action.
 same_fields! {
     PolicySpec = Policy {
         drain_timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, ignore_preflight_errors: list,

@@ -66,10 +66,12 @@ pub struct PoolName(#[serde(deserialize_with = "pool_name")] String);
 #[schemars(with = "String", extend("examples" = ["pool=gpu"]))]
 pub struct SelectorText(#[serde(deserialize_with = "selector")] String);
 
-/// Implements `From` in both directions between a value's type in a document and its type in a
-/// stored policy. The conversions validate nothing, because the value was validated before it was
-/// stored. A second validation could even fail: a newer coordinator may have stored the name of a
-/// gate that this version does not know.
+/// A value has one type in a document and another type in a stored policy. This macro implements
+/// `From` between the two types, in both directions.
+///
+/// The conversions validate nothing, because the value was validated before it was stored. A second
+/// validation could even fail: a newer coordinator may have stored a gate name that this version
+/// does not know.
 macro_rules! unchecked {
     ($($Type:ident: $Value:ty),+) => {$(
         impl From<$Value> for $Type {

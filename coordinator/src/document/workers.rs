@@ -23,7 +23,8 @@ pub struct WorkersSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::share")]
     pub max_unavailable: Option<Share>,
-    /// How many workers may fail. If more workers fail, no other node is upgraded.
+    /// The number of failed workers that the upgrade tolerates. If more workers fail, no further
+    /// node is upgraded.
     pub failure_budget: Count,
     /// The default canary settings for all pools. Canaries are the workers that are upgraded first.
     /// A pool can override these settings.
@@ -48,8 +49,10 @@ pub struct WorkersSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::share")]
     pub max_surge: Option<Share>,
-    /// With `surge` and `blue-green`: the machines that join, in this order. Default: all machines
-    /// that have not joined and whose agents are connected, sorted by name.
+    /// The machines that join the cluster, in the order listed. Applies to `surge` and
+    /// `blue-green`.
+    ///
+    /// Default: every machine that has a connected agent but has not joined yet, sorted by name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub with: Vec<String>,
     /// With `blue-green`: how long the new nodes are observed before the old ones leave, in

@@ -230,9 +230,11 @@ fn replace(
     })
 }
 
-/// Switches from root to the user who owns `folder`. As root, the process would create files that
-/// the owner cannot read. It would also follow the owner's symbolic links with root privileges.
-/// Returns false if the process runs neither as root nor as the owner.
+/// If the process runs as root, switches to the user who owns `folder`. Without this switch, the
+/// process would create files that the owner cannot read, and would follow the owner's symbolic
+/// links as root.
+///
+/// Returns false if the process runs as neither root nor the owner.
 pub fn act_as_owner(folder: &Path) -> Result<bool, FileError> {
     let failed = |source| FileError { path: folder.to_owned(), what: "used", source };
     let owner = fs::metadata(folder).map_err(failed)?;

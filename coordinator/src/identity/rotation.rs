@@ -28,7 +28,8 @@ pub fn next_ca(ca: &Path) -> Result<Option<KeyAndCertificate>, FileError> {
     read_ca(&next_folder(ca))
 }
 
-/// The next CA; `None` if no rotation has started, or if the files of the next CA are damaged.
+/// The new CA of a CA rotation. `None` if no rotation has started, or if the new CA's files are
+/// damaged.
 pub fn intact_next_ca(ca: &Path, clock: &dyn Clock) -> Result<Option<KeyAndCertificate>, FileError> {
     Ok(next_ca(ca)?.filter(|_| Authority::open_one(&next_folder(ca), clock).is_ok()))
 }
@@ -55,9 +56,8 @@ pub fn is_finished(ca: &Path) -> Result<bool, FileError> {
 pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileError> {
     let folder = next_folder(ca);
     let Some(next) = next else {
-        // Remove the next CA before removing the marker file. The marker says that the rotation is
-        // finished. If the process crashes between the two removals, the marker remains, so
-        // [`complete`] finishes the work.
+        // Remove the marker file last. It says that the rotation is finished. If the process
+        // crashes before removing it, [`complete`] finds the marker and does the remaining work.
         remove_ca(&folder)?;
         return files::remove(&finished_mark(ca));
     };

@@ -9,7 +9,8 @@ use liftlock_proto::named;
 use serde::{Deserialize, Serialize};
 
 named! {
-    /// A right that an operator can have. Reading needs no right: every operator may read.
+    /// A permission that an operator can have. Read access needs no permission: every operator has
+    /// it.
     #[derive(PartialOrd, Ord)]
     pub enum Right {
         /// The right to upgrade nodes in place, and to start other work on nodes.
@@ -73,7 +74,7 @@ impl Scope {
     }
 }
 
-/// Writes the text that [`Scope::parse`] reads.
+/// Formats the scope as text. [`Scope::parse`] can read it back.
 impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -43,7 +43,7 @@ impl Keeper {
         self
     }
 
-    /// Returns whether the caller must ask Prometheus now.
+    /// Returns whether the caller must query Prometheus for alerts now.
     pub fn wants_alerts(&self) -> bool {
         self.lock().wants_alerts()
     }

@@ -1,7 +1,7 @@
 //! Stores operators' signatures, and sends them to agents with each order.
 //!
-//! An agent refuses an order that lacks signatures, and its node would then count as failed. So the
-//! keeper holds such an order back, and the rollout waits until an operator signs.
+//! If an order lacked signatures, the agent would refuse it, and the node would count as failed. So
+//! the coordinator does not send such an order. The rollout waits until an operator signs.
 
 use std::collections::BTreeSet;
 
@@ -144,8 +144,8 @@ impl State {
         approved.approval(stop, node)
     }
 
-    /// Returns whether the agent would refuse this order because signatures are missing. If so,
-    /// also remembers this reason, so that operators can see it.
+    /// Returns whether the agent would refuse the order in `decision` because signatures are
+    /// missing. If so, also saves a message that tells operators why the node waits.
     pub(super) fn awaits_signatures(&mut self, decision: &Decision, clock: &dyn Clock) -> bool {
         let (node, purpose) = match decision {
             Decision::Prepare { node } => (node, Purpose::Raise),

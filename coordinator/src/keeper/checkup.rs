@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn checkup_does_not_advise_a_restart_if_a_ca_is_damaged() {
+    fn liftlock_doctor_does_not_suggest_restarting_if_a_ca_certificate_is_damaged() {
         for (damaged, result) in [
             ("unrelated", CheckResult::Warning),
             ("ca.pem", CheckResult::Failed),

@@ -46,8 +46,8 @@ pub(super) fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
     }
 }
 
-/// Converts the gRPC description of a file that kubeadm overwrites. Returns the file's path and a
-/// `RewrittenFile`.
+/// Converts the gRPC message `v1::RewrittenFile`, which describes a file that kubeadm overwrites.
+/// Returns the file's path and its description.
 pub(super) fn rewritten(message: &v1::RewrittenFile) -> (String, RewrittenFile) {
     let v1::RewrittenFile { path, sha256, lost } = message.clone();
     (path, RewrittenFile { sha256, lost: lost.into_iter().collect() })

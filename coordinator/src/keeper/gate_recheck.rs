@@ -56,9 +56,9 @@ pub(super) enum Word {
 }
 
 impl State {
-    /// Checks whether the gates allow the upgrade of this node. All gates must be open, and every
-    /// connected control plane must have sent new facts since the last start or end of a lease. If
-    /// such facts are missing, this function requests them.
+    /// Checks whether the gates allow the upgrade of this node. All gates must be open. Every
+    /// connected control plane must also have sent fresh facts. Facts are fresh if no lease has
+    /// started or ended since they were sent. This function requests any missing facts.
     ///
     /// It also requests new facts from a worker that is about to get its lease. Only the worker's
     /// own agent can see whether the worker's files have changed.
@@ -222,8 +222,8 @@ impl State {
         before.and_then(|before| Membership::of(&before.plan)).unwrap_or_default().joins
     }
 
-    /// Discards the agents' last answers, so that the keeper asks for new facts before the next
-    /// lease. Call this if the answers may be outdated, or if another rollout starts.
+    /// Discards the agents' last answers. The coordinator then asks for new facts before it grants
+    /// the next lease. Call this if the answers may be outdated, or if another rollout starts.
     pub(super) fn ask_anew(&mut self) {
         self.keep_between(|between| *between = Between::default());
         self.held = None;

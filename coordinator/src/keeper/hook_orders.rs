@@ -28,7 +28,8 @@ pub struct HookOrder {
     /// The id of the hook call. No other call has this id, not even on another coordinator. If the
     /// coordinator repeats the call, the id stays the same.
     pub id: String,
-    /// The hook, and the point in the rollout at which it is called, such as before a certain node.
+    /// Which hook to call, and at which point in the rollout (for example, before a certain node is
+    /// upgraded).
     pub call: Call,
     /// The plan of the rollout.
     pub plan: Plan,

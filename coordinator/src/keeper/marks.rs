@@ -18,8 +18,8 @@ use super::{Keeper, State};
 use crate::core::rollout::marks::to_mark;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// A pending taint update delays the next lease by at most this many milliseconds. The taint marks
-/// the nodes that are not upgraded yet.
+/// The longest time that the next lease waits for an update of Liftlock's taint, in milliseconds.
+/// This taint marks the nodes that are not upgraded yet.
 const PATIENCE_MS: u64 = 30_000;
 
 /// The time that an agent waits before it repeats a failed update of the taint, in milliseconds.
@@ -209,8 +209,8 @@ impl State {
     fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();
-        // The node roles in a plan from `liftlock replace` may differ from the current roles. For
-        // such a plan, rely only on the agents to report which nodes are control planes.
+        // A plan from `liftlock replace` may give nodes roles that they do not have now. So ignore
+        // the roles in such a plan, and use only the roles that the agents report.
         let planned: BTreeSet<&NodeName> = rollout
             .into_iter()
             .filter(|rollout| rollout.plan.policy.replacement.is_none())

@@ -118,8 +118,8 @@ struct State {
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The keeper requests new facts when a lease ends. This is the latest such request.
     after_leases: facts::Asked,
-    /// The keeper's last request for new facts. The keeper needs these facts to check the gates
-    /// before each node's upgrade. `None` if the keeper checks the gates only before the rollout.
+    /// The last request for the facts that are needed to recheck the gates before each node's
+    /// upgrade. `None` if the gates are checked only before the rollout.
     between: Option<gate_recheck::Between>,
     /// The machine that the coordinator runs on, if it is known.
     machine: Option<Whereabouts>,
@@ -142,8 +142,8 @@ struct State {
     /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
     /// does not manage this taint.
     marks: Option<marks::Marks>,
-    /// When the keeper last asked a control plane whether the disconnected nodes have left the
-    /// cluster. The time is in milliseconds on the monotonic clock.
+    /// The last time that the coordinator asked a control plane whether the disconnected nodes have
+    /// left the cluster. The time is in milliseconds on the monotonic clock.
     asked_for_absent_ms: Option<u64>,
     last_seen_ms: BTreeMap<NodeName, u64>,
     /// The time at which a node's last session ended, in milliseconds since the Unix epoch.
@@ -252,8 +252,8 @@ impl Keeper {
         self
     }
 
-    /// Allows only upgrades to versions in this catalogue. The keeper reads the catalogue again for
-    /// every plan.
+    /// Restricts upgrades to the versions in this catalogue. The coordinator reads the catalogue
+    /// again each time it makes a plan.
     #[must_use]
     pub fn with_catalogue(self, catalogue: Option<CatalogueSource>) -> Self {
         Self { catalogue, ..self }

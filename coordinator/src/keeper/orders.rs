@@ -69,9 +69,9 @@ pub fn right_for(membership: Option<&Membership>) -> Right {
 }
 
 impl Keeper {
-    /// Plans a path from the current facts, or returns all refusals. Changes nothing.
+    /// Plans an upgrade path from the current facts, or returns all refusals. Changes nothing.
     ///
-    /// During a rollout, the only refusal comes from the gate `rollout-active`. The other gates are
+    /// During a rollout, the gate `rollout-active` refuses every plan. The other gates are then
     /// skipped, because they could mistake the rollout's unfinished changes for problems.
     pub fn plan(&self, target: KubernetesVersion, policy: &Policy) -> Result<Path, Vec<Refusal>> {
         let under_way = self.lock().under_way();
@@ -159,8 +159,8 @@ impl Keeper {
                      end the rollout with `liftlock abort`. Then apply the other plan"
                 )));
             }
-            // An operator may apply a new path while the current path waits between two stops. In
-            // that case, abort the current path.
+            // The current upgrade is waiting between two stops, so an operator may apply a new
+            // upgrade. Abort the current upgrade first.
             let ended = present.after(&Event::Aborted { at_ms })?;
             change.history.push(self.ended(&ended));
             change.rollouts.insert(number, ended);

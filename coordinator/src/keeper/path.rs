@@ -35,7 +35,8 @@ pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
 /// on other nodes.
 const PATIENCE_MS: u64 = 5 * 60 * 1000;
 
-/// The state of the coordinator's check of the cluster between two stops of an upgrade path.
+/// Between two stops of a path, the coordinator checks the cluster. This is the state of that
+/// check.
 pub(super) struct Look {
     /// The number of the rollout that upgrades the cluster to the path's current stop.
     rollout: u64,
@@ -208,8 +209,8 @@ impl State {
         self.ask(&everybody, false, 0)
     }
 
-    /// Returns a node that has not sent new facts since the upgrade reached its current stop.
-    /// Considers only the nodes in the remaining stops.
+    /// Returns a node that has sent no new facts since the current stop was reached. Checks only
+    /// the nodes that later stops will change.
     fn not_looked_at(&self, path: &PathProgress) -> Option<NodeName> {
         let look = self.look.as_ref()?;
         let fresh =

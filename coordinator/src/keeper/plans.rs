@@ -14,8 +14,8 @@ use crate::store::records::{ActedOn, ActedOnObject, Change};
 /// The file or the object from which the coordinator reads an `UpgradePlan`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Followed {
-    /// A file in the folder that the coordinator watches. The folder contains one document at a
-    /// time.
+    /// A file in the folder that the coordinator watches. This folder may contain only one
+    /// `UpgradePlan` at a time.
     File {
         /// The file's name.
         name: String,

@@ -224,8 +224,8 @@ impl State {
         let taint = self.trouble_with_marks(now_ms).filter(|_| newest).unwrap_or_default();
         let live = |node: &NodeName, lease: Option<Lease>| self.live(node, lease, newest);
         let mut told = messages::rollout(rollout, &live, obstacle.as_deref());
-        // If the coordinator cannot store changes, show only this reason: operators must fix it
-        // first.
+        // If the coordinator cannot write to its store, show this problem instead of any other
+        // reason. Operators must fix it first.
         if let (Some(Cause::Store), Some(failure)) = (cause, &obstacle) {
             told.reason.clone_from(failure);
         }
@@ -291,8 +291,8 @@ impl State {
     /// Unix epoch. Returns 0 if the rollout is not waiting, if the time is unknown, or if the
     /// rollout is not the current one (`newest` is false).
     fn held_until_ms(&self, newest: bool, now_ms: u64) -> u64 {
-        // Whether the rollout's own state allows the next lease now. This check ignores a `Hold`,
-        // such as a closed gate.
+        // Whether the rollout is ready to grant its next lease now. Outside obstacles (`Hold`),
+        // such as a closed gate, are ignored here.
         let is_due = newest && self.rollout().is_some_and(|rollout| rollout.due(now_ms).is_ok());
         let until = self.held.as_ref().filter(|_| is_due).and_then(Hold::until);
         until.and_then(|until| u64::try_from(until.as_millisecond()).ok()).unwrap_or(0)
@@ -356,8 +356,8 @@ impl State {
                 next_stop.or_else(|| absent().map(of(Cause::AgentAway)))
             }
         };
-        // Report only the most important reason for the wait. The order is: a failed hook, then the
-        // reasons that `held_up` returns, and last a pending hook.
+        // Report only the most important reason for the wait. The reasons below are in order of
+        // importance.
         let hook = |counts: fn(&Call) -> bool| {
             let call = self.hook.as_ref().filter(|call| counts(call));
             call.map(|call| (Cause::Hook, call.waiting()))

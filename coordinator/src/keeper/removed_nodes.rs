@@ -10,8 +10,8 @@ use super::{Keeper, State};
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::rollout::{Event, NodeState};
 
-/// The interval, in milliseconds, at which the keeper asks a control plane whether disconnected
-/// nodes have left the cluster.
+/// The coordinator regularly asks a control plane whether disconnected nodes have left the cluster.
+/// This is the interval, in milliseconds.
 const ASK_AGAIN_MS: u64 = 30_000;
 
 impl Keeper {

@@ -66,7 +66,7 @@ pub(super) struct Session {
     pub(super) invitation_key: String,
 }
 
-/// A message that the keeper sends at most once in each session of an agent.
+/// A message that the coordinator sends to an agent at most once per session.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Notice {
     Prepare { rollout: u64 },
@@ -276,9 +276,12 @@ impl Keeper {
     fn take_up_held(&self, state: &mut State, node: &NodeName, held: v1::HeldLease) {
         let token = FencingToken(held.fencing_token);
         let result = match held.ended {
-            // The agent has finished this lease. Do not record the end yet, because some step
-            // reports may be missing. The agent sends these reports next. Then the coordinator
-            // sends the lease again, and the agent reports the end once more.
+            // The agent has finished the steps of this lease, but some step reports may still be
+            // missing. So do not record the end of the lease yet. The end is recorded after this
+            // exchange:
+            // 1. The agent sends the missing reports.
+            // 2. The coordinator sends the lease again.
+            // 3. The agent reports the end again.
             Some(_) if state.holds(node, token) => Ok(()),
             Some(end) => {
                 // This is not the node's current lease, so ignore the step reports that the agent
@@ -351,7 +354,7 @@ impl Keeper {
             }
         };
         if !state.holds(node, token) {
-            // Tell the agent only once that it no longer holds this lease, even if it sends many
+            // The agent no longer holds this lease. Tell the agent only once, even if it sends many
             // reports for the lease.
             if state.sessions.get(node).is_some_and(|session| session.over != Some(token)) {
                 state.refuse(node, token);

@@ -81,7 +81,7 @@ impl Watch {
         watch
     }
 
-    /// Sets the system time, as NTP or an operator does. The steady clock does not change.
+    /// Sets the system time, as NTP or an operator would. The monotonic clock does not change.
     fn set(&self, time: &str) {
         let time: jiff::Timestamp = time.parse().unwrap();
         self.unix.store(time.as_millisecond().try_into().unwrap(), Ordering::Relaxed);
@@ -615,7 +615,7 @@ fn no_plan_can_be_made_while_a_rollout_is_paused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_facts_are_marked_as_outdated_if_a_lease_has_since_changed_the_node() {
+async fn facts_about_a_node_are_marked_as_outdated_after_the_node_is_upgraded() {
     let (coordinator, mut agents) = running();
     let limit = Duration::from_secs(10);
     let facts = |name: &str| {
@@ -801,7 +801,7 @@ fn retried_node_gets_a_new_lease_with_a_higher_token() {
 }
 
 #[test]
-fn retry_waits_until_the_paused_rollout_is_resumed() {
+fn failed_node_is_not_retried_while_the_rollout_is_paused() {
     let (coordinator, mut agents) = running();
     agents[0].says(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
     agents[0].ends(&coordinator, 1, "kubeadm failed");

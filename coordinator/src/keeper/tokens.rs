@@ -197,8 +197,9 @@ impl Keeper {
             }
         }
         if !change.tokens.is_empty() {
-            // The coordinator must start even if its disk is full. `commit` logs the failure, and
-            // the next start revokes the tokens.
+            // Ignore a failed commit, because the coordinator must start even if its disk is full.
+            // `commit` logs the failure. The tokens are then revoked when the coordinator next
+            // starts.
             let _ = self.commit(&mut state, change);
         }
     }

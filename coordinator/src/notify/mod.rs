@@ -36,9 +36,9 @@ use notice::{Notice, Seen};
 use outbox::Outbox;
 use settings::Destination;
 
-/// The notifier waits at most this long for a change before it checks the rollout again. It must
-/// check even an unchanged rollout: the rollout may have been blocked for too long, or a failed
-/// notification may be due for a retry.
+/// The longest time that the notifier waits for a change of the rollout. The notifier must check
+/// the rollout even if nothing has changed. The rollout may have been blocked for too long, or a
+/// failed notification may need a retry.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
 /// The pause after each check of the rollout. During an upgrade the rollout changes many times a

@@ -150,7 +150,7 @@ impl Seen {
 }
 
 impl Notice {
-    /// A message with which an operator tests a destination.
+    /// Creates a test message, so that an operator can check a notification destination.
     pub(super) fn test(coordinator: &str, now: Timestamp) -> Self {
         Self {
             id: format!("{TEST}-{}", now.as_millisecond()),

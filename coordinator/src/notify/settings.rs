@@ -71,7 +71,8 @@ pub(super) enum Via {
     Email(Mail),
 }
 
-/// Checks all destinations. An error names the destination and the setting.
+/// Checks all notification destinations. An error says which setting of which destination is
+/// invalid.
 pub(crate) fn checked(tables: Vec<Table>) -> Result<Vec<Destination>, String> {
     let mut names = BTreeSet::new();
     let check = |table: Table| {

@@ -130,7 +130,7 @@ async fn notifier_reports_whether_a_destination_accepted_the_test_message() {
 }
 
 #[test]
-fn damaged_outbox_file_does_not_stop_the_coordinator() {
+fn coordinator_still_starts_if_its_file_of_unsent_notifications_is_damaged() {
     let folder = tempfile::tempdir().unwrap();
     files::write(&folder.path().join("hook.json"), "{\"known\":").unwrap();
     let table = "name = 'hook'\ntype = 'webhook'\nurl = 'https://hook.example/'\n";

@@ -38,8 +38,8 @@ pub(crate) struct Access {
 pub(crate) struct Visitor {
     /// The operator's client certificate. The session has the same rights as this certificate.
     pub(crate) peer: Peer,
-    /// The token against cross-site request forgery, which every form must contain. Other sites
-    /// cannot know the token, so they cannot send a form in the visitor's name.
+    /// The CSRF token, which every form must contain. Other sites cannot know this token, so they
+    /// cannot submit a form on behalf of the visitor.
     pub(crate) form_token: String,
 }
 

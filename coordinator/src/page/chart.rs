@@ -199,7 +199,8 @@ impl Lease {
 }
 
 impl Bar {
-    /// The duration of the lease or step, in seconds. If it has not ended yet, counts up to `now`.
+    /// The duration of the lease or step, in seconds. If it has not ended yet, returns the time
+    /// from its start to `now`.
     fn seconds(&self, now: Timestamp) -> f64 {
         self.to.unwrap_or(now).duration_since(self.from).as_secs_f64().max(0.0)
     }

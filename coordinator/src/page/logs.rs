@@ -18,8 +18,8 @@ use crate::view::paint::{Paint, Tone};
 /// How long an agent may take to answer one question.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// How much of the output of one command the page shows, in bytes. `liftlock logs` and reports show
-/// everything.
+/// The page shows at most this many bytes of each command's output. `liftlock logs` and reports
+/// show the whole output.
 const SHOWN: usize = 64 * 1024;
 
 /// Reads command output from a node. If `step` is empty, reads the output of the newest command.

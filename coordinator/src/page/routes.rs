@@ -41,8 +41,8 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// The number of events on one page of the history.
 const EVENTS: usize = 100;
 
-/// The HTTP headers of every answer. The referrer policy must not be `no-referrer`: browsers would
-/// then hide the origin of a form, and the coordinator must check this origin.
+/// The HTTP headers of every response. Do not set the referrer policy to `no-referrer`. Browsers
+/// would then hide the origin of a submitted form, which the coordinator must check.
 const HEADERS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
     ("content-security-policy", frame::POLICY),

@@ -214,8 +214,8 @@ fn web_page_url_uses_the_host_name_instead_of_a_loopback_address() {
 /// A name that would start a script if it were not escaped.
 const NASTY: &str = "\"><script>alert('w1')</script>";
 
-/// Returns an upgrade for tests of escaping. Every text that comes from another machine is
-/// [`NASTY`], which tries to inject a script.
+/// Returns an upgrade for testing HTML escaping. Every text field that another machine supplies is
+/// set to [`NASTY`], a script injection.
 fn nasty() -> Upgrade {
     let node = v1::RolloutNode {
         name: NASTY.to_owned(),
@@ -343,7 +343,7 @@ fn web_page_lists_the_start_of_the_upgrade_as_an_event() {
 /// A report shows the time at which it was made. If the upgrade is stuck, the report says so, but
 /// does not say for how long.
 #[test]
-fn report_does_not_say_how_long_an_upgrade_has_been_stuck() {
+fn html_report_shows_that_an_upgrade_is_stuck_but_not_for_how_long() {
     let plan = plan(vec![planned("w1", NodeRole::Worker, Vec::new())]).into();
     let report = report::document(&upgrade(v1::RolloutPhase::Halted), &plan);
     assert_has(&report, &["Made <time datetime=\"2026-01-01T12:01:40Z\"", "STUCK"]);

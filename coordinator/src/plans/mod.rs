@@ -48,7 +48,8 @@ impl Follower {
         Self { keeper, folder, seen: None, attempts: Attempts::default() }
     }
 
-    /// Checks the folder regularly, and reports problems to operators.
+    /// Checks the watched folder for `UpgradePlan` documents regularly, and reports any problems to
+    /// operators.
     pub async fn follow(mut self) {
         loop {
             let said = self.look().await.err().into_iter().collect();

@@ -602,7 +602,8 @@ impl Watched {
     }
 }
 
-/// The id of the plan for the next stop, if the current stop is complete.
+/// The id of the next plan in the upgrade. `None` if there is no next plan, or if this rollout has
+/// not completed successfully.
 fn begun_after(rollout: &v1::Rollout) -> Option<PlanId> {
     let reached = rollout.phase() == v1::RolloutPhase::Raised;
     rollout.onward.first().filter(|_| reached)?.plan_id.parse().ok()
@@ -618,7 +619,8 @@ async fn answer_of_all(keeper: &Arc<Keeper>, refresh_packages: bool) -> Result<(
     Err(Status::failed_precondition(why.join("; ")))
 }
 
-/// The newest events that fit into this many bytes, oldest first.
+/// Keeps as many of the newest events as fit into the size limit `bytes`. Returns them oldest
+/// first.
 fn newest_within(bytes: usize, mut events: Vec<v1::HistoryEvent>) -> Vec<v1::HistoryEvent> {
     let mut total = 0;
     let fits = |event: &&v1::HistoryEvent| {
@@ -652,7 +654,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oversized_history_is_cut_to_its_newest_events() {
+    fn only_the_newest_events_are_returned_if_the_history_is_too_large() {
         let event =
             |sequence| v1::HistoryEvent { sequence, text: "x".repeat(1000), ..v1::HistoryEvent::default() };
         let all: Vec<v1::HistoryEvent> = (1..=100).map(event).collect();

@@ -106,8 +106,7 @@ pub(super) async fn ask(keeper: Arc<Keeper>, prometheus: Option<Prometheus>) {
             let keeper = Arc::clone(&keeper);
             blocking(move || keeper.alerts_are(answer)).await;
         }
-        // Wait until the keeper reports a change. After `LOOK_AGAIN`, check again even if it has
-        // reported none.
+        // Wait for a change of the coordinator's state, but no longer than `LOOK_AGAIN`.
         let _ = tokio::time::timeout(LOOK_AGAIN, changes.changed()).await;
     }
 }

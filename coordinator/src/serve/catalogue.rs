@@ -38,8 +38,8 @@ enum FetchError {
     File(#[from] FileError),
 }
 
-/// Downloads the catalogue of approved versions, and tries again until a local copy exists. Does
-/// nothing if the catalogue is a local file.
+/// Downloads the catalogue of approved versions. Retries until the download succeeds. Does nothing
+/// if the catalogue is configured as a local file, or was already downloaded.
 pub(super) async fn keep(source: Option<CatalogueSource>) {
     let Some(CatalogueSource::Fetched(fetched)) = source else { return };
     loop {

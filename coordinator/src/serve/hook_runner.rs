@@ -133,8 +133,8 @@ fn said(output: &str) -> String {
 }
 
 impl HookTargets {
-    /// Refuses invalid hooks. `file` is the file that defines the hooks. If other users can change
-    /// this file, all hooks are refused.
+    /// Checks the hooks that are defined in `file`. Fails if a hook is invalid, or if there are
+    /// hooks and other users can change `file`.
     pub(super) fn checked(self, file: &Path) -> Result<Self, String> {
         if !self.0.is_empty()
             && let Some(why) = files::distrust(file).map_err(|error| error.to_string())?

@@ -60,8 +60,8 @@ pub(crate) use settings::host_name;
 pub use settings::{DEFAULT_CONFIG, ServeOptions, StateArgs, state_dir_of};
 use settings::{PlansSource, Settings, local_url};
 
-/// The time between two keepalive pings on an idle connection. The time limit for the answer to a
-/// ping has the same value. So if a node loses power, the coordinator notices within 20 s.
+/// The interval between keepalive pings on an idle connection, and also the timeout for each ping.
+/// If a node loses power, the coordinator therefore notices within 20 s (interval plus timeout).
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The time limit for a client's TLS handshake.
@@ -104,7 +104,7 @@ pub enum ServeError {
         kubeconfig.display()
     )]
     Plans {
-        /// The folder in the setting `plans`.
+        /// The folder that the setting `plans` specifies.
         folder: PathBuf,
         /// The kubeconfig in the setting `plans-kubeconfig`.
         kubeconfig: PathBuf,
@@ -206,7 +206,7 @@ impl Coordinator {
         Ok(Self { settings, listener, bound, keeper: Arc::new(keeper), notifier, tls, page })
     }
 
-    /// The address for clients on this machine: `https://127.0.0.1:7443`.
+    /// The URL for clients on the coordinator's own machine, such as `https://127.0.0.1:7443`.
     pub fn url(&self) -> String {
         local_url(self.bound)
     }

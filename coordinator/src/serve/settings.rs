@@ -176,7 +176,7 @@ pub(super) struct Settings {
     pub(super) alerts: Option<Prometheus>,
     /// The hooks that `UpgradePlan` documents may use.
     pub(super) hooks: Hooks,
-    /// True if nodes that are not upgraded yet get Liftlock's taint.
+    /// Whether Liftlock taints the nodes that it has not upgraded yet.
     pub(super) taint_not_raised: bool,
     /// The address at which Prometheus reads metrics, if it is configured.
     pub(super) metrics_listen: Option<SocketAddr>,

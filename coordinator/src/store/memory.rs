@@ -15,7 +15,8 @@ pub(crate) struct MemoryStore {
 #[derive(Debug, Default)]
 struct Inner {
     entries: BTreeMap<String, Vec<u8>>,
-    /// The number of further commits that will succeed. `None` if there is no limit.
+    /// How many more commits will succeed before the simulated disk is full. `None` if there is no
+    /// limit.
     room: Option<usize>,
 }
 

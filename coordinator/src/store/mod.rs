@@ -36,7 +36,7 @@ pub trait Store: Send + Sync {
     fn commit(&self, batch: &Batch) -> Result<(), StoreError>;
 }
 
-/// New, changed and removed records that become durable together.
+/// A batch of new, changed and removed records. They are committed to the disk together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Batch {
     writes: BTreeMap<String, Vec<u8>>,
@@ -126,7 +126,7 @@ pub enum StoreError {
         /// The store format that this version of Liftlock writes.
         known: u32,
     },
-    /// An earlier batch failed.
+    /// An earlier write to the database failed.
     #[error("the coordinator's database accepts no more changes, because an earlier change failed: {why}")]
     Failed {
         /// The error of the first batch that failed.

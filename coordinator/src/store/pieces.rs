@@ -71,8 +71,9 @@ pub(super) fn keys_from(key: &str, number: usize) -> Range<Vec<u8>> {
     piece_key(key, number)..format!("{key}\u{1}").into()
 }
 
-/// Adds one stored piece of a record to `records`. The caller must pass the pieces in the order of
-/// their keys. Returns false if the piece continues a record that is not in `records`.
+/// A record can be stored in several pieces. Adds one piece to its record in `records`. The caller
+/// must pass the pieces in key order. Returns false if the start of the record is missing from
+/// `records`.
 pub(super) fn join(records: &mut BTreeMap<String, Vec<u8>>, key: String, piece: Vec<u8>) -> bool {
     if piece.is_empty() {
         return true;

@@ -57,8 +57,7 @@ const APPROVED_KEY: &str = "approved";
 /// All records of the store.
 #[derive(Debug, Clone, Default)]
 pub struct Saved {
-    /// The highest known fencing token. This covers the tokens that the coordinator has granted and
-    /// the tokens that agents have reported.
+    /// The highest fencing token that the coordinator has granted or that an agent has reported.
     pub fence: FencingToken,
     /// The rollouts by number, counted from 1. The oldest are removed when there are too many.
     pub rollouts: BTreeMap<u64, Rollout>,
@@ -509,9 +508,9 @@ fn put_node(batch: &mut Batch, number: u64, rollout: &Rollout, index: usize) -> 
     batch.put(format!("{}/node/{index:05}", head_key(number)), &record)
 }
 
-/// Makes the write batches that store a rollout's lists of nodes. The current plan and each later
-/// stop have one list each, which never changes. A list takes effect only when the rollout's main
-/// record is stored.
+/// Builds the write batches for a rollout's node lists: one list for the current plan, and one for
+/// each later stop. The lists never change. They take effect only when the rollout's main record is
+/// stored.
 fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError> {
     let head = head_key(number);
     let mut batches = parts(&format!("{head}/plan"), &rollout.plan.nodes)?;

@@ -29,8 +29,7 @@ impl Witness {
         Ok(Self { file: open_data(path)? })
     }
 
-    /// Reads the latest number of commits from the witness file. Returns `None` if the file is
-    /// empty.
+    /// Reads the store's latest commit count from the file. Returns `None` if the file is empty.
     pub(super) fn read(&self) -> io::Result<Option<u64>> {
         if self.file.metadata()?.len() == 0 {
             return Ok(None);

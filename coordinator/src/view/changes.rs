@@ -55,8 +55,8 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
         changes.extend(lease(earlier, node));
         changes.extend(outcome(earlier, node));
     }
-    // Between two stops of a path, the rollout's phase changes twice. Report the end of the earlier
-    // stop only once.
+    // After a path reaches a stop, the phase changes twice before the next stop. Report only the
+    // first change, so that the stop is not reported twice.
     if before.is_none_or(|before| before.phase != now.phase && !(reached(before) && reached(now))) {
         changes.push(phase(now));
     } else if let Some(waits) = now.waits()

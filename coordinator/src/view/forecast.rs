@@ -52,8 +52,7 @@ pub struct FindingView {
     pub kind: String,
     /// The node that is drained.
     pub node: String,
-    /// The node is drained during one stop of the upgrade path. This is the target version of that
-    /// stop.
+    /// The version that the cluster is being upgraded to when this drain happens.
     pub to_version: String,
     /// The affected workload, such as `Deployment shop/cart`.
     pub workload: String,
@@ -224,8 +223,8 @@ impl ForecastView {
         text
     }
 
-    /// Summarizes the findings of the forecast. Call this function only if none of them would halt
-    /// the rollout.
+    /// Summarizes the forecast. Call this function only if the forecast predicts no halt of the
+    /// rollout.
     fn without_a_halt(&self) -> String {
         let at =
             |word: OnBlocked| self.findings.iter().filter(move |finding| finding.on_blocked == Some(word));

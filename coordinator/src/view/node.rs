@@ -92,8 +92,8 @@ impl RolloutView {
         if node.failure.is_some() || !is_rolled_back {
             return node.failure.clone();
         }
-        // To find out whether the node's upgrade failed, skip the lease of the rollback and look at
-        // the previous lease.
+        // The upgrade and the rollback have separate leases. Only the upgrade's lease shows whether
+        // the upgrade failed, so skip the rollback's lease.
         let rollback = node.fencing_token.filter(|_| node.phase != NodePhase::ToRollBack);
         let last_end = events.iter().rfind(|event| {
             event.node.as_ref() == Some(&node.name)

@@ -132,9 +132,10 @@ impl NodeView {
         self.not_joined && !self.in_cluster
     }
 
-    /// Returns whether this machine is a node of the cluster. If no control plane has reported the
-    /// cluster's Node objects yet, every machine counts as a node, except one whose agent reports
-    /// that it has not joined.
+    /// Returns whether this machine is a node of the cluster.
+    ///
+    /// The cluster's nodes are unknown until a control plane reports them. Until then, a machine
+    /// counts as a node unless its agent says that it has not joined.
     pub fn is_inside(&self) -> bool {
         self.in_cluster || (!self.cluster_is_known && !self.not_joined)
     }

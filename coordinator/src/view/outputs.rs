@@ -35,8 +35,8 @@ where
             }
             output.push_str(&text);
             offset = next;
-            // Shorten the output here too, because an older agent ignores `last` and sends the
-            // whole output.
+            // Older agents ignore the size limit `last` and send the whole output. So shorten the
+            // output here too.
             if last > 0 && output.len() > 2 * last {
                 let from = output.len() - last_lines(output, last).len();
                 output.drain(..from);

@@ -17,7 +17,7 @@ pub struct Paint {
     on: bool,
     /// The width of the terminal. Without a terminal nothing is wrapped or shortened.
     columns: Option<usize>,
-    /// Whether tables show every column and shorten nothing.
+    /// Whether tables are shown in full, with all columns and no truncated text.
     wide: bool,
 }
 
@@ -33,7 +33,7 @@ pub enum Tone {
     Faint,
     /// Success.
     Good,
-    /// In progress, or needs attention.
+    /// Something is in progress or needs attention.
     Notice,
     /// Failure.
     Bad,
@@ -70,7 +70,7 @@ impl Paint {
         Self { on: self.on, ..Self::OFF }.within(Some(columns))
     }
 
-    /// Makes tables show every column and shorten nothing.
+    /// Makes tables show all columns, without truncating any text.
     #[must_use]
     pub fn widened(self) -> Self {
         Self { wide: true, ..self }

@@ -116,7 +116,7 @@ pub struct PolicyView {
     pub ignore_preflight_errors: Vec<String>,
     /// Names of accepted gates.
     pub accepted: Vec<String>,
-    /// What to do when a node has failed after all attempts.
+    /// What to do when all attempts to upgrade a node have failed.
     pub on_failure: OnFailure,
     /// Whether the upgrade replaces each node's whole operating system.
     pub redeploy: bool,

@@ -82,10 +82,10 @@ pub struct FindingView {
     pub path: String,
     /// The ways in which the file or folder at this path has changed.
     pub differences: Vec<String>,
-    /// Whether the agent would restore the path if a lease ended now.
+    /// Whether the agent would restore the path if the node's upgrade ended now.
     pub curable: bool,
-    /// The reason why the agent would be unable to restore the path if a lease ended now. Null if
-    /// the agent can restore the path, or if it keeps the change on purpose.
+    /// Why the agent cannot restore the path. Null if the agent can restore it, or if the agent
+    /// deliberately leaves the change in place.
     pub why_not: Option<String>,
 }
 

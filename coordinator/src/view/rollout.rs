@@ -560,7 +560,7 @@ impl RolloutView {
         heading.extend(absent.then_some("AGENT"));
         let mut table = Table::new(&heading);
         for node in &self.nodes {
-            // If a node is done, the name of its last step is not interesting.
+            // If a node is done, show only the number of its last step, not the step's name.
             let step = match &node.step {
                 Some(_) if node.is_done() => format!("{}/{}", node.step_number, node.steps_total),
                 _ => node.progress(),

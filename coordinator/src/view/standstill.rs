@@ -21,8 +21,8 @@ const ABSENT: SignedDuration = SignedDuration::from_mins(5);
 /// delays a drain only briefly, until the replacements of the evicted pods are ready.
 const BLOCKED: SignedDuration = SignedDuration::from_mins(2);
 
-/// How long a step may run before the rollout counts as stuck. For nearly all commands, the agent's
-/// own time limit is shorter.
+/// How long a step may run before the rollout counts as stuck. The agent has its own time limits
+/// for commands, and nearly all of them are shorter than this.
 const STEP: SignedDuration = SignedDuration::from_mins(30);
 
 /// Why a rollout makes no progress.
@@ -246,8 +246,9 @@ mod tests {
         v1::RolloutNode { connected: false, absent_since_ms: minutes_ago(minutes), ..node }
     }
 
-    /// Builds a rollout with `node`. Returns the line of `liftlock status` that explains why the
-    /// rollout makes no progress. Returns an empty string if it makes progress.
+    /// Builds a rollout that has only this node. Returns the line in which `liftlock status`
+    /// explains why the rollout makes no progress. Returns an empty string if the rollout makes
+    /// progress.
     fn line(phase: v1::RolloutPhase, reason: &str, node: v1::RolloutNode) -> String {
         let rollout = v1::Rollout {
             phase: phase.into(),

@@ -705,7 +705,7 @@ fn liftlock_get_prints_a_valid_upgradeplan_document() {
     }
 }
 
-/// Returns a text for each change in a rollout between the views `before` and `now`.
+/// Compares two views of a rollout, and returns a text for each change from `before` to `now`.
 fn texts(before: Option<&RolloutView>, now: &RolloutView) -> Vec<String> {
     changes(before, now).into_iter().map(|change| change.text).collect()
 }

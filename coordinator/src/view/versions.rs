@@ -14,8 +14,8 @@ use crate::view::{View, said, value_name};
 /// count.
 const NAMED: usize = 3;
 
-/// A list of Kubernetes versions. It includes each version that a node runs, that a node can
-/// install, or that is in the operator's catalogue.
+/// All Kubernetes versions that the nodes run or can install, plus the versions in the operator's
+/// catalogue.
 #[derive(Debug, Serialize)]
 pub struct VersionsView {
     /// The file that lists the approved versions. Null if there is none: then every available
@@ -46,7 +46,7 @@ pub struct VersionView {
     /// The version's status in the catalogue: `approved`, `known-bad` or `off-catalogue`. Null if
     /// there is no valid catalogue.
     pub standing: Option<String>,
-    /// Whether an upgrade to a later version must first upgrade the cluster to this version.
+    /// True if upgrades cannot skip this version.
     pub required_stop: bool,
     /// The catalogue's notes on this version, or the reason why the catalogue lists it as bad.
     pub text: Option<String>,

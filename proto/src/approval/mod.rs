@@ -37,7 +37,8 @@ pub struct Share {
     pub prepare: Vec<Step>,
     /// The steps that the node runs while it holds its lease.
     pub steps: Vec<Step>,
-    /// The steps of a rollback. `None` if a rollback only undoes `steps`.
+    /// The steps that the node runs in a rollback. `None` if the rollback has no steps of its own
+    /// and only undoes the upgrade's steps.
     pub rollback_steps: Option<Vec<Step>>,
     /// Whether the plan requires a rollback of the whole cluster after any failure.
     pub rolls_back_on_failure: bool,

@@ -32,7 +32,7 @@ same_fields! { Signature { purpose, expires_at_ms, pem } }
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Signed {
-    /// The [`fingerprint`] of the key that has signed.
+    /// The [`fingerprint`] of the signer's key.
     pub key: String,
     /// What the signature allows: the upgrade, or its rollback.
     pub purpose: Purpose,
@@ -63,8 +63,8 @@ pub fn fingerprint(key: &PublicKey) -> Result<String, String> {
 }
 
 impl Signature {
-    /// Verifies that the signature covers `root`, the root of the Merkle tree of the signed plans.
-    /// Returns `None` if it does not.
+    /// Verifies that this is a valid signature for `root`, and returns `None` if it is not. `root`
+    /// is the Merkle root of the signed plans.
     pub fn verify(&self, root: &Hash) -> Option<Signed> {
         let Self { purpose, expires_at_ms, ref pem } = *self;
         let signature = SshSig::from_pem(pem).ok()?;

@@ -25,7 +25,7 @@ impl Tree {
         Self { levels }
     }
 
-    /// The root hash. A tree without leaves has a root of all zeros, which matches no leaf.
+    /// The root hash. If the tree is empty, this hash is all zeros and matches no leaf.
     pub fn root(&self) -> Hash {
         self.levels.last().and_then(|level| level.first()).copied().unwrap_or_default()
     }

@@ -7,9 +7,9 @@ pub fn etcd_tool_version(program: &str) -> Argv {
     argv(&[program, "version"])
 }
 
-/// `etcdctl snapshot restore` into a scratch folder, to test a snapshot. The command creates the
-/// folder (0700), which must not exist yet. The result is a cluster with one member, which is never
-/// started.
+/// `etcdctl snapshot restore`: tests a snapshot by restoring it into a scratch folder. The folder
+/// must not exist yet; the command creates it with mode 0700. The restored etcd cluster has one
+/// member and is never started.
 pub fn etcd_rehearse(program: &str, snapshot: &str, data_dir: &str) -> Argv {
     argv(&[program, "snapshot", "restore", snapshot, &format!("--data-dir={data_dir}")])
 }
@@ -23,9 +23,11 @@ pub fn ctr_image(image: &str) -> Argv {
     argv(&["ctr", "--namespace", "k8s.io", "images", "list", "--quiet", &format!("name=={image}")])
 }
 
-/// The command that runs one of etcd's tools in etcd's own image. It uses containerd's `ctr`, which
-/// needs neither the kubelet nor the API server. The tool sees /etc/kubernetes and `data_dir` at
-/// their usual paths, and can write only to `data_dir`. Liftlock only prints this command.
+/// Builds a command that runs an etcd tool in the etcd image. Liftlock prints this command but
+/// never runs it.
+///
+/// The command uses containerd's `ctr`, so it works without the kubelet and the API server. The
+/// tool sees /etc/kubernetes and `data_dir` at their usual paths, and can write only to `data_dir`.
 pub fn in_etcds_image(image: &str, data_dir: &str, tool: Argv) -> Argv {
     let mount = |path: &str, access: &str| format!("type=bind,src={path},dst={path},options=rbind:{access}");
     let mut argv = argv(&["ctr", "--namespace", "k8s.io", "run", "--rm", "--net-host"]);

@@ -53,7 +53,7 @@ pub fn to_coordinator(mut bytes: &[u8]) -> Option<()> {
     let keeper = Arc::new(Keeper::open(Box::new(Forgetful), authority, Box::new(SystemClock)).ok()?);
     let operators = Operators::new(Arc::clone(&keeper));
     let mut coordinator = Coordinator { keeper, operators, connection, agents: BTreeMap::new() };
-    // With a paused clock, a wait for a silent agent takes no real time.
+    // Pause tokio's clock, so that waiting for an unresponsive agent takes no real time.
     Builder::new_current_thread()
         .enable_time()
         .start_paused(true)

@@ -169,8 +169,8 @@ impl Victim {
         tokio::time::timeout(LIMIT, self.reports.next()).await?.context("the agent has ended the session")
     }
 
-    /// Grants a lease, and waits for its end. Returns the reason if the lease has failed. If the
-    /// agent asks for credentials to join the cluster, the attacker answers with `invitation`.
+    /// Grants a lease, and waits until its steps have ended. If they fail, returns the reason. If
+    /// the agent asks for credentials to join the cluster, sends it `invitation`.
     pub async fn grant(
         &mut self,
         lease: &Forged,

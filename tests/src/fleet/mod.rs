@@ -30,7 +30,7 @@ use crate::standin::cluster::{Cluster, Shape};
 use crate::standin::node::{PERSISTENT, REPLACE};
 use crate::standin::pki::write_secret;
 
-/// How many seconds an agent waits for an unavailable API.
+/// How many seconds an agent waits for the API to become available.
 const API_TIMEOUT: u32 = 20;
 
 /// The folder that keeps a node's data while the node's system is replaced.
@@ -102,8 +102,8 @@ pub struct Terms {
     pub offline: bool,
     /// The coordinator watches the folder [`Fleet::plans`], and applies the document in it.
     pub follow_plans: bool,
-    /// The coordinator watches `UpgradePlan` objects and applies them. It has the permissions that
-    /// the manifests in deploy/kubernetes grant.
+    /// Whether the coordinator watches and applies `UpgradePlan` objects. The coordinator then gets
+    /// its permissions from the manifests in deploy/kubernetes.
     pub follow_objects: bool,
     /// Whether the coordinator uses a list of approved versions. The list is in the file
     /// [`Fleet::catalogue`].
@@ -393,9 +393,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Returns the arguments for `liftlock-agent redeploy import`: the stand-in node's name, the
-    /// node's folders, and the folder with the saved data ([`STORE`]). The command imports this
-    /// data after the node's operating system has been replaced.
+    /// Returns the arguments for `liftlock-agent redeploy import`. This command restores a node's
+    /// saved data from [`STORE`] after the node's operating system has been replaced.
     fn import_command(&self, node: &str) -> Result<Vec<String>> {
         let tree = &self.cluster.machine(node)?.tree;
         let key = self.terms.export_key.then(|| format!("--key-file={EXPORT_KEY}"));

@@ -34,8 +34,8 @@ pub fn wait_to_be_followed() -> Result<()> {
     Ok(())
 }
 
-/// Runs a child process, and records its changes below `folder` until it exits. The child must call
-/// [`wait_to_be_followed`].
+/// Runs a child process until it exits, and records its changes to the files in `folder`. The child
+/// must call [`wait_to_be_followed`], so that it can be traced.
 pub fn record(command: &mut Command, folder: &Path) -> Result<Recording> {
     let child = command.spawn().context("cannot start the child process")?;
     let process = Pid::from_raw(child.id().cast_signed());
@@ -97,7 +97,7 @@ fn alone(thread: Pid) -> Result<Option<i64>> {
     Ok((exit.is_error == 0).then_some(exit.sval))
 }
 
-/// A system call that a thread has started and that may change something.
+/// A system call in progress that may change a file or folder.
 enum Entered {
     /// Opens a file, and creates or truncates it.
     Open {

@@ -172,9 +172,9 @@ impl Invariants {
         }
     }
 
-    /// Records the leases that are in the store after a commit, and checks the fencing tokens of
-    /// the new leases. `leases` is the state after the commit, and `before` is the state before it.
-    /// Each maps a node's position in the plan to the node's fencing token.
+    /// Records the leases that a commit has added to the store, and checks their fencing tokens.
+    /// `before` holds the leases before the commit, and `leases` those after it. Both map a node's
+    /// position in the plan to its fencing token.
     pub(super) fn leased(&self, leases: &BTreeMap<usize, u64>, before: &BTreeMap<usize, u64>) {
         let mut state = self.lock();
         for (node, token) in leases.iter().filter(|(node, token)| before.get(node) != Some(token)) {

@@ -88,7 +88,7 @@ struct Session {
     inbox: mpsc::Receiver<Result<Told, Status>>,
 }
 
-/// A message on its way.
+/// A message in transit between an agent and the coordinator.
 enum Delivery {
     /// A message to the coordinator; `None` if the agent has closed the stream.
     Up(Option<Box<Said>>),
@@ -270,7 +270,7 @@ impl Network {
         moved
     }
 
-    /// Records what an agent says about its lease.
+    /// Records an agent's messages about its lease, such as renewals.
     fn note_heard(&self, state: &State, number: u64, heard: &Said) {
         let Some(connection) = state.connections.get(&number) else { return };
         match heard {

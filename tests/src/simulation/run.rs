@@ -64,7 +64,8 @@ pub struct Ended {
     pub end: Option<Outcome>,
     /// Whether a plan was ever applied.
     pub applied: bool,
-    /// The number of messages that arrived, plus the number of points in time that were simulated.
+    /// The number of simulated events: one for each message that arrived at the coordinator, and
+    /// one for each simulated point in time.
     pub events: u64,
     /// How often each kind of fault occurred.
     pub struck: BTreeMap<&'static str, u64>,
@@ -121,8 +122,8 @@ struct Simulation<'a> {
 #[derive(Default)]
 struct AtStop {
     pictures: BTreeMap<String, Picture>,
-    /// True once the rollout for this stop has granted its first lease. From then on, the nodes may
-    /// change.
+    /// True once the rollout for this stop has granted its first lease. From then on, the rollout
+    /// may modify the nodes.
     begun: bool,
 }
 
@@ -688,8 +689,9 @@ impl<'a> Simulation<'a> {
 
     /// Returns true if an agent's message must be hidden from the coordinator.
     ///
-    /// The deliberate bug `Sabotage::OldFirst` forges a lease. The coordinator must not see
-    /// messages about that lease, so this function answers the agent's renewal requests itself.
+    /// The deliberate bug `Sabotage::OldFirst` forges a lease. The coordinator must not see that
+    /// lease's renewal requests, step reports or end. If the agent asks to renew the lease, this
+    /// function answers in place of the coordinator.
     fn listens_to_no(&self, node: &str, said: Option<&Said>) -> bool {
         if self.old_first() != Some(node) {
             return false;
@@ -874,7 +876,8 @@ impl<'a> Simulation<'a> {
             return true;
         }
         let Ok(rollout) = keeper.rollout(None) else {
-            // The store was restored from a copy that was made before the plan was applied.
+            // There is no rollout, because the store was restored from a backup that predates the
+            // rollout.
             self.operator.applied = false;
             return false;
         };
@@ -1139,9 +1142,9 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Gives the workers their labels and zones from the schedule. If the schedule blocks a worker's
-/// drain, also adds a disruption budget that blocks it. The schedule may also give that Node an
-/// annotation that says how to handle the blocked drain.
+/// Gives the workers their labels and zones from the schedule. If the schedule says that a worker's
+/// drain is blocked, adds a disruption budget that blocks the drain. The schedule can also give
+/// this worker an annotation, which says how to handle the blocked drain.
 fn stand_in_pools(world: &mut World, schedule: &Schedule) {
     let Some(pools) = schedule.wanted.pools() else { return };
     for (position, standing) in pools.workers.iter().enumerate() {

@@ -113,8 +113,8 @@ impl StepRunner for FaultyStep {
 
     fn policy(&self) -> StepPolicy {
         match self.fault {
-            // Allow many attempts, because this faulty step's `check` fails at once if the API is
-            // unavailable.
+            // Allow many attempts. This step is faulty on purpose, and its `check` fails at once if
+            // the API is unavailable.
             StepFault::Uncordons => StepPolicy { attempts: 20, ..StepPolicy::default() },
             _ => self.runner.policy(),
         }

@@ -235,7 +235,7 @@ pub enum Verb {
     RollBackNode(String),
     /// `liftlock rollback --cluster`
     RollBackCluster,
-    /// `liftlock edit`, with which the operator adds maintenance windows to the rollout.
+    /// The operator runs `liftlock edit` to add maintenance windows to the rollout.
     Edit,
 }
 
@@ -346,10 +346,10 @@ impl Schedule {
             && self.misfortunes.iter().all(Misfortune::needs_nobody)
     }
 
-    /// Returns whether the operator must eventually succeed in applying a plan. This is normally
-    /// required, because every simulated failure is temporary. The exception is a schedule that
-    /// restores the coordinator from an old copy of its store. The restored coordinator may have
-    /// forgotten a running rollout, and then cannot make another plan.
+    /// Returns whether the simulation expects a plan to be applied eventually. This is normally
+    /// true, because every simulated failure is temporary. It is false if the coordinator is
+    /// restored from an old copy of its store. The restored coordinator may have forgotten a
+    /// running rollout, and then cannot make another plan.
     pub fn must_be_applied(&self) -> bool {
         !self.misfortunes.iter().any(|one| matches!(one, Misfortune::CoordinatorRestored { .. }))
     }

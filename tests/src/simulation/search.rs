@@ -41,7 +41,7 @@ struct Args {
     /// Interrupt one upgrade and one rollback at every possible point, not at random points.
     #[arg(long, conflicts_with_all = ["schedules", "seed", "sabotage"])]
     points: bool,
-    /// Simulate this bug in Liftlock, to check that the simulation detects it.
+    /// Inject this deliberate bug into Liftlock, to check that the simulation detects it.
     #[arg(long, value_name = "WHAT")]
     sabotage: Option<Sabotage>,
     /// Print only the last line, which is JSON.
@@ -55,7 +55,7 @@ const SCHEDULES: u64 = 100_000;
 /// The combined result of all simulated runs (schedules).
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
-    /// How many schedules ran.
+    /// The number of simulated runs (schedules).
     pub schedules: u64,
     /// The number of events. One event is the arrival of a message at the coordinator, or an
     /// advance of the simulated clock.
@@ -64,7 +64,7 @@ pub struct Report {
     pub faults: BTreeMap<&'static str, u64>,
     /// The number of simulated runs (schedules) in which a plan was applied.
     pub applied: u64,
-    /// How many rollouts ended with every node at the target.
+    /// How many rollouts ended with every node at the target version.
     pub raised: u64,
     /// How many rollouts ended with every node at its old version.
     pub rolled_back: u64,

@@ -33,7 +33,7 @@ struct State {
     newest: Option<String>,
     commits: u64,
     copies: BTreeMap<u64, Entries>,
-    /// The planned faults that are triggered by a commit.
+    /// The faults to inject at certain commits to the store.
     misfortunes: Vec<Misfortune>,
     /// How long the coordinator stays down after it crashed at a commit. `None` if there was no
     /// such crash.
@@ -75,8 +75,8 @@ impl SimulatedStore {
         state.full = None;
     }
 
-    /// Restores the store to the copy taken after commit number `copy`. Returns false if there is
-    /// no such copy.
+    /// Restores the store to its state after commit number `copy`. Returns false if no copy of that
+    /// state was saved.
     pub(super) fn put_back(&self, copy: u64) -> bool {
         let mut state = lock(&self.state);
         let Some(entries) = state.copies.get(&copy).cloned() else { return false };

@@ -34,8 +34,8 @@ pub enum Invariant {
     PutBackFirst,
     /// A node gets a lease outside of the maintenance windows.
     InWindow,
-    /// A node gets a lease although the `before-plan` hook or the node's `before-node` hook has not
-    /// succeeded yet.
+    /// Violated if a node gets a lease before these two hooks have succeeded: `before-plan`, and
+    /// the node's `before-node`.
     HookFirst,
     /// Violated if a node gets a lease while an alert fires or while Prometheus does not answer.
     AlertsHeard,
@@ -66,11 +66,12 @@ pub enum Invariant {
     IntentFirst,
     /// Violated if a node is changed before its backup exists.
     BackupFirst,
-    /// A backup is removed while its node still holds a lease, or before all nodes are upgraded.
+    /// Violated if a backup is removed too early: while its node still holds a lease, or before all
+    /// nodes are upgraded.
     BackupsStay,
     /// kubeadm starts while a static pod manifest is missing.
     ManifestsBack,
-    /// Liftlock uncordons a node that an operator had cordoned.
+    /// Violated if Liftlock uncordons a node that an operator had cordoned.
     Cordons,
     /// A rollout waits for an operator's decision, although no fault justifies this.
     AsksNobody,

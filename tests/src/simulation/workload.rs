@@ -63,7 +63,7 @@ pub enum Wanted {
     Replacement {
         /// The node that is replaced.
         old: String,
-        /// Whether the old node's machine is permanently off.
+        /// Whether the node to replace is permanently powered off.
         dead: bool,
     },
 }

@@ -1,5 +1,5 @@
-//! The controllers and the scheduler of a stand-in cluster. They keep each workload at its number
-//! of replicas.
+//! The controllers and the scheduler of a simulated cluster. They maintain the desired number of
+//! replicas for each workload.
 
 use std::time::{Duration, Instant};
 

@@ -90,7 +90,7 @@ struct StaticPod {
     since_ns: Option<i64>,
 }
 
-/// A scheduled start or removal of a pod. This node's kubelet will carry it out later.
+/// A pod that the kubelet will start or remove later.
 #[derive(Debug)]
 struct Pending {
     starts: bool,

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 pub struct Key {
     /// The resource, such as `nodes`, `pods` or `poddisruptionbudgets`.
     pub resource: String,
-    /// The object's namespace; empty if the resource has no namespaces.
+    /// The object's namespace; empty for a cluster-scoped object.
     pub namespace: String,
     /// The object's name.
     pub name: String,
@@ -208,12 +208,13 @@ impl Objects {
         put
     }
 
-    /// Atomically calls `decision` on an object and applies the change that it returns. Returns the
-    /// resulting object, or the object's last state if it was removed.
+    /// Calls the closure `decision` with an object, and applies the change that the closure
+    /// returns. Both happen in one atomic operation. Returns the resulting object. For a removed
+    /// object, returns its last state.
     ///
     /// # Errors
     ///
-    /// If `decision` fails. Nothing is changed then.
+    /// Fails if `decision` fails. The object is then unchanged.
     pub fn decide<E>(
         &self,
         key: &Key,

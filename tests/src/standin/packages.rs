@@ -38,7 +38,8 @@ impl Package {
         Self { name: name.to_owned(), version: version.to_owned(), held: false, configured: true }
     }
 
-    /// The package's state as dpkg prints it, in two letters and a space: `ii `, `hi `, `hU `.
+    /// The package's state as dpkg prints it: two letters followed by a space, such as `ii `, `hi `
+    /// or `hU `.
     pub fn abbreviation(&self) -> String {
         format!("{}{} ", if self.held { 'h' } else { 'i' }, if self.configured { 'i' } else { 'U' })
     }
@@ -49,7 +50,7 @@ impl Package {
 pub struct Dpkg(BTreeMap<String, Package>);
 
 impl Dpkg {
-    /// Reads the status file.
+    /// Reads the simulated dpkg's status file.
     pub fn read(node: &NodeTree) -> Result<Self> {
         let path = node.at(STATUS);
         let text = fs::read(&path).with_context(|| format!("cannot read {path}"))?;
@@ -139,7 +140,7 @@ pub fn read_list(path: &Utf8Path) -> Result<Vec<(String, String)>> {
     Ok(text.lines().filter_map(pair).collect())
 }
 
-/// Writes a list in the format of [`read_list`].
+/// Writes a package list in the format that [`read_list`] parses.
 pub fn write_list(path: &Utf8Path, packages: &[(String, String)]) -> Result<()> {
     let lines: Vec<String> = packages.iter().map(|(name, version)| format!("{name} {version}")).collect();
     write_whole(path, &lines.join("\n"))

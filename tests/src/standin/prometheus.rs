@@ -34,7 +34,7 @@ impl Prometheus {
         Ok(Self { url, firing, _running: running })
     }
 
-    /// Sets the alerts that fire besides `Watchdog`.
+    /// Makes these alerts fire, instead of any earlier ones. The alert `Watchdog` always fires too.
     pub fn fire(&self, names: &[&str]) {
         let mut firing = self.firing.lock().unwrap_or_else(PoisonError::into_inner);
         *firing = names.iter().map(|name| (*name).to_owned()).collect();

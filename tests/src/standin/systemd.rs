@@ -134,7 +134,7 @@ struct Unit {
 /// process of its own.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KubeletService {
-    /// The package version of the running binary; `None` if the kubelet does not run.
+    /// The package version of the running kubelet; `None` if the kubelet is not running.
     pub running: Option<String>,
     /// The number of times that the kubelet was started.
     pub starts: u32,
@@ -202,8 +202,8 @@ impl Systemd {
         self.lock().kubelet.running = None;
     }
 
-    /// Kills the kubelet. systemd restarts it (`Restart=always` in kubeadm's unit), with the binary
-    /// that is installed by then.
+    /// Kills the kubelet. systemd then restarts it with the currently installed binary, because
+    /// kubeadm's unit has `Restart=always`.
     pub fn kill_kubelet(&self, node: &NodeTree) -> Result<()> {
         self.stop_kubelet();
         self.restart_kubelet(node)

@@ -64,7 +64,7 @@ fn applied_before(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn last_control_plane_applies_the_planned_add_ons() {
+async fn addons_are_applied_during_the_upgrade_of_the_last_control_plane() {
     let fleet = Fleet::start(&Shape::new(2, 1)).await.unwrap();
     applied_before(&fleet);
     for control_plane in ["cp1", "cp2"] {

@@ -87,7 +87,7 @@ async fn backups_are_listed_verified_and_pruned() {
     let prune = ["backups", "prune", "cp1", "--keep", "1", "--kubeadm-leftovers"];
     let dry = run(&fleet, &[&prune[..], &["--dry-run"]].concat()).await;
     dry.must_contain(&["WOULD BE REMOVED", old.file_name().unwrap()]);
-    // Without a terminal, prune needs --yes.
+    // Without a terminal, `liftlock backups prune` needs `--yes`.
     fails(&fleet, 2, &prune).await;
     assert!(old.exists() && damaged.exists());
     run(&fleet, &[&prune[..], &["--yes"]].concat()).await;

@@ -32,8 +32,8 @@ async fn upgrade_to_an_unavailable_or_older_version_is_refused_with_a_reason() {
     {
         let refused = fails(&fleet, 3, &["plan", version, "--accept", "api-outage"]).await;
         refused.must_contain(&[why, version]);
-        // There is no terminal on which `apply` could ask for confirmation. `apply` must report the
-        // invalid version, and not the missing terminal.
+        // The test has no terminal, so `apply` cannot ask for confirmation. Its error must still be
+        // about the invalid version, not about the terminal.
         let apply = ["apply", version, "--accept", "api-outage"];
         assert_eq!(fails(&fleet, 3, &apply).await, refused);
         assert_eq!(fails(&fleet, 3, &[&apply[..], &["--dry-run"]].concat()).await, refused);
@@ -305,8 +305,8 @@ async fn incomplete_etcd_snapshot_never_gets_its_final_file_name() {
     raised(&fleet, TO).await;
 }
 
-/// Damages etcd's snapshots, and checks that the upgrade halts before it changes anything. Then
-/// removes the damage and finishes the upgrade.
+/// Makes etcd produce bad snapshots, and checks that the upgrade halts before it changes anything.
+/// Then removes the fault and finishes the upgrade.
 async fn damage_stops_the_upgrade_early(damage: fn(&Ensemble, bool), why: &[&str]) -> Fleet {
     let fleet = small_fleet().await;
     damage(&fleet.cluster.etcd, true);

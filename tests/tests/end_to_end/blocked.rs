@@ -126,8 +126,8 @@ async fn forced_drain_deletes_pods_despite_their_disruption_budget() {
     let fleet = protected_on_w1().await;
     apply(&fleet, with(OnBlocked::Force)).await;
     raised(&fleet, TO).await;
-    // The deleted pod is recreated on w2, where its disruption budget protects it again. So both
-    // drains, on w1 and on w2, must report a deleted pod.
+    // The drain of w1 deletes the pod, and the pod is recreated on w2. Its disruption budget blocks
+    // the drain of w2 too. So each of the two drains must report a deleted pod.
     let remarks = events(&fleet, "step-remarked").await;
     assert_eq!(remarks.iter().map(|remark| remark.node.as_str()).collect::<Vec<_>>(), ["w1", "w2"]);
     for remark in remarks {

@@ -1,4 +1,4 @@
-//! The catalogue of versions that an operator has approved.
+//! Tests the catalogue, which lists the versions that an operator has approved.
 
 use std::fs;
 

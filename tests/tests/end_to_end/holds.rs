@@ -117,7 +117,8 @@ async fn next_node_waits_while_an_alert_fires() {
 #[tokio::test]
 async fn operator_can_start_a_waiting_rollout_by_changing_the_maintenance_window() {
     let fleet = small_fleet().await;
-    // During the whole test, the first window stays closed and the second window stays open.
+    // The maintenance window in `shut` is closed during the whole test. The one in `open` is open
+    // during the whole test.
     let (shut, open) = (document(&window(2)), document(&window(-1)));
     apply_document(&fleet, &shut).await;
     until_reason(&fleet, "waits for the window").await;

@@ -347,7 +347,7 @@ async fn add_shop(fleet: &Fleet, replicas: usize) {
     fleet.cluster.wait_for("the pods of the app shop", Duration::from_secs(20), ready).await.unwrap();
 }
 
-/// How many pods of the workload `shop` a node runs.
+/// Counts the pods of the workload `shop` on this node.
 fn shops_on(fleet: &Fleet, node: &str) -> usize {
     fleet.cluster.containers(node).iter().filter(|container| container.name == "shop").count()
 }

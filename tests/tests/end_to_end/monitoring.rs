@@ -37,7 +37,7 @@ fn top(path: &str) -> Utf8PathBuf {
     Utf8Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(path)
 }
 
-/// The names of the metrics that a text contains.
+/// Returns the metric names that appear in `text`.
 fn named(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with("liftlock_")).map(str::to_owned).collect()
@@ -60,8 +60,8 @@ async fn all_metrics(webhook: &Webhook) -> [String; 2] {
     [get(&coordinator, "/metrics"), get(&format!("{address}:{METRICS_PORT}"), "/metrics")]
 }
 
-/// `docs/monitoring.md` must name exactly the metrics that exist. The dashboard and the alert rules
-/// must not use any other metric.
+/// `docs/monitoring.md` must list every metric that exists, and no others. The dashboard and the
+/// alert rules may use only these metrics.
 #[tokio::test]
 async fn every_metric_is_documented() {
     let [coordinator, agent] = all_metrics(&Webhook::start().unwrap()).await;

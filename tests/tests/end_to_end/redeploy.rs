@@ -153,8 +153,8 @@ async fn rollout_halts_if_the_operating_system_of_a_node_cannot_be_replaced() {
     );
 
     fault.disarm().unwrap();
-    // The agent copies protected files when it records their state. This file is too large for such
-    // a copy.
+    // The agent normally copies a protected file when it records the file's state. This file is too
+    // large to be copied.
     put(&worker, DATA, &"one\n".repeat(5 << 20));
     run(&fleet, &["retry", "cp1"]).await;
     // Limit the size of the files that w1's agent may write, so that the agent fails to save the

@@ -69,7 +69,7 @@ fn no_secret_is_left(fleet: &Fleet) {
 
 // Invariant: REPLACE-7
 #[tokio::test]
-async fn worker_is_replaced_and_its_pods_move() {
+async fn replacing_a_worker_moves_its_pods_to_the_new_machine() {
     let fleet = fleet(1, 1).await;
     add_shop(&fleet, 2).await;
     replace(&fleet, "w1", &[]).await;

@@ -103,9 +103,9 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
 
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Progressing", "True", "Running").await;
-    // The `UpgradePlan` named `autumn` started the running rollout. A second `UpgradePlan` must
-    // wait until the rollout ends, even with the same target version. `autumn` must also report
-    // `Waiting` after its policy is edited.
+    // The current rollout belongs to the `UpgradePlan` named `autumn`. A second `UpgradePlan` must
+    // wait until this rollout ends, even if it has the same target version. If the policy of
+    // `autumn` is edited, `autumn` must report `Waiting` too.
     deliver(&fleet, "same", "v1.31.2", CONSENT);
     let why = until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
     assert!(why.starts_with("the rollout of plan p-"), "{why}");
@@ -178,7 +178,7 @@ async fn maintenance_window_added_to_a_running_upgradeplan_takes_effect_at_once(
 
 // Invariant: PLAN-3
 #[tokio::test]
-async fn rollout_continues_after_its_upgradeplan_was_deleted() {
+async fn rollout_continues_after_its_upgradeplan_object_is_deleted() {
     let fleet = start().await;
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Accepted", "True", "Begun").await;

@@ -133,7 +133,8 @@ async fn rollback_removes_new_nodes_and_uncordons_old_ones() {
     nothing_of_ours_is_left(&fleet);
     proofs::one_lease_at_a_time(&history(&fleet).await).unwrap();
 
-    // Remove the pod that blocked the plan. The same plan then succeeds.
+    // Remove the pod that blocked the drain, and apply the same plan again. This time the rollout
+    // succeeds.
     fleet.cluster.remove_pod("debug");
     apply(&fleet, by(Strategy::Surge, None)).await;
     done(&fleet).await;

@@ -313,7 +313,7 @@ async fn command_does_not_start_after_the_lease_was_lost() {
 
 /// The error contains the command, its exit status and the last lines of its output.
 #[tokio::test]
-async fn error_describes_the_failed_command() {
+async fn error_of_a_failed_command_includes_its_exit_status_and_output() {
     let place = Place::new(1, 0).await;
     let host = place.host("cp1");
     for (script, expected) in

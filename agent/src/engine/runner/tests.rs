@@ -392,7 +392,7 @@ fn second_lease_reuses_the_rollback_data_of_the_first() {
     assert_eq!(bench.effects(), 6);
 }
 
-/// A test node on which a lease with the fencing token 7 has run two of its three steps.
+/// A test node that has run two of the three steps of its lease. The lease has the fencing token 7.
 fn half_upgraded() -> Bench {
     let bench = Bench::new(Behaviour::default());
     let mut engine = bench.engine(header(7));

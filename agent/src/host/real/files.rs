@@ -1,4 +1,4 @@
-//! Files and folders. Changes are durable when a call returns.
+//! Operations on files and folders. Each change is synced to disk before the call returns.
 
 use std::fs::File;
 use std::io::{self, Write};

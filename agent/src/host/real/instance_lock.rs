@@ -16,7 +16,8 @@ pub struct InstanceLock(
     #[expect(dead_code, reason = "the kernel releases the lock when this file descriptor is closed")] OwnedFd,
 );
 
-/// Takes the lock of a folder, and waits while another process has it. The folder must exist.
+/// Locks a folder. If another process holds the lock, waits until the lock is free. The folder must
+/// exist.
 pub async fn lock_instance(folder: &Utf8Path) -> HostResult<InstanceLock> {
     let folder: Utf8PathBuf = folder.to_owned();
     on_a_thread(move || {

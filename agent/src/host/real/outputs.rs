@@ -136,7 +136,7 @@ impl Outputs {
     }
 }
 
-/// A new record for a command.
+/// Creates a new record for a command that has started.
 fn next(records: &[Record], origin: &Origin, started: &Started) -> Record {
     let command = started.argv.join(" ");
     let of_step = || records.iter().filter(|record| record.plan == origin.plan && record.step == origin.step);

@@ -134,7 +134,8 @@ async fn beginning_and_end_of_a_long_output_are_kept() {
     assert!(text.contains(&format!("\n({left_out} bytes of output are left out here)\n")));
 }
 
-/// The outputs of the newest lease always stay, because that lease may still be active.
+/// The command outputs of the newest lease are never removed, because that lease may still be
+/// active.
 #[tokio::test]
 async fn oldest_command_outputs_are_removed_to_free_space() {
     let node = Node::new();

@@ -157,7 +157,8 @@ impl<'a> Walk<'a> {
     }
 
     /// Runs the queued jobs of the folder scan until one fails or all are done. If the queue is
-    /// empty, waits while other threads still run jobs, because those jobs may queue more.
+    /// empty but other threads are still busy, this function waits. Their jobs may add new jobs to
+    /// the queue.
     fn work(&self) {
         let mut buffer = vec![0; CHUNK];
         let mut queue = self.lock();

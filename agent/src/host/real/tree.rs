@@ -188,8 +188,9 @@ fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()
     walk_from(Spot { folder: folder.as_fd(), name, path }, device, mounts, visit)
 }
 
-/// Calls `visit` for everything below `at`, and then for `at` itself. Enters folders on only one
-/// file system: the one with the device number `device`, or by default the one that contains `at`.
+/// Calls `visit` for everything below `at`, and then for `at` itself. Does not enter folders on
+/// other file systems. `device` is the device number of the file system to walk; it defaults to the
+/// device of `at`.
 fn walk_from(at: Spot<'_>, device: Option<u64>, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
     let Spot { folder, name, path } = at;
     // Another process on the node may remove a file or folder after it was listed. This is not an

@@ -56,7 +56,7 @@ pub(super) struct Units {
 /// Why the agent may run a command, for example because it holds a lease.
 #[derive(Clone, Copy)]
 pub(super) enum Allowed<'a> {
-    /// The agent has a lease.
+    /// The command is allowed because the agent holds a lease.
     ByLease(&'a Permit),
     /// The command upgrades the agent itself. The node holds no lease during this upgrade.
     ToReplaceTheAgent,
@@ -73,7 +73,8 @@ struct Shown {
     sub: String,
     result: String,
     main_pid: u32,
-    /// `CLD_EXITED`, `CLD_KILLED` or `CLD_DUMPED`; 0 while the process runs.
+    /// How the process ended: `CLD_EXITED`, `CLD_KILLED` or `CLD_DUMPED`. The value is 0 while the
+    /// process runs.
     code: i32,
     /// The process's exit status if `code` is `CLD_EXITED`. If the process was killed, the number
     /// of the signal.
@@ -264,7 +265,8 @@ impl Units {
     /// Starts saving a command's output to a file on the node. The command runs even if its output
     /// cannot be saved.
     ///
-    /// `there` is the first state that the agent saw for the command's systemd unit.
+    /// The argument `there` is the state of the command's systemd unit when the agent first checked
+    /// it.
     async fn keep_output(
         &self,
         log: &mut UnitLog,

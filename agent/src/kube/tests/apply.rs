@@ -7,7 +7,7 @@ const SERVED: &str = "{\"kind\": \"APIResourceList\", \"groupVersion\": \"apps/v
                       {\"name\": \"deployments/scale\", \"namespaced\": true, \"kind\": \"Deployment\"},\
                       {\"name\": \"deployments\", \"namespaced\": true, \"kind\": \"Deployment\"}]}";
 
-/// The API path of the Deployment that [`dns`] names.
+/// The API path of the Deployment `kube-system/dns`.
 const DNS: &str = "/apis/apps/v1/namespaces/kube-system/deployments/dns";
 
 fn dns() -> ObjectName {

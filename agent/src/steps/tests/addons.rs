@@ -122,14 +122,14 @@ fn only_objects_that_liftlock_applied_are_deleted() {
     let namespace = "/api/v1/namespaces/shop";
     let shop = json!({"kind": "Namespace", "metadata": {"name": "shop", "labels": {LABEL: "true"}}});
     put(&leased, namespace, None, shop);
-    // This object was deleted, and another field manager has created it again.
+    // This object was deleted, and then recreated by kubectl instead of Liftlock.
     put(&leased, OLD, Some("kubectl"), json!({"kind": "ConfigMap", "metadata": {"name": "old"}}));
     let others = "/api/v1/namespaces/kube-system/configmaps/others";
     put(&leased, others, Some("kubectl"), json!({"kind": "ConfigMap", "metadata": {"name": "others"}}));
     let applied = [
         name("v1", "Namespace", "", "shop"),
         name("v1", "ConfigMap", "kube-system", "old"),
-        // The same object in two versions of its API.
+        // The next two entries name the same object under two API versions.
         name("apps/v1", "Deployment", "kube-system", "dns"),
         name("extensions/v1beta1", "Deployment", "kube-system", "dns"),
     ];

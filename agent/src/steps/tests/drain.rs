@@ -107,9 +107,9 @@ fn drain_of_a_control_plane_waits_for_updated_kube_proxy_pods() {
     }
 }
 
-/// Restarts the API server of the only control plane, waits 40 s, and runs `step`. At that point
-/// only the Service proxy is not ready yet. Returns the time from the restart to the end of the
-/// step.
+/// Restarts the API server of the only control plane, waits 40 s, and runs `step`. After the 40 s,
+/// everything except the Service proxy is ready. Returns the time from the restart to the end of
+/// the step.
 fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Duration {
     let twin = Twin::new(shape(1, workers));
     if !has_kube_proxy {
@@ -125,9 +125,9 @@ fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Dur
     leased.since(restarted)
 }
 
-/// Returns the two steps that delay evictions after a restart of the API server: `drain` on a
-/// control plane, and `verify-node`. `verify-node` evicts no pods, but it must wait too, because
-/// the next node's drain may start right after it.
+/// Returns the two steps that must wait after a restart of the API server, so that no pod is
+/// evicted too early. One is `drain` on a control plane. The other is `verify-node`: it evicts no
+/// pods, but the next node's drain may start right after it.
 fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }

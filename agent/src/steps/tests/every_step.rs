@@ -182,8 +182,8 @@ fn node_upgrade_completes_after_a_fault_at_any_point() {
     }
 }
 
-/// Interrupts the steps of the lease with each of the `faults`. Then discards the captured state
-/// and grants a new lease. Checks that the node is upgraded under the new lease.
+/// Checks that a new lease completes an interrupted upgrade. For each of the `faults`, interrupts
+/// the upgrade, discards the state that its steps have saved, and grants a new lease.
 pub(super) fn retry_after_faults(kind: &str, leased: &Leased, faults: &[(Fault, Meanwhile)]) {
     let mut undisturbed = leased.fork();
     undisturbed.carry_all();
@@ -220,8 +220,8 @@ fn interrupted_steps_can_be_undone() {
     }
 }
 
-/// Tests a rollback of all steps of the lease. Injects a fault before each change of the rollback
-/// in turn, and checks that the rollback can still finish.
+/// Rolls back all steps of the lease many times. In each run, a fault is injected before a
+/// different change. Checks that the rollback can still finish.
 pub(super) fn interrupt_undo(kind: &str, leased: &Leased) {
     let before = leased.picture();
     let mut raised = leased.fork();

@@ -89,7 +89,8 @@ pub(super) fn shape(control_planes: usize, workers: usize) -> Shape {
     Shape { control_planes, workers, version: FROM, offered: TO }
 }
 
-/// Returns one simulated node of each kind. Each node is ready to run the steps of its lease.
+/// Returns a simulated node for each kind of upgrade, such as that of the first control plane or of
+/// a worker. Each node is ready to run the steps of its lease.
 pub(super) fn one_of_each() -> Vec<(&'static str, Leased)> {
     let twin = Twin::new(shape(3, 2));
     twin.world().cluster.add_pod("app", "w1", |_| {});
@@ -235,7 +236,8 @@ impl Leased {
             let failure = match self.attempt(step) {
                 Outcome::Done(Ok(())) => return End::Done,
                 Outcome::Done(Err(failure)) => failure,
-                // The step's own command has rebooted the machine into its new operating system.
+                // The agent died because the step rebooted the machine into its new operating
+                // system.
                 Outcome::Died if self.is_bare() => {
                     self.restart(Meanwhile::StillRunning);
                     if self.is_bare() {

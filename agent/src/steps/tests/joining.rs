@@ -123,7 +123,7 @@ fn each_step_of_a_node_replacement_can_run_twice() {
 }
 
 // Invariant: REPLACE-6
-/// The test injects faults before each change to the node.
+/// The test interrupts the steps at every point where they are about to change the node.
 #[test]
 fn adding_or_removing_a_node_can_continue_after_any_interruption() {
     for (kind, leased) in one_of_each() {

@@ -141,8 +141,8 @@ fn interrupted_redeploy_either_continues_or_tells_the_operator_to_retry() {
             }
         }
         assert!(strikes > 100 && imports > 30, "{kind}: {strikes} faults, {imports} during the import");
-        // Only one kind of fault may make `liftlock retry` necessary: a power cut while a command
-        // replaces the operating system.
+        // `liftlock retry` should be needed only if the power fails while the operating system is
+        // being replaced.
         assert!(asked <= 2, "{kind}: it asked for {asked} retries");
     }
 }

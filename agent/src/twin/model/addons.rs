@@ -18,7 +18,7 @@ pub fn workload(name: &str) -> String {
     format!("/apis/apps/v1/namespaces/kube-system/{plural}/{name}")
 }
 
-/// The image in an add-on's workload.
+/// The image of the first container in an add-on's Deployment or `DaemonSet`.
 pub fn image(workload: &Value) -> Option<&str> {
     workload.pointer("/spec/template/spec/containers/0/image")?.as_str()
 }

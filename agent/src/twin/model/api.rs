@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_side_apply_removes_its_own_omitted_fields_and_keeps_those_of_other_managers() {
+    fn server_side_apply_removes_its_own_omitted_fields_and_keeps_fields_set_by_others() {
         let made = apply(None, &json!({"data": {"a": "1", "b": "2"}}), false).unwrap();
         let mut foreign = made;
         foreign.object["data"]["c"] = json!("3");

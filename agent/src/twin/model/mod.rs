@@ -52,8 +52,8 @@ pub enum Action {
     MoveManifest(Utf8PathBuf, Utf8PathBuf),
     /// Waits until a static pod runs with its current manifest.
     AwaitStaticPod(&'static str),
-    /// Keeps the new manifests: from now on, a failure does not restore the old ones. Removes the
-    /// temporary folder in which kubeadm prepared the new manifests.
+    /// Makes the new manifests final: a later failure no longer restores the old manifests. Also
+    /// removes the temporary folder in which kubeadm prepared the new manifests.
     KeepManifests(Utf8PathBuf),
     /// Writes this release's version to the `ConfigMap` kubeadm-config. Writes the release's
     /// kubelet configuration to the `ConfigMap` kubelet-config.
@@ -72,7 +72,7 @@ pub enum Action {
     StopContainers,
     /// Waits until the kubelet has its own credentials.
     AwaitCredentials,
-    /// Adds this node's member to etcd.
+    /// Adds this node to the etcd cluster as a member.
     AddMember,
     /// Removes this node's member from etcd.
     RemoveMember,

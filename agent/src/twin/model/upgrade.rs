@@ -101,9 +101,9 @@ impl State {
         }
     }
 
-    /// Fails if kubeadm needs the path of the CRI socket and cannot find it. kubeadm looks in the
-    /// Node's annotation and in the kubelet's instance configuration. It needs the path up to
-    /// version 1.34 (`util/config/cluster.go`).
+    /// Fails if kubeadm needs the path of the CRI socket but cannot find it. kubeadm 1.34 and older
+    /// need this path (`util/config/cluster.go`). They look for it in the Node's annotation and in
+    /// the kubelet's instance configuration.
     pub fn require_cri_socket(&self) -> Result<(), String> {
         if self.names_cri_socket || self.has_instance_config || !self.kubeadm.needs_cri_socket() {
             return Ok(());

@@ -15,7 +15,8 @@ use crate::view::backups::size;
 use crate::view::paint::Paint;
 use crate::view::table::{Cell, Table};
 
-/// The largest total size of all files before compression, in bytes. Further files are left out.
+/// The maximum total size of the archive's files before compression, in bytes. The first file that
+/// does not fit is left out, and so are all later files.
 const LARGEST: usize = 256 * 1024 * 1024;
 
 /// The files that were collected so far.

@@ -23,7 +23,8 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// milliseconds.
 const SOON_MS: u64 = 5 * 24 * 3600 * 1000;
 
-/// Checks the identity that subcommands use on this machine.
+/// Checks the user's identity: the key and certificate that `liftlock` uses to connect to the
+/// coordinator.
 pub(super) fn identity(whereabouts: &Whereabouts) -> Check {
     const NAME: &str = "identity";
     let now_ms = SystemClock.unix_ms();

@@ -86,7 +86,7 @@ pub(super) enum Page {
         /// screen.
         below: usize,
     },
-    /// The preview of a change, which the operator must confirm.
+    /// A preview of what an operator's command will do. The operator must confirm the command.
     Question {
         /// What the operator wants to do, such as retry a node.
         order: Order,

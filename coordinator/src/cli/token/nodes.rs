@@ -60,9 +60,9 @@ pub(super) async fn invite(
     Ok(Exit::Done)
 }
 
-/// Fails if a new token does not have the requested scope (its role or rights). An older
-/// coordinator ignores the scope, and so creates a token that allows too much. That token is never
-/// printed, so nobody can use it.
+/// Fails if a new token does not have the requested scope (its role or rights). This happens with
+/// an older coordinator, which ignores the scope and gives the token too many rights. Such a token
+/// is never printed, so nobody can use it.
 pub(super) fn check_scope(created: &CreateTokenResponse, wanted: &str) -> Result<(), CliError> {
     if created.scope == wanted { Ok(()) } else { Err(CliError::OtherVersion) }
 }

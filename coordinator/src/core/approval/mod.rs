@@ -54,7 +54,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Whether the first signature is dated so far after `now_ms` that a clock must be wrong.
+    /// Whether the time of the first signature is too far in the future, compared with `now_ms`. If
+    /// so, a clock must be wrong.
     pub fn is_from_the_future(&self, now_ms: u64) -> bool {
         self.proposed_at_ms > now_ms.saturating_add(CLOCK_SKEW_MS)
     }

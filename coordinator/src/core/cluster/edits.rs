@@ -1,5 +1,5 @@
-//! Describes the settings that operators have changed in files that kubeadm overwrites, and how an
-//! upgrade affects these settings.
+//! kubeadm overwrites some files during an upgrade. This module describes the settings that
+//! operators have changed in these files, and how the upgrade affects each setting.
 
 use std::collections::{BTreeMap, BTreeSet};
 

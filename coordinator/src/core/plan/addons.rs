@@ -1,4 +1,4 @@
-//! Decides which add-ons an upgrade applies at its end, and on which node.
+//! Decides which add-ons are applied at the end of an upgrade, and which node applies them.
 
 use liftlock_proto::plan::{Plan, PlannedNode};
 use liftlock_proto::step::Step;

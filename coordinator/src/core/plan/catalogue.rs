@@ -255,7 +255,8 @@ impl Catalogue {
         self.entry(version).is_some_and(Entry::is_required_stop)
     }
 
-    /// Returns the stops that the catalogue requires between `from` and `to`, oldest version first.
+    /// Returns the versions between `from` and `to` that the catalogue marks as required stops. The
+    /// oldest version comes first.
     pub fn required_between(
         &self,
         from: KubernetesVersion,

@@ -36,8 +36,8 @@ pub struct EtcdMinor {
     needed_from: Option<u16>,
 }
 
-/// The etcd minor versions that have a prerequisite. Every member must first reach a minimum patch
-/// release of the previous minor version.
+/// The etcd minor versions that cannot always be installed directly. Before an upgrade to one of
+/// them, every etcd member must run a recent enough patch release of the previous minor version.
 ///
 /// Liftlock uses 3.5.32 and 3.6.13 as intermediate releases. Their images were added to the
 /// Kubernetes registry in <https://github.com/kubernetes/k8s.io/pull/9672>.

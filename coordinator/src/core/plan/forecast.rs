@@ -93,11 +93,11 @@ pub struct Budget {
     pub rule: String,
     /// The number of pods that may be evicted now.
     pub allowed: u32,
-    /// The number of healthy pods among those that the budget selects.
+    /// The number of healthy pods that this disruption budget covers.
     pub healthy: u32,
     /// The number of pods that must stay healthy.
     pub needed: u32,
-    /// Whether the budget always allows the eviction of unready pods.
+    /// Whether the disruption budget always allows the eviction of pods that are not ready.
     pub unhealthy_may_go: bool,
 }
 
@@ -109,7 +109,7 @@ pub struct PodGroup {
     /// The workload that owns the pods, such as `Deployment shop/cart`. For a pod without a
     /// controller, the field names the pod itself: `Pod shop/debug`.
     pub workload: String,
-    /// Whether a controller would start the pods again.
+    /// Whether a controller would recreate the pods after their eviction.
     pub controlled: bool,
     /// Whether the pods are ready.
     pub ready: bool,
@@ -129,7 +129,7 @@ pub struct PodGroup {
     pub tolerates: BTreeSet<u32>,
     /// The disruption budgets that apply to the pods, as indexes into [`Workloads::budgets`].
     pub budgets: Vec<usize>,
-    /// Whether two pods of the workload must not run on the same node.
+    /// Whether each pod of the workload must run on a different node.
     pub apart: bool,
     /// Whether the pods also have scheduling rules that the forecast ignores, such as affinities.
     pub bound_otherwise: bool,
@@ -197,7 +197,7 @@ pub enum What {
 pub enum Forbidden {
     /// The drain must not delete a pod that has no controller to recreate it.
     Unmanaged,
-    /// The policy forbids the drain to delete the data of an `emptyDir` volume.
+    /// The policy does not allow the drain to delete the data in an `emptyDir` volume.
     EmptyDir,
 }
 
@@ -242,7 +242,7 @@ impl What {
         matches!(self, Self::Blocked { on_blocked: OnBlocked::Pause, .. } | Self::Refused(_))
     }
 
-    /// Whether this finding is exempt from the limit on how many findings are shown.
+    /// Whether this finding is always shown, even if there are too many findings to show them all.
     pub fn is_always_told(&self) -> bool {
         matches!(self, Self::Blocked { .. } | Self::Refused(_))
     }

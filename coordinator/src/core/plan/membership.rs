@@ -11,8 +11,8 @@ use liftlock_proto::strategy::Part;
 
 use crate::core::lists::listed;
 
-/// The nodes that join and leave the cluster in one plan. Each list is in the order in which its
-/// nodes get their leases.
+/// The nodes that one plan adds to the cluster, drains, or removes from the cluster. Each list is
+/// in the order in which its nodes get their leases.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Membership {
     /// The machines that join.

@@ -21,7 +21,7 @@ pub struct Minors {
     rows: Vec<Minor>,
 }
 
-/// The facts about one minor.
+/// What Liftlock knows about one Kubernetes minor version.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Minor {
@@ -66,7 +66,7 @@ pub struct Unread {
 pub struct Images {
     /// The tag of etcd's image: `3.4.13-0`
     pub etcd: String,
-    /// The tag of the image of `CoreDNS`: `1.7.0`
+    /// The `CoreDNS` image tag, such as `1.7.0`.
     pub coredns: String,
     /// The tag of the `pause` image: `3.2`
     pub pause: String,
@@ -105,7 +105,7 @@ pub struct NothingRemoved {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct RefusedValue {
-    /// The component that has the flag: `kube-apiserver`
+    /// The component that takes the flag, such as `kube-apiserver`.
     pub component: String,
     /// The names of the flags, including the leading dashes: `--insecure-port`.
     pub flags: Vec<String>,
@@ -260,11 +260,11 @@ mod tests {
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
 
-    /// Finds recent entries in minors.toml that are probably incomplete. For example, suppose that
-    /// versions N-1 and N+1 both removed kubelet flags. The entry for version N must then list
-    /// removed kubelet flags too, or state that there are none.
+    /// Looks for omissions in the recent entries of minors.toml. For example, if Kubernetes
+    /// versions N-1 and N+1 both removed kubelet flags, version N probably did too. So the entry
+    /// for N must either list removed kubelet flags or state that there are none.
     #[test]
-    fn version_table_covers_a_kind_of_removal_if_the_previous_and_next_versions_list_it() {
+    fn version_table_omits_no_kind_of_removal_that_both_adjacent_versions_list() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn version_that_lists_a_removal_is_not_also_marked_as_removing_nothing() {
+    fn table_of_minor_versions_does_not_contradict_itself_about_removed_features() {
         for row in read().rows {
             for what in row.nothing_removed.iter().flat_map(|nothing| &nothing.what) {
                 assert!(row.removed.iter().all(|removal| removal.what != *what), "1.{}: {what:?}", row.minor);

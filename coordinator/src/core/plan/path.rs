@@ -112,8 +112,9 @@ pub fn make_path(
     let anybody = replaces || strategy::replaces_control_planes(policy);
     for approach in approaches(report, target, policy, catalogue) {
         if let Some(situation) = approach.beyond(target) {
-            // Put the refusal of the gate `unknown-minor` first, because it can explain the other
-            // refusals: no repository can offer a minor that does not exist yet.
+            // Put the refusal from the gate `unknown-minor` first, because it can explain the other
+            // refusals. If a minor version does not exist yet, no repository can offer its
+            // packages.
             let unknown = gates::UNKNOWN_MINOR.refusals(&situation, policy, &mut Causes::new());
             if let Some(unknown) = unknown.into_iter().find(|refusal| !refusal.is_accepted(policy)) {
                 refusals.insert(0, unknown);
@@ -153,10 +154,12 @@ pub fn make_path(
     Ok(Path { first, onward: plans.collect() })
 }
 
-/// Makes the plan for one stop of a path. `after` is the version of the next stop, if there is one.
+/// Makes the plan for one stop of a path. The argument `after` is the version of the next stop, if
+/// there is one.
 ///
 /// # Errors
-/// As [`make_path`].
+///
+/// Returns the same errors as [`make_path`].
 pub fn make_stop(
     report: &ClusterReport,
     version: KubernetesVersion,
@@ -440,8 +443,8 @@ impl Halt {
         matches!(self, Self::At(version) if catalogue.requires(version))
     }
 
-    /// Returns the stop's version. If the stop's patch version is not known yet, returns the first
-    /// release of the stop's minor version.
+    /// Returns the version of this stop. If only the minor version is known so far, the patch
+    /// number is 0.
     fn minor(self) -> KubernetesVersion {
         let (Self::At(version) | Self::Within(version)) = self;
         version

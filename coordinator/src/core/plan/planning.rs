@@ -39,11 +39,12 @@ pub fn make_plan(
     plan_for(&Situation::new(report, target), policy)
 }
 
-/// Makes the plan that upgrades the cluster to the target of `situation`. Unlike [`make_plan`],
-/// this function can leave some nodes at their current version.
+/// Makes the plan that upgrades the cluster to the target version in `situation`. Unlike
+/// [`make_plan`], this function can leave some nodes at their current version.
 ///
 /// # Errors
-/// As [`make_plan`].
+///
+/// Returns the same errors as [`make_plan`].
 pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<Refusal>> {
     let (target, mut causes) = (situation.target, Causes::new());
     let Some(cluster) = situation.cluster() else {
@@ -96,8 +97,9 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
     seal(from_version, target, planned, policy, arrangement.pools)
 }
 
-/// All nodes with their roles: control planes first, then workers, pool by pool. The first control
-/// plane gets the role `FirstControlPlane` even if it is already upgraded.
+/// All nodes with their roles, in upgrade order. Control planes come first. Workers follow, grouped
+/// by pool. The first control plane gets the role `FirstControlPlane`, even if it is already
+/// upgraded.
 fn in_order<'s, 'a>(
     situation: &'s Situation<'a>,
     arrangement: &Arrangement<'_>,

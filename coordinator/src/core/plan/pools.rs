@@ -38,7 +38,7 @@ pub(in crate::core) fn pool_of(planned: &PlannedNode) -> Option<&str> {
     planned.place.as_ref().map(|place| place.pool.as_str())
 }
 
-/// The order of all nodes, and their pools.
+/// The upgrade order of all nodes, and the pool of each worker.
 pub(super) struct Arrangement<'a> {
     ranks: BTreeMap<&'a NodeName, Rank<'a>>,
     places: BTreeMap<&'a NodeName, Place>,

@@ -19,7 +19,8 @@ pub(super) fn replaces_workers(policy: &Policy) -> bool {
     !policy.workers.strategy.is_in_place()
 }
 
-/// Whether the policy replaces the control planes instead of only upgrading them in place.
+/// Whether the policy says to replace the control planes with new machines. If false, they are
+/// upgraded in place.
 pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }

@@ -20,8 +20,8 @@ pub enum Tools {
     /// The tools are in a container image on the node. The text is the image's name, such as
     /// `k8s.gcr.io/etcd:3.4.13-0`.
     Image(String),
-    /// The tools were not found on the node. The text is the etcd version that the node needs, or
-    /// is empty if this version is unknown.
+    /// The tools were not found on the node. The string holds the etcd version that the node needs.
+    /// It is empty if this version is unknown.
     Missing(String),
 }
 

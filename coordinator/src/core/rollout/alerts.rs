@@ -32,8 +32,8 @@ pub struct AlertFilter {
     /// Names of alerts to ignore.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ignore: Vec<String>,
-    /// If this map is not empty, an alert delays the rollout only if it has all of these labels,
-    /// each with one of the listed values.
+    /// Maps label names to lists of values. An alert delays the rollout only if each of these
+    /// labels has one of the listed values. An empty map matches every alert.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub only_matching: BTreeMap<String, Vec<String>>,
 }
@@ -50,7 +50,7 @@ pub struct Alert {
 pub enum Alarm {
     /// At least one alert fires.
     Firing {
-        /// The first few alerts.
+        /// The first few of the firing alerts.
         named: Vec<Alert>,
         /// The number of firing alerts that are not listed in `named`.
         more: usize,
@@ -170,8 +170,8 @@ impl fmt::Display for Alarm {
     }
 }
 
-/// Shortens an alert's label and replaces its control characters, because the label comes from
-/// another system.
+/// Shortens an alert's label and replaces control characters with spaces. The label comes from
+/// another system, so it may contain anything.
 fn shown(text: &str) -> String {
     text.chars().take(SHOWN).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

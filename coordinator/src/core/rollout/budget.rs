@@ -298,9 +298,9 @@ impl Rollout {
         self.nodes.iter().filter_map(NodeState::raised_at_ms).max()
     }
 
-    /// Returns the node and the error of the first failure that must halt the rollout. Workers may
-    /// fail without a halt, up to the failure budget. That budget never applies to a control plane,
-    /// a canary, or a node whose certificate was revoked during its lease.
+    /// Finds the first failure that must halt the rollout, and returns its node and error. The
+    /// failure budget allows a number of workers to fail without halting the rollout. It never
+    /// covers a control plane, a canary, or a node whose certificate was revoked during its lease.
     pub(super) fn beyond_the_failure_budget(&self) -> Option<(&PlannedNode, &str)> {
         let budget = usize::try_from(self.plan.policy.workers.failure_budget).unwrap_or(usize::MAX);
         let covered = budget > 0 && self.bearable().count() <= budget;

@@ -11,7 +11,7 @@ named! {
         NodeFailed = "node-failed",
         /// The rollout halted although no node has failed.
         Halted = "halted",
-        /// Pods cannot be evicted, or a node was skipped because of such pods.
+        /// A drain cannot evict some pods, or a node was skipped for this reason.
         DrainBlocked = "drain-blocked",
         /// A step takes much longer than usual.
         StepSlow = "step-slow",
@@ -43,8 +43,8 @@ named! {
 }
 
 impl Cause {
-    /// Whether the rollout waits because an operator wants it to wait. Such a wait causes no
-    /// notification.
+    /// Whether the wait is intended: a pause, a soak time, or a wait for a maintenance window.
+    /// Intended waits cause no notification.
     pub fn is_wanted(self) -> bool {
         matches!(self, Self::Paused | Self::Window | Self::Soak)
     }

@@ -20,7 +20,7 @@ pub enum Decision {
     Grant {
         /// The node that gets the lease.
         node: NodeName,
-        /// The purpose of the lease.
+        /// What the lease is for, such as an upgrade or a rollback.
         purpose: Purpose,
     },
     /// Tells an agent that every node is upgraded. The agent may now remove unneeded backups.
@@ -35,7 +35,7 @@ pub enum Decision {
         node: NodeName,
         /// The lease.
         lease: Lease,
-        /// The purpose of the lease.
+        /// What the lease is for, such as an upgrade or a rollback.
         purpose: Purpose,
     },
 }

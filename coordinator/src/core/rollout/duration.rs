@@ -18,9 +18,9 @@ pub struct Durations {
     /// The expected lease durations for this path, one for each combination of node role and kind
     /// of work. A combination is omitted if it has never occurred in this cluster.
     pub roles: Vec<RoleDuration>,
-    /// The expected duration of the whole path, including all soak times, in milliseconds. The
-    /// estimate assumes that each pool runs as many leases at a time as its budget allows. `None`
-    /// if `roles` lacks an entry that the estimate needs.
+    /// The expected duration of the whole upgrade, including all soak times, in milliseconds. The
+    /// estimate assumes that each pool upgrades as many workers at once as its budget allows.
+    /// `None` if a required duration is missing from the field `roles`.
     pub total_ms: Option<u64>,
 }
 

@@ -27,7 +27,7 @@ pub enum Event {
         node: NodeName,
         /// The lease.
         lease: Lease,
-        /// The purpose of the lease.
+        /// What the lease is for, such as an upgrade or a rollback.
         purpose: Purpose,
         /// The time at which the lease is granted, in milliseconds since the Unix epoch. It is read
         /// from the clock that measures soak times, which can differ from the wall clock.
@@ -192,7 +192,8 @@ pub enum TransitionError {
         node: NodeName,
         /// The fencing token of the lease that the node no longer holds.
         token: FencingToken,
-        /// The node's current lease, for the message: `it holds lease 7`, or `it holds none`.
+        /// The part of the error message that names the node's current lease: `it holds lease 7` or
+        /// `it holds none`.
         present: String,
     },
     /// The node cannot get a lease now, for example because too many nodes of its pool are already

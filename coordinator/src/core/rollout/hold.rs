@@ -35,7 +35,7 @@ use crate::core::rollout::window::{Shut, minutes, next_begin, openings, shut};
 pub enum Hold {
     /// No window is open, or the open window closes too soon for the upgrade of the node.
     Window(Shut),
-    /// Alerts fire, or the query for alerts failed.
+    /// At least one alert is firing, or the alerts could not be queried.
     Alerts(Alarm),
     /// A gate was checked again before a node's upgrade, and it is now closed.
     Gate {

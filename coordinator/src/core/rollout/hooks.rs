@@ -54,7 +54,7 @@ pub struct Hooks {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Hook {
-    /// What the hook calls.
+    /// The command or URL that the hook calls.
     #[serde(flatten)]
     pub target: Target,
     /// The time limit of one call of the hook.
@@ -102,7 +102,7 @@ pub struct Progress {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Run {
-    /// What the hook calls.
+    /// The command or URL that the hook calls.
     pub target: Target,
     /// The sequence number of the hook's most recent call. The first call has number 1.
     pub number: u32,

@@ -22,8 +22,8 @@ impl Rollout {
     /// Records the current state of the files that kubeadm overwrites, so that later edits can be
     /// detected.
     ///
-    /// `earlier` is the rollout of the previous stop, if any. Edits made during `earlier` are also
-    /// reported as new, because the operator has not seen them in any plan.
+    /// `earlier` is the rollout of the previous stop, if any. An edit made during that rollout
+    /// still counts as new, because no plan has shown it to the operator.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {

@@ -42,9 +42,9 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     waiting.map(|(planned, _)| planned.name.clone()).collect()
 }
 
-/// In an upgrade that replaces nodes, returns the nodes that the current or a later plan will still
-/// drain or remove. These nodes get Liftlock's taint, because any pod scheduled on them would have
-/// to move again. They keep the taint between stops.
+/// Used for upgrades that replace nodes. Returns the nodes that have yet to be drained or removed,
+/// in this plan or a later one. These nodes get Liftlock's taint, because any pod scheduled on them
+/// would have to move again. They keep the taint between plans.
 fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName> {
     if matches!(rollout.phase(), Phase::Raised | Phase::Aborted | Phase::RollingBack | Phase::RolledBack) {
         return BTreeSet::new();

@@ -12,9 +12,11 @@ use super::{Intent, NodeState, Rollout};
 pub enum Phase {
     /// The nodes download packages and images. No lease has been granted yet.
     Preparing,
-    /// The nodes get leases and are upgraded. A pool's budget limits how many are upgraded at once.
+    /// The nodes get leases and are upgraded. Each pool's budget limits how many of its workers are
+    /// upgraded at once.
     Running,
-    /// An operator paused the rollout, or the plan pauses it after a pool.
+    /// The rollout is paused. Either an operator paused it, or the plan requires a pause after a
+    /// pool of workers.
     Paused,
     /// The rollout waits for an operator's decision. Either a node failed, or the cluster is not in
     /// the state that the plan of the next stop expects.
@@ -28,7 +30,7 @@ pub enum Phase {
     /// Every node in the plan of the current stop is upgraded. The rollout for the next stop has
     /// not started yet.
     BetweenStops,
-    /// Final: every node runs the target version.
+    /// Every node runs the target version. The rollout has ended.
     Raised,
     /// Final: an operator ended the rollout before every node was upgraded.
     Aborted,

@@ -91,12 +91,12 @@ pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     })
 }
 
-/// Whether the plan changes the minor version of etcd. After such a change, the earlier etcd can no
+/// Whether the plan changes the minor version of etcd. After such a change, the old etcd can no
 /// longer read the data.
 ///
-/// If the plan changes the Kubernetes minor, and the old or the new minor is missing from
-/// minors.toml, this function assumes that etcd's minor changes too. Returns false for an external
-/// etcd, because no plan changes it.
+/// minors.toml gives the etcd version for each Kubernetes minor version. If the plan moves to or
+/// from a minor version that is not listed there, assumes that etcd's minor version changes. Always
+/// false for an external etcd, which no plan changes.
 pub fn changes_etcd_minor(plan: &Plan) -> bool {
     let etcd = |version: KubernetesVersion| minors().of(version.minor).and_then(Minor::etcd_minor);
     let (from, to) = (etcd(plan.from_version), etcd(plan.to_version));

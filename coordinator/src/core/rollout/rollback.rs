@@ -15,7 +15,7 @@ use crate::core::plan::sequence::is_for_external_etcd;
 /// may have failed. The history keeps every failure in full.
 const ANSWERED: (usize, usize) = (2000, 3);
 
-/// The error message if an operator requests a rollback again before it has ended.
+/// The error message if an operator requests a rollback that is already in progress.
 const ORDERED: &str =
     "its rollback was ordered already and has not ended; `liftlock status` shows what it waits for";
 

@@ -104,7 +104,7 @@ pub enum NodeState {
         /// earlier leases only if it is being retried or rolled back.
         #[serde(default)]
         earlier: Progress,
-        /// The purpose of the lease.
+        /// What the lease is for, such as an upgrade or a rollback.
         purpose: Purpose,
         /// The files that kubeadm will overwrite, as they were when the lease began. If one of
         /// these files is edited later and the edit would be lost, the agent refuses the upgrade.
@@ -139,7 +139,7 @@ pub enum NodeState {
         earlier: Progress,
         /// What failed, why, and what to do.
         failure: String,
-        /// The purpose of the lease.
+        /// What the lease is for, such as an upgrade or a rollback.
         #[serde(default, skip_serializing_if = "is_to_raise")]
         purpose: Purpose,
     },

@@ -395,8 +395,8 @@ fn invalid_rollback_is_refused_with_a_reason() {
     assert!(matches!(held.after(&rollback("n7")), Err(TransitionError::UnknownNode { .. })));
 }
 
-/// If the rollout is already paused or is being aborted, the refusal of a rollback does not suggest
-/// `liftlock pause`.
+/// The error must not suggest `liftlock pause` if the rollout is already paused or is being
+/// aborted.
 #[test]
 fn rollback_error_does_not_suggest_pausing_an_already_paused_rollout() {
     let held = after(&ready(2), &[granted("n0", 1)]);

@@ -12,9 +12,9 @@ use super::{Event, Intent, NodeState, Phase, Progress, Rollout, Timings, Transit
 const REASON: usize = 500;
 
 impl Rollout {
-    /// Returns the rollout after the event. Every event is either applied or refused with a reason.
-    /// An event that is already recorded changes nothing. For example, an agent may send a report
-    /// again after a lost connection.
+    /// Applies the event and returns the new state of the rollout, or the reason why the event is
+    /// refused. A duplicate event changes nothing. For example, an agent may send a report again
+    /// after a lost connection.
     pub fn after(&self, event: &Event) -> Result<Self, TransitionError> {
         let mut next = self.clone();
         match event {
@@ -79,8 +79,8 @@ impl Rollout {
             Event::NodeGone { node, at_ms } => next.go_on_without(node, *at_ms)?,
             Event::Paused => next.change_intent(Intent::Pause)?,
             Event::Resumed => {
-                // If the upgrade has halted between two stops, resuming makes the keeper check the
-                // next stop again. The cause of the halt may be gone by now.
+                // If the upgrade has halted between two stops, its next stop is checked again when
+                // an operator resumes the upgrade. The cause of the halt may be gone by now.
                 let refused = matches!(self.path.next, Next::Halted { .. });
                 if refused {
                     next.path.next = Next::Awaited;

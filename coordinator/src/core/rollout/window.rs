@@ -249,8 +249,9 @@ pub fn openings(windows: &[Window], now: Timestamp) -> Vec<Opening> {
     merged
 }
 
-/// Returns the earliest time at which a node's upgrade can start, and the open maintenance period
-/// ([`Opening`]) at that time. If no maintenance windows are set, the upgrade can start now.
+/// Returns the earliest time at which a node's upgrade can start. Also returns the maintenance
+/// period ([`Opening`]) that is open at that time. If no maintenance windows are set, the upgrade
+/// can start now.
 ///
 /// # Errors
 ///

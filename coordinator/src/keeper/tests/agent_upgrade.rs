@@ -50,7 +50,7 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
 /// Agents are upgraded one at a time. The next upgrade is refused until the previous agent has
 /// reconnected, or until an operator has revoked that agent's certificate.
 #[test]
-fn agent_upgrade_is_refused_until_the_previously_upgraded_agent_has_reconnected() {
+fn next_agent_cannot_be_upgraded_until_the_previous_agent_has_reconnected() {
     let coordinator = Coordinator::new();
     let token = coordinator.enrolled("cp1");
     let cp1 = coordinator.connect("cp1");

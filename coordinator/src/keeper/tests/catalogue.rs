@@ -9,7 +9,7 @@ use crate::core::plan::catalogue::Checksum;
 use crate::core::plan::refusal::Refusal;
 use crate::identity::files;
 
-/// A catalogue that approves both stops of a [`Journey`].
+/// A catalogue that approves both target versions of the test upgrade ([`Journey`]).
 const BOTH: &str = "[[approved]]\nversion = \"v1.30.4\"\n[[approved]]\nversion = \"v1.31.2\"\n";
 
 const SECOND_IS_BAD: &str =

@@ -28,7 +28,8 @@ fn description() -> v1::WorkloadDescription {
 /// Asks the keeper for the cluster's workloads, and runs `meanwhile` while the keeper waits for an
 /// answer. In `meanwhile`, the test can make the agents answer.
 async fn asked(coordinator: &Coordinator, meanwhile: impl Future<Output = ()>) -> Result<Workloads, String> {
-    // `biased` makes the keeper send its question before `meanwhile` tries to answer it.
+    // `biased` polls the futures in order. The keeper therefore sends its question before the
+    // agents answer in `meanwhile`.
     tokio::join!(biased; coordinator.keeper.workloads(), meanwhile).0
 }
 

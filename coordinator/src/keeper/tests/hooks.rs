@@ -1,4 +1,4 @@
-//! Tests of hooks. The next node gets no lease until its hooks have succeeded.
+//! Tests of hooks. A node gets no lease until the hooks that run before its upgrade have succeeded.
 
 use super::*;
 use crate::core::rollout::hooks::{Hook, Hooks, Moment, Target};
@@ -142,7 +142,7 @@ fn error_about_an_unknown_hook_lists_the_allowed_hooks() {
 }
 
 #[test]
-fn removing_a_failed_hook_from_the_upgrade_plan_lets_the_rollout_continue() {
+fn rollout_continues_if_an_operator_removes_the_failed_hook() {
     let (coordinator, mut agents) = ready(before_and_after());
     coordinator.calls("the hook before before cp1", Some("exit status 7"));
     let document = UpgradePlan::new(TARGET, Policy::default());

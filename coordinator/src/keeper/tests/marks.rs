@@ -75,7 +75,7 @@ fn failed_taint_update_is_retried_without_blocking_the_rollout() {
 
 // Invariant: DRAIN-5
 #[test]
-fn rollout_continues_after_a_timeout_if_the_taints_are_not_updated() {
+fn rollout_continues_if_a_taint_update_times_out() {
     let (coordinator, mut agents) = running_with_marks();
     agents[0].ends(&coordinator, 1, "");
     coordinator.keeper.look_again();

@@ -44,8 +44,8 @@ impl Journey {
         journey
     }
 
-    /// Starts an upgrade path and runs it to its first stop. cp2 sends no new facts, so the upgrade
-    /// waits at that stop.
+    /// Starts an upgrade path and completes its first stop. The next stop cannot start, because cp2
+    /// sends no new facts.
     fn waiting() -> Self {
         let mut journey = Self::new();
         journey.coordinator.apply();
@@ -313,7 +313,7 @@ fn aborting_while_the_last_node_is_upgraded_cancels_the_remaining_version_upgrad
 // Invariant: PATH-3
 /// Despite the crash, every node must be upgraded exactly once at each stop.
 #[test]
-fn multi_stop_upgrade_survives_a_coordinator_crash_at_any_store_commit() {
+fn multi_stop_upgrade_survives_a_coordinator_crash_at_any_write_to_the_store() {
     for commits in 0.. {
         let mut journey = Journey::new();
         journey.coordinator.apply();

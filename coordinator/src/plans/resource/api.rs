@@ -1,9 +1,9 @@
-//! The coordinator's requests to the cluster's API server. The coordinator lists the
-//! `UpgradePlan`s, writes their status and creates events. Also,
-//! `liftlock token create --all-nodes` lists the Nodes with the kubeconfig of an operator.
+//! Sends requests to the cluster's API server. The coordinator uses this module to list the
+//! `UpgradePlan`s, write their status and create events. `liftlock token create --all-nodes` uses
+//! it to list the Nodes, with the operator's kubeconfig.
 //!
-//! The coordinator does not use the client of the kube crate. That client also accepts login
-//! methods that the coordinator refuses, such as `exec` plug-ins.
+//! The kube crate's client is not used, because it accepts login methods that the coordinator must
+//! refuse, such as `exec` plug-ins.
 
 use std::path::Path;
 use std::time::Duration;

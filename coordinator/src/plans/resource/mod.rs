@@ -127,8 +127,8 @@ impl ResourceFollower {
                 Err(why) => said.push(why),
             }
         }
-        // Older objects come first. Each object waits until the rollouts of older objects have
-        // ended.
+        // Handle the oldest object first. An object's upgrade starts only after the rollouts of all
+        // older objects have ended.
         objects.sort_by(|one, other| (&one.created, &one.name).cmp(&(&other.created, &other.name)));
         let there: BTreeSet<&str> = objects.iter().map(|object| object.uid.as_str()).collect();
         self.attempts.retain(|uid, _| there.contains(uid.as_str()));
@@ -253,8 +253,8 @@ impl ResourceFollower {
         let status = Status::of(acceptance, rollout.as_ref(), object.generation, &object.before, now_ms);
         let (Some(whole), Some(api)) = (object.with_status(&status), &self.api) else { return None };
         let earlier = self.written.get(&object.uid).filter(|(earlier, _)| earlier.says_the_same(&status));
-        // If another coordinator started the rollout, that coordinator reports the progress. In
-        // that case, write the status only once, so that its updates are not overwritten.
+        // If another coordinator started the rollout, that coordinator reports the progress. Write
+        // the status only once in this case, to avoid overwriting the other coordinator's updates.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
                 "another program keeps changing the status of upgradeplan {}: make sure that only one coordinator \

@@ -7,7 +7,7 @@ use super::status::{Before, Status};
 use crate::document::{self, ObjectName, UpgradePlan};
 use crate::plans::select_document;
 
-/// The maximum length of a uid. The uids of Kubernetes have 36 characters.
+/// The maximum length of an object's uid. Kubernetes generates uids of 36 characters.
 const LONGEST_UID: usize = 64;
 
 #[derive(Debug, Clone)]

@@ -1,5 +1,5 @@
-//! The stand-in `kubeadm`. The simulation's model of kubeadm chooses the actions of each command,
-//! and [`Run`] carries them out.
+//! The fake `kubeadm` program. A model of kubeadm decides which actions each command performs, and
+//! [`Run`] carries them out.
 
 use std::collections::BTreeMap;
 use std::fs;

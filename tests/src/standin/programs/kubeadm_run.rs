@@ -39,8 +39,8 @@ pub(super) struct Run<'a> {
     api: Option<Api>,
     /// The hashes of the static pods before their upgrade.
     hashes: BTreeMap<&'static str, String>,
-    /// The manifests that kubeadm moves back after a failure. Each entry has the current path and
-    /// the original path of a manifest.
+    /// The manifests that kubeadm has moved, as pairs of current path and original path. If kubeadm
+    /// fails, it moves them back.
     moved: Vec<(Utf8PathBuf, Utf8PathBuf)>,
 }
 

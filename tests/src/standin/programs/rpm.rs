@@ -47,7 +47,7 @@ pub(super) fn rpm(call: &Call) -> Result<()> {
     }
 }
 
-/// Installs a package and then removes its earlier version. An rpm transaction uses the same order.
+/// Installs a package and then removes its earlier version, as rpm does.
 pub(super) fn put_in_place(call: &Call, name: &str, version: &str) -> Result<()> {
     call.node.unpack(name, version)?;
     let mut both = RpmDatabase::read(&call.node)?;

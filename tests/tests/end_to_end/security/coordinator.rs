@@ -178,8 +178,8 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
         ca_cert_hashes: foreign_ca(),
         ..v1::Invitation::default()
     };
-    // A machine that has not joined yet learns the CA of its cluster from the signed plan. It must
-    // refuse to join a cluster with another CA.
+    // The signed plan tells a new machine which CA the cluster has. The machine must refuse to join
+    // a cluster that has a different CA.
     let (_fleet, mut impostor, ca) = taken(1).await;
     let mut n1 = impostor.victim("n1").await.unwrap();
     let refused = n1.grant(&signed(&share(&ca, "n1", vec![join()]), ALICE), Some(&foreign)).await.unwrap();

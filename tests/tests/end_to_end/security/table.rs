@@ -22,7 +22,7 @@ const DOCUMENT: &str = include_str!("../../../../SECURITY.md");
 /// What the attacker tries to do. Each variant is a column of the table in SECURITY.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Goal {
-    /// Make the cluster issue a bootstrap token.
+    /// The attacker tries to get a bootstrap token from the cluster.
     Join,
     /// Drain or upgrade the worker `w1`.
     Change,

@@ -70,7 +70,7 @@ pub(super) fn met(path: &Path, workloads: &Workloads) -> Vec<(NodeName, u32, Wha
     found.into_iter().map(|finding| (finding.node, finding.pods, finding.what)).collect()
 }
 
-/// The findings of a rollout that upgrades w1 and then w2.
+/// Returns the forecast's findings for an upgrade of w1 and then w2.
 fn findings(workloads: &Workloads) -> Vec<(NodeName, u32, What)> {
     met(&path(&["w1", "w2"]), workloads)
 }
@@ -362,7 +362,7 @@ fn pending_pod_starts_when_the_drained_node_accepts_pods_again() {
 }
 
 #[test]
-fn forecast_does_not_repeat_a_problem_at_later_stops_of_a_path() {
+fn forecast_lists_a_problem_only_once_even_if_it_occurs_at_several_stops() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(vec![budget(2, 2)], vec![pods]);
     let onward = plan(&["w1", "w2"], KubernetesVersion::new(1, 32, 1), &Policy::default());

@@ -1,5 +1,5 @@
-//! Gates that check for expired certificates. The gates also report a certificate that expires
-//! soon, unless the upgrade will renew it.
+//! Gates that refuse an upgrade if a certificate has expired or expires soon. A certificate that
+//! expires soon is allowed if the upgrade will renew it.
 
 use liftlock_proto::name::NodeName;
 

@@ -175,7 +175,8 @@ pub(super) static API_OUTAGE: Gate = Gate {
     consent: Consent::Always,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
-        // etcd members and API servers restart only if the plan upgrades a control plane.
+        // Skip this check if the plan upgrades no control plane. No etcd member or API server
+        // restarts in that case.
         situation.to_raise().find(|node| node.control_plane())?;
         match cluster.etcd_members {
             0 if has_external_etcd(cluster) && situation.control_planes().count() == 1 => {

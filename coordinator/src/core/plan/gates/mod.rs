@@ -52,7 +52,7 @@ pub struct Gate {
     pub name: &'static str,
     /// A description of the gate's condition, for operators.
     pub about: &'static str,
-    /// Which findings of the gate an operator can accept.
+    /// The cases in which an operator can override this gate with `--accept`.
     pub consent: Consent,
     /// The points in a rollout at which the gate is checked.
     pub when: When,
@@ -127,8 +127,8 @@ pub struct Finding {
     /// The reason why the gate could not check its condition. `None` if the gate did check the
     /// condition and found it false.
     pub unread: Option<String>,
-    /// Whether this problem is certain to make the upgrade fail. If so, an operator cannot accept
-    /// this finding, even if the gate's other findings can be accepted.
+    /// True if this finding is certain to make the upgrade fail. An operator cannot accept such a
+    /// finding, even if the gate's other findings can be accepted.
     pub fatal: bool,
 }
 

@@ -13,8 +13,8 @@ use crate::core::plan::minors::{Removed, Unread, minors};
 /// this file.
 const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 
-/// Refuses the upgrade unless minors.toml lists every change in the target minor version. If that
-/// list is incomplete, the other gates in this file may miss a removed feature.
+/// Refuses the upgrade if minors.toml has incomplete information about the target minor version.
+/// The other gates in this file could then miss a removed feature.
 pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
     name: "unknown-minor",
     about: "this version of Liftlock knows what changes in the target minor version",

@@ -41,8 +41,8 @@ pub(super) static COREDNS_DEGRADED: Gate = Gate {
     consent: Consent::Always,
     when: When::Before,
     look: Look::Once(|_, cluster| {
-        // If the state of CoreDNS is unknown, this gate finds nothing. The gate `coredns-unready`
-        // reports that case.
+        // If the state of CoreDNS is unknown, do not report it here. The gate `coredns-unready`
+        // already does.
         let dns = cluster.dns.as_ref().ok().copied().flatten()?;
         let some_ready = dns.ready > 0 && dns.ready < dns.wanted;
         some_ready.then(|| Finding::closed(missing(dns, "a drain may stop the last ready pod for a moment")))

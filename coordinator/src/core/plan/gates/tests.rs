@@ -83,7 +83,7 @@ fn set_arguments(report: &mut ClusterReport, arguments: &[(&str, &str, &str)]) {
 
 // Invariant: HOLD-2
 #[test]
-fn healthy_cluster_passes_every_gate_at_every_minor() {
+fn healthy_cluster_passes_every_gate_on_every_minor_version() {
     for minor in 19..=36 {
         let mut report = cluster_at(minor);
         report.run_etcd(match minor {

@@ -339,8 +339,8 @@ proptest! {
         }
     }
 
-    /// The coordinator plans each stop again on its own. The new plan must equal the one that was
-    /// made for this stop as part of the whole upgrade.
+    /// A stop must get the same plan in both cases: when it is planned as part of the whole path,
+    /// and when it is later planned alone.
     #[test]
     fn each_stop_gets_the_same_plan_whether_planned_alone_or_with_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
         let mut now = report(3, 3, minor(from, 2));
@@ -433,7 +433,7 @@ fn upgrade_is_refused_if_etcd_is_too_old_and_is_not_upgraded_first() {
 }
 
 #[test]
-fn uncheckable_gate_is_reported_once_for_the_whole_upgrade_path() {
+fn gate_that_cannot_be_checked_is_reported_once_instead_of_at_every_stop() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("w1").findings.swap = Err("permission denied".to_owned());
     let against = refusals(&report, minor(22, 2));

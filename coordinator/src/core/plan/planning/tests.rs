@@ -11,7 +11,7 @@ use crate::core::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
 const FROM: KubernetesVersion = KubernetesVersion::new(1, 19, 7);
 const TO: KubernetesVersion = KubernetesVersion::new(1, 20, 2);
 
-/// A change that breaks a healthy cluster.
+/// A function that adds a problem to the report of a healthy cluster.
 type Change = fn(&mut ClusterReport);
 
 /// A healthy cluster, before its upgrade to [`TO`].

@@ -311,9 +311,9 @@ pub fn closed_before(
     if closed.is_some() {
         return closed;
     }
-    // Wait if the agent of a leaving machine is still connected. That machine is running, even if
-    // an operator has confirmed that it is off. Skip machines that get a lease in this plan,
-    // because their own steps check that they have left the cluster.
+    // An operator may have confirmed that an old machine is off. If its agent is still connected,
+    // the machine is running, so wait. Do not check machines that get a lease in this plan: their
+    // own steps verify that they have left the cluster.
     let back = |old: &&NodeName| {
         plan.nodes.iter().all(|node| node.name != **old)
             && report.agent(old).is_some_and(|agent| agent.connected && !agent.not_joined)
@@ -358,8 +358,8 @@ fn etcd_closed(
         .then(|| format!("etcd has raised an alarm ({})", etcd.alarms.join(", ")))
 }
 
-/// Checks whether a control plane may leave the cluster now. All remaining API servers must be
-/// known to be ready. Otherwise returns the reason to wait.
+/// Returns the reason why a control plane cannot leave the cluster yet, or `None` if it can. It can
+/// leave only when all remaining API servers are known to be ready.
 fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Membership) -> Option<String> {
     if !planned.role.is_control_plane() || planned.part() != Part::Leave {
         return None;

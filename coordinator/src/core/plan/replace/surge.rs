@@ -274,8 +274,8 @@ fn nodes(
     nodes
 }
 
-/// The reason why this node cannot leave the cluster; `None` if it can. Its Node must exist, and
-/// its agent must be connected, because the agent drains and resets the node.
+/// Returns why this node cannot leave the cluster, or `None` if it can. To leave, the node needs a
+/// Node object and a connected agent. The agent is needed to drain and reset the node.
 fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     if report.object(name).is_none() {
         return Some(refusal!("no-such-node", "the cluster has no Node {name}: see `liftlock nodes`"));

@@ -231,9 +231,9 @@ fn hook_trigger_survives_conversion_to_a_string_and_back() {
 
 proptest! {
     // Invariant: HOOK-1
-    /// A node gets its lease only after all hooks that must run before its upgrade have succeeded.
-    /// A hook that has succeeded is not called again. Both rules hold for any results of the hooks
-    /// and any number of interruptions of the coordinator.
+    /// Checks two rules. A node gets its lease only after all hooks that precede its upgrade have
+    /// succeeded. A successful hook is not called again. Both rules must hold even if hooks fail or
+    /// the coordinator is interrupted repeatedly.
     #[test]
     fn no_hook_is_skipped_and_no_successful_hook_is_called_again(
         answers in proptest::collection::vec(0..3u8, 0..60)

@@ -100,7 +100,7 @@ async fn status_is_written_only_once_even_if_the_api_server_returns_a_stale_list
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn status_written_by_another_coordinator_is_overwritten_only_once() {
+async fn coordinator_does_not_keep_overwriting_the_status_written_by_another_coordinator() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().write("autumn", |object| object["status"] = running());
     let mut stale = follower(&server);

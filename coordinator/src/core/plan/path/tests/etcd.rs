@@ -106,7 +106,7 @@ fn upgrade_keeps_a_pinned_etcd_version_if_kubeadm_supports_that_version() {
         assert!(against[0].message.contains(part), "{part}: {against:?}");
     }
 
-    // Without the pinned image tag, the next upgrade also upgrades etcd.
+    // If etcd's image tag is not pinned, the next Kubernetes upgrade also upgrades etcd.
     let mut unpinned = with_etcd(minor(35, 7), "3.5.20");
     assert_eq!(brought(&path(&unpinned, minor(36, 2))), ["3.5.32", "v1.36.2"]);
     pin(&mut unpinned, "3.6.8-0", None);
