@@ -131,9 +131,12 @@ fn has(command: &Command, argument: &Arg) -> bool {
     command.get_arguments().any(|own| own.get_id() == argument.get_id())
 }
 
+/// The description of a command, wrapped at 100 columns like the other pages.
 fn about(command: &Command) -> String {
     let text = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
-    if text.ends_with('.') { text } else { text + "." }
+    let text = if text.ends_with('.') { text } else { text + "." };
+    let options = textwrap::Options::new(100).break_words(false);
+    textwrap::fill(&text, options.word_splitter(textwrap::WordSplitter::NoHyphenation))
 }
 
 fn options<'a>(page: &mut String, arguments: impl Iterator<Item = &'a Arg>) {

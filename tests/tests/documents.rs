@@ -55,6 +55,19 @@ fn reference_page_is_up_to_date() {
     assert!(page == liftlock_tests::reference::reference(), "docs/reference.md is outdated: {update}");
 }
 
+/// Table rows and code blocks may be longer, because they cannot be wrapped.
+#[test]
+fn pages_wrap_at_100_columns() {
+    let docs = top().join("docs").read_dir_utf8().unwrap().map(|entry| entry.unwrap().into_path());
+    let others = ["README.md", "ARCHITECTURE.md", "SECURITY.md"].map(|name| top().join(name));
+    for page in docs.filter(|path| path.extension() == Some("md")).chain(others) {
+        let text = fs::read_to_string(&page).unwrap();
+        for line in text.split("```").step_by(2).flat_map(str::lines) {
+            assert!(line.chars().count() <= 100 || line.trim_start().starts_with('|'), "{page}: {line}");
+        }
+    }
+}
+
 #[test]
 fn deb_and_rpm_packages_have_the_same_files() {
     for folder in ["coordinator", "agent", "tests/playground"] {
