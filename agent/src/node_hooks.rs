@@ -25,22 +25,22 @@ pub struct Hooks {
 
 /// The command of each hook, by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "BTreeMap<String, Words>")]
+#[serde(try_from = "BTreeMap<String, RawHook>")]
 pub struct HookCommands(BTreeMap<String, Argv>);
 
 /// A hook as it is written in the configuration.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct Words {
+struct RawHook {
     #[serde(deserialize_with = "list_setting")]
     command: Argv,
 }
 
-impl TryFrom<BTreeMap<String, Words>> for HookCommands {
+impl TryFrom<BTreeMap<String, RawHook>> for HookCommands {
     type Error = String;
 
-    fn try_from(words: BTreeMap<String, Words>) -> Result<Self, String> {
-        for (name, Words { command }) in &words {
+    fn try_from(words: BTreeMap<String, RawHook>) -> Result<Self, String> {
+        for (name, RawHook { command }) in &words {
             check_name(name).map_err(|why| why.to_string())?;
             let program = command.first().map(String::as_str).unwrap_or_default();
             clean(program).map_err(|why| format!("[hooks.{name}] command: {why}"))?;
@@ -52,7 +52,7 @@ impl TryFrom<BTreeMap<String, Words>> for HookCommands {
                 ));
             }
         }
-        Ok(Self(words.into_iter().map(|(name, Words { command })| (name, command)).collect()))
+        Ok(Self(words.into_iter().map(|(name, RawHook { command })| (name, command)).collect()))
     }
 }
 

@@ -12,7 +12,7 @@ use ssh_key::PublicKey;
 /// The settings under `[signing]`. They say who must sign a plan, and which cluster the agent's
 /// machine may belong to. By default, the node accepts unsigned plans.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Words")]
+#[serde(try_from = "RawSettings")]
 pub struct Signing {
     /// The operators who must sign a plan. `None` if the node accepts unsigned plans.
     pub signers: Option<Signers>,
@@ -23,7 +23,7 @@ pub struct Signing {
 /// The signing settings as they are written in the agent's configuration file.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct Words {
+struct RawSettings {
     #[serde(deserialize_with = "list_setting")]
     keys: Vec<String>,
     required: Option<usize>,
@@ -31,10 +31,10 @@ struct Words {
     cluster_ca: Vec<String>,
 }
 
-impl TryFrom<Words> for Signing {
+impl TryFrom<RawSettings> for Signing {
     type Error = String;
 
-    fn try_from(Words { keys, required, cluster_ca }: Words) -> Result<Self, String> {
+    fn try_from(RawSettings { keys, required, cluster_ca }: RawSettings) -> Result<Self, String> {
         let read = |(number, line): (usize, &String)| {
             // Refuse a line with several keys. The parser would accept it, and treat the second key
             // as the comment of the first.

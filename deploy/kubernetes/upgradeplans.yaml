@@ -111,8 +111,8 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. A document
-                            never contains the command itself.
+                            The hook's name, as defined in the coordinator's configuration or in the agent's
+                            configuration. An `UpgradePlan` never contains the hook's command.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
@@ -147,8 +147,8 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. A document
-                            never contains the command itself.
+                            The hook's name, as defined in the coordinator's configuration or in the agent's
+                            configuration. An `UpgradePlan` never contains the hook's command.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
@@ -181,8 +181,8 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. A document
-                            never contains the command itself.
+                            The hook's name, as defined in the coordinator's configuration or in the agent's
+                            configuration. An `UpgradePlan` never contains the hook's command.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
@@ -217,8 +217,8 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. A document
-                            never contains the command itself.
+                            The hook's name, as defined in the coordinator's configuration or in the agent's
+                            configuration. An `UpgradePlan` never contains the hook's command.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
@@ -253,8 +253,8 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. A document
-                            never contains the command itself.
+                            The hook's name, as defined in the coordinator's configuration or in the agent's
+                            configuration. An `UpgradePlan` never contains the hook's command.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
@@ -281,14 +281,14 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     type: array
                   beforePool:
-                    description: Called before the first node of each pool of workers is upgraded.
+                    description: Called for each pool of workers, before the pool's first node is upgraded.
                     items:
                       description: A hook with either a `name` or a `url`.
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. A document
-                            never contains the command itself.
+                            The hook's name, as defined in the coordinator's configuration or in the agent's
+                            configuration. An `UpgradePlan` never contains the hook's command.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
@@ -480,7 +480,9 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   failureBudget:
-                    description: How many workers may fail. If more workers fail, no other node is upgraded.
+                    description: |-
+                      The number of failed workers that the upgrade tolerates. If more workers fail, no further
+                      node is upgraded.
                     maximum: 4294967295
                     minimum: 0
                     type: integer
@@ -607,8 +609,10 @@ spec:
                     type: string
                   with:
                     description: |-
-                      With `surge` and `blue-green`: the machines that join, in this order. Default: all machines
-                      that have not joined and whose agents are connected, sorted by name.
+                      The machines that join the cluster, in the order listed. Applies to `surge` and
+                      `blue-green`.
+
+                      Default: every machine that has a connected agent but has not joined yet, sorted by name.
                     items:
                       type: string
                     type: array

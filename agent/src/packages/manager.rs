@@ -190,13 +190,13 @@ impl Machine {
 
     /// Fills the folder `to` with package source files for another Kubernetes minor version.
     ///
-    /// The original files are in the folder `from`. The argument `led` holds new content for some
+    /// The original files are in the folder `from`. The argument `edited` holds new content for some
     /// of them. These files are written to `to` with the new content. The other files are linked
     /// into `to` if `all` is true, and left out otherwise.
     pub(super) async fn copy_sources(
         &self,
         from: &str,
-        led: &[SplitFile],
+        edited: &[SplitFile],
         all: bool,
         to: &Folder,
     ) -> HostResult<()> {
@@ -204,7 +204,7 @@ impl Machine {
         let folder = self.layout.at(from);
         for name in self.files.list(&folder).await? {
             let path = folder.join(&name);
-            match led.iter().find(|file| file.path == path) {
+            match edited.iter().find(|file| file.path == path) {
                 Some(file) => drop(to.write(&name, &file.content)?),
                 None if all => to.link(&name, &path)?,
                 None => {}

@@ -25,7 +25,7 @@ const SILENCE: Duration = Duration::from_mins(30);
 
 /// The settings for replacing the whole system of this node.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Words")]
+#[serde(try_from = "RawSettings")]
 pub struct Replacement {
     /// The command that replaces the system: the program's absolute path, followed by its
     /// arguments.
@@ -46,7 +46,7 @@ pub struct Replacement {
 /// The settings in `[redeploy]` as they are written in the agent's configuration.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct Words {
+struct RawSettings {
     #[serde(deserialize_with = "list_setting")]
     command: Argv,
     store: String,
@@ -57,10 +57,10 @@ struct Words {
     silence_limit: Option<SignedDuration>,
 }
 
-impl TryFrom<Words> for Replacement {
+impl TryFrom<RawSettings> for Replacement {
     type Error = String;
 
-    fn try_from(words: Words) -> Result<Self, String> {
+    fn try_from(words: RawSettings) -> Result<Self, String> {
         let path = |key: &str, path: &str| clean(path).map_err(|why| format!("in `{key}`, {why}"));
         let limit = |limit: Option<SignedDuration>, usual: Duration| {
             let limit = limit.map_or(Ok(usual), Duration::try_from).ok().filter(|limit| !limit.is_zero());

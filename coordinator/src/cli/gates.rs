@@ -14,8 +14,8 @@ use crate::view::gates::GatesView;
 #[derive(Debug, Args)]
 pub struct GatesArgs {
     /// The version to upgrade to. If the upgrade spans several minor versions, the gates are
-    /// checked for each minor version [default: the newest version that every node can be upgraded
-    /// to].
+    /// checked for each minor version [default: the newest version that every node can install, at
+    /// most one minor version ahead].
     #[arg(value_name = "VERSION")]
     version: Option<TypedVersion>,
     /// Show the result as if you accepted these gates, such as api-outage. Repeatable.

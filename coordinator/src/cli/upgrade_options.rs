@@ -72,7 +72,7 @@ struct PolicyArgs {
     /// and upgrades the others. `force` deletes the pods that cannot be evicted. `w3=force` applies
     /// only to the worker w3. Repeatable. [default: pause]
     #[arg(long, help_heading = "Policy", value_name = "[NODE=]WHAT")]
-    on_blocked: Vec<BlockedWord>,
+    on_blocked: Vec<BlockedArg>,
     /// The control planes that the cluster should have after the upgrade. List as many as it has
     /// now. Liftlock first upgrades the current control planes. Afterwards, it replaces each
     /// unlisted control plane with a new machine from the list, one at a time. [default: the
@@ -168,12 +168,12 @@ fn number_of_workers(text: &str) -> Result<u32, String> {
 /// An argument of `--on-blocked`: an action such as `skip`, or a worker's name and its action, such
 /// as `w3=force`.
 #[derive(Debug, Clone)]
-struct BlockedWord {
+struct BlockedArg {
     node: Option<String>,
     word: OnBlocked,
 }
 
-impl FromStr for BlockedWord {
+impl FromStr for BlockedArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -209,7 +209,7 @@ impl PolicyArgs {
             return Err(CliError::Usage(why.to_owned()));
         }
         let of_all = self.on_blocked.iter().rev().find(|word| word.node.is_none());
-        let of_one = |BlockedWord { node, word }: &BlockedWord| {
+        let of_one = |BlockedArg { node, word }: &BlockedArg| {
             Some(NodePolicy { name: node.clone()?, on_blocked: *word })
         };
         Ok(Policy {

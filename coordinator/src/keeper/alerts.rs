@@ -3,7 +3,7 @@
 
 use liftlock_proto::name::FencingToken;
 
-use super::gate_recheck::Word;
+use super::gate_recheck::Clearance;
 use super::{Keeper, State};
 use crate::clock::Clock;
 use crate::core::plan::gates::alerts::CONSENT;
@@ -65,21 +65,21 @@ impl State {
     }
 
     /// Checks whether the firing alerts allow the upgrade of the next node.
-    pub(super) fn word_of_alerts(&mut self, rollout: &Rollout, clock: &dyn Clock) -> Word {
+    pub(super) fn clearance_from_alerts(&mut self, rollout: &Rollout, clock: &dyn Clock) -> Clearance {
         if rollout.plan.policy.accepts(CONSENT) {
-            return Word::Open;
+            return Clearance::Open;
         }
         let last = self.saved.fence;
-        let Some(alerts) = &mut self.alerts else { return Word::Open };
+        let Some(alerts) = &mut self.alerts else { return Clearance::Open };
         let fresh = |answer: &&Answer| {
             answer.after == last && clock.steady_ms().saturating_sub(answer.at_ms) <= FRESH_MS
         };
         let Some(answer) = alerts.answer.as_ref().filter(fresh) else {
             alerts.wanted = true;
-            return Word::Awaited;
+            return Clearance::Awaited;
         };
         let alarm = rollout.conduct.alerts.alarm(&answer.said);
-        alarm.map_or(Word::Open, |alarm| Word::Closed(Hold::Alerts(alarm)))
+        alarm.map_or(Clearance::Open, |alarm| Clearance::Closed(Hold::Alerts(alarm)))
     }
 
     pub(super) fn forget_alerts(&mut self) {

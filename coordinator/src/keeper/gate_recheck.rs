@@ -48,7 +48,7 @@ pub(super) struct Between {
 
 /// Whether the next node may get its lease, according to the answers from the control planes or
 /// from Prometheus.
-pub(super) enum Word {
+pub(super) enum Clearance {
     /// An agent or Prometheus has not answered yet.
     Awaited,
     Closed(Hold),
@@ -62,16 +62,16 @@ impl State {
     ///
     /// It also requests new facts from a worker that is about to get its lease. Only the worker's
     /// own agent can see whether the worker's files have changed.
-    pub(super) fn word_of_control_planes(
+    pub(super) fn clearance_from_control_planes(
         &mut self,
         rollout: &Rollout,
         planned: &PlannedNode,
         clock: &dyn Clock,
-    ) -> Word {
-        let Some(between) = &self.between else { return Word::Open };
+    ) -> Clearance {
+        let Some(between) = &self.between else { return Clearance::Open };
         if between.after != Some(self.leases(rollout)) {
             self.ask_about_leases(rollout, clock);
-            return Word::Awaited;
+            return Clearance::Awaited;
         }
         let late = clock.steady_ms().saturating_sub(between.asked_at_ms) >= LATE_MS;
         let awaits_worker = self.awaits_worker(rollout, planned);
@@ -79,12 +79,12 @@ impl State {
             if late {
                 self.held = Some(Hold::Silent(silent));
             }
-            return Word::Awaited;
+            return Clearance::Awaited;
         }
         // If a worker does not answer in time, it gets its lease anyway. Its agent then compares
         // the worker's files with their last known state (see `files_before_lease`).
         if awaits_worker && !late {
-            return Word::Awaited;
+            return Clearance::Awaited;
         }
         let report = self.report();
         let situation = Situation::new(&report, rollout.plan.to_version).excusing(&rollout.taken_away());
@@ -105,7 +105,7 @@ impl State {
                 .or_else(|| Hold::by_files(rollout, planned, &report))
                 .or_else(|| rollout.crowded(planned, &situation).map(Hold::Budget)),
         };
-        let Some(hold) = hold else { return Word::Open };
+        let Some(hold) = hold else { return Clearance::Open };
         self.ask_control_planes(rollout, LOOK_AGAIN_MS, clock);
         let between = self.between.as_ref();
         let is_asked = between.is_some_and(|between| between.workers.contains_key(&planned.name));
@@ -115,7 +115,7 @@ impl State {
         if is_asked || is_broken {
             self.ask_worker(&planned.name, LOOK_AGAIN_MS);
         }
-        Word::Closed(hold)
+        Clearance::Closed(hold)
     }
 
     /// Whether the coordinator is still waiting for this worker to report the files that kubeadm

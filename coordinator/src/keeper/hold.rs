@@ -5,7 +5,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::gate_recheck::Word;
+use super::gate_recheck::Clearance;
 use super::{Keeper, State};
 use crate::clock::Clock;
 use crate::core::plan::path::Path;
@@ -64,10 +64,10 @@ impl State {
     pub(super) fn may_begin(&mut self, rollout: &Rollout, node: &NodeName, clock: &dyn Clock) -> bool {
         let Some((planned, state)) = rollout.node(node) else { return true };
         if rollout.goes_on_again(node) {
-            return match self.word_of_control_planes(rollout, planned, clock) {
-                Word::Awaited => false,
-                Word::Closed(hold) => self.held_by(hold),
-                Word::Open => {
+            return match self.clearance_from_control_planes(rollout, planned, clock) {
+                Clearance::Awaited => false,
+                Clearance::Closed(hold) => self.held_by(hold),
+                Clearance::Open => {
                     self.held = None;
                     true
                 }
@@ -86,18 +86,18 @@ impl State {
                 return self.held_by(hold);
             }
         }
-        match self.word_of_alerts(rollout, clock) {
-            Word::Awaited => return false,
-            Word::Closed(hold) => {
+        match self.clearance_from_alerts(rollout, clock) {
+            Clearance::Awaited => return false,
+            Clearance::Closed(hold) => {
                 self.ask_anew();
                 return self.held_by(hold);
             }
-            Word::Open => {}
+            Clearance::Open => {}
         }
-        match self.word_of_control_planes(rollout, planned, clock) {
-            Word::Awaited => false,
-            Word::Closed(hold) => self.held_by(hold),
-            Word::Open => {
+        match self.clearance_from_control_planes(rollout, planned, clock) {
+            Clearance::Awaited => false,
+            Clearance::Closed(hold) => self.held_by(hold),
+            Clearance::Open => {
                 if let Some(hold) = self.held_by_hook(rollout.hook_in_the_way(node)) {
                     return self.held_by(hold);
                 }

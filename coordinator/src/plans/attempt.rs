@@ -19,7 +19,7 @@ const TRY_AGAIN: Duration = Duration::from_mins(5);
 /// The reason why the coordinator did not start the upgrade that an `UpgradePlan` document
 /// requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum NotBegun {
+pub(super) enum NotStarted {
     /// At least one gate refuses the upgrade.
     Refused(Vec<Refusal>),
     /// The upgrade cannot start now. For example, an agent has not answered, or the cluster has
@@ -27,7 +27,7 @@ pub(super) enum NotBegun {
     NotNow(Vec<String>),
 }
 
-impl fmt::Display for NotBegun {
+impl fmt::Display for NotStarted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let why: Vec<String> = match self {
             Self::Refused(refusals) => {
@@ -52,7 +52,7 @@ struct Failed {
     /// evaluates the gates again before each retry. A different result means that the cluster has
     /// changed. The coordinator then retries without waiting.
     known: Vec<Refusal>,
-    why: NotBegun,
+    why: NotStarted,
     at: Instant,
 }
 
@@ -65,7 +65,7 @@ impl Attempts {
         followed: &Followed,
         document: &UpgradePlan,
         hash: &str,
-    ) -> Result<(), NotBegun> {
+    ) -> Result<(), NotStarted> {
         let conduct = document.conduct();
         let (target, policy) = document.clone().wanted();
         let known = keeper.plan_conducted(target, &policy, &conduct).err().unwrap_or_default();
@@ -106,23 +106,23 @@ async fn begin(
     followed: &Followed,
     document: &UpgradePlan,
     hash: &str,
-) -> Result<(), NotBegun> {
+) -> Result<(), NotStarted> {
     let silent = keeper.require_facts(true).await;
     if !silent.is_empty() {
-        return Err(NotBegun::NotNow(silent.into_iter().map(|refusal| refusal.message).collect()));
+        return Err(NotStarted::NotNow(silent.into_iter().map(|refusal| refusal.message).collect()));
     }
     let conduct = document.conduct();
     let (target, policy) = document.clone().wanted();
     if let Ok(path) = keeper.plan(target, &policy) {
         let against = addons::refused(&path, &keeper.preview_addons(&path).await);
         if !against.is_empty() {
-            return Err(NotBegun::Refused(against));
+            return Err(NotStarted::Refused(against));
         }
     }
     let (keeper, followed, hash) = (Arc::clone(keeper), followed.clone(), hash.to_owned());
     let name = document.name().cloned();
     blocking(move || {
-        let because = |error: KeeperError| NotBegun::NotNow(vec![error.to_string()]);
+        let because = |error: KeeperError| NotStarted::NotNow(vec![error.to_string()]);
         match keeper.plan_conducted(target, &policy, &conduct) {
             Ok(path) => {
                 keeper.apply_document(&path, &conduct, name.as_ref(), &followed, hash).map_err(because)?;
@@ -132,7 +132,7 @@ async fn begin(
             Err(refusals) if matches!(refusals.as_slice(), [only] if only.is_nothing_to_do()) => {
                 keeper.fulfilled(&followed, hash).map_err(because)
             }
-            Err(refusals) => Err(NotBegun::Refused(refusals)),
+            Err(refusals) => Err(NotStarted::Refused(refusals)),
         }
     })
     .await

@@ -85,11 +85,11 @@ struct Answer {
 
 #[derive(Deserialize)]
 struct Data {
-    alerts: Vec<Told>,
+    alerts: Vec<RawAlert>,
 }
 
 #[derive(Deserialize)]
-struct Told {
+struct RawAlert {
     labels: BTreeMap<String, String>,
     /// `firing`, or `pending` if the alert's condition has not lasted long enough yet.
     state: String,
@@ -134,7 +134,7 @@ pub fn firing(body: &[u8]) -> Result<Vec<Alert>, AnswerError> {
         return Err(AnswerError::Status(shown(&status)));
     }
     let firing = data.ok_or(AnswerError::NoData)?.alerts.into_iter().filter(|alert| alert.state == "firing");
-    Ok(firing.map(|Told { labels, .. }| Alert { labels }).collect())
+    Ok(firing.map(|RawAlert { labels, .. }| Alert { labels }).collect())
 }
 
 /// Describes the alert: `KubeNodeNotReady (severity warning, node w1)`

@@ -11,17 +11,17 @@ use super::hooks::origin;
 /// hooks may call. Each entry allows one URL and all URLs below that URL's path. By default no URL
 /// is allowed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Words")]
+#[serde(try_from = "RawUrls")]
 pub struct HookUrls(Vec<Uri>);
 
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct Words(#[serde(deserialize_with = "list_setting")] Vec<String>);
+struct RawUrls(#[serde(deserialize_with = "list_setting")] Vec<String>);
 
-impl TryFrom<Words> for HookUrls {
+impl TryFrom<RawUrls> for HookUrls {
     type Error = String;
 
-    fn try_from(Words(urls): Words) -> Result<Self, String> {
+    fn try_from(RawUrls(urls): RawUrls) -> Result<Self, String> {
         Self::of(urls)
     }
 }

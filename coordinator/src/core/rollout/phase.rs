@@ -58,7 +58,7 @@ impl Rollout {
             return failed().unwrap_or(Phase::RollingBack);
         }
         let at_the_end = || self.at_the_end_of_the_failure_budget().map(|reason| Phase::Halted { reason });
-        let halted = || failed().or_else(|| self.stands_apart()).or_else(at_the_end);
+        let halted = || failed().or_else(|| self.halt_for_mixed_versions()).or_else(at_the_end);
         match (self.intent, self.leased().next()) {
             (Intent::Abort, Some(_)) => Phase::Aborting,
             (Intent::Abort, None) => Phase::Aborted,
@@ -112,9 +112,10 @@ impl Rollout {
     /// - All nodes are upgraded, except those that could not be drained.
     ///
     /// An operator must then decide how to continue.
-    fn stands_apart(&self) -> Option<Phase> {
-        let by_a_word = |name: &NodeName| !self.quarantined.contains_key(name);
-        let back = self.nodes().find(|(node, state)| state.is_rolled_back() && by_a_word(&node.name));
+    fn halt_for_mixed_versions(&self) -> Option<Phase> {
+        let is_not_quarantined = |name: &NodeName| !self.quarantined.contains_key(name);
+        let back =
+            self.nodes().find(|(node, state)| state.is_rolled_back() && is_not_quarantined(&node.name));
         let Some((back, _)) = back else { return self.raised_but_for_some() };
         let because = self.answered.as_ref().map(|failure| format!(" ({failure})")).unwrap_or_default();
         let reason =

@@ -1,5 +1,5 @@
 //! Finds a rollout's point of no return: the step at which a rollback of the cluster becomes
-//! impossible.
+//! impossible or unsupported.
 //!
 //! kubeadm cannot undo a finished upgrade to a new minor version, and etcd's data is never
 //! downgraded. A failed node can be rolled back as long as the old version of the API server can
@@ -14,7 +14,7 @@ use crate::core::plan::membership::{Membership, is_final};
 use crate::core::plan::minors::{Minor, minors};
 use crate::core::plan::sequence::is_for_external_etcd;
 
-/// The point at which a rollback of the whole cluster becomes impossible.
+/// The point at which a rollback of the whole cluster becomes impossible or unsupported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PointOfNoReturn {
     /// There is no point of no return. The plan changes only the patch release, so
@@ -34,7 +34,7 @@ pub enum PointOfNoReturn {
     Behind,
 }
 
-/// Why a rollback is impossible.
+/// Why a rollback is impossible or unsupported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     /// The upgrade changes the minor version of etcd. After the new etcd version has run, the old

@@ -24,7 +24,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::LOOK;
-use super::attempt::{self, Attempts, NotBegun};
+use super::attempt::{self, Attempts, NotStarted};
 use crate::blocking::blocking;
 use crate::clock::Clock;
 use crate::keeper::{Followed, Keeper};
@@ -300,8 +300,8 @@ impl ResourceFollower {
 
 /// Returns [`Acceptance::Refused`] if the upgrade did not start because of a closed gate. Otherwise
 /// returns `None`.
-fn refused(why: &NotBegun) -> Option<Acceptance> {
-    let NotBegun::Refused(refusals) = why else { return None };
+fn refused(why: &NotStarted) -> Option<Acceptance> {
+    let NotStarted::Refused(refusals) = why else { return None };
     let rule = refusals.first()?.rule.to_owned();
     Some(Acceptance::Refused { rule, why: why.to_string() })
 }
