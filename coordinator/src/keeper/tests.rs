@@ -801,6 +801,37 @@ fn retried_node_gets_a_new_lease_with_a_higher_token() {
 }
 
 #[test]
+fn pause_during_the_last_node_warns_that_the_upgrade_will_finish() {
+    let (coordinator, agents) = running();
+    let (last, others) = agents.split_last().unwrap();
+    for (token, agent) in (1..).zip(others) {
+        coordinator.order(&Order::Pause);
+        assert_eq!(coordinator.rollout().warnings, [""; 0]);
+        coordinator.order(&Order::Resume);
+        agent.ends(&coordinator, token, "");
+    }
+    coordinator.order(&Order::Pause);
+    assert_has(&coordinator.rollout().warnings[0], &["the pause cannot stop this upgrade"]);
+    last.ends(&coordinator, agents.len() as u64, "");
+    assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Raised);
+    assert_eq!(coordinator.rollout().warnings, [""; 0]);
+}
+
+#[test]
+fn failed_rollback_is_retried_although_the_rollout_is_paused() {
+    let (coordinator, mut agents) = running();
+    coordinator.order(&Order::Pause);
+    agents[0].ends(&coordinator, 1, "");
+    coordinator.order(&Order::Rollback(Some("cp1".parse().unwrap())));
+    agents[0].ends(&coordinator, 2, "the backup is missing");
+    assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Halted);
+    assert_eq!(coordinator.rollout().warnings, [""; 0]);
+    drop(agents[0].received());
+    coordinator.order(&Order::Retry("cp1".parse().unwrap()));
+    assert_eq!(agents[0].grants()[0].fencing_token, 3);
+}
+
+#[test]
 fn failed_node_is_not_retried_while_the_rollout_is_paused() {
     let (coordinator, mut agents) = running();
     agents[0].says(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();

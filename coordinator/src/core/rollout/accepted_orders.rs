@@ -92,9 +92,23 @@ impl Rollout {
     }
 
     /// Whether the rollout is both halted and paused. To continue such a rollout, an operator must
-    /// retry the failed node and also run `liftlock resume`.
+    /// retry the failed node and also run `liftlock resume`. False during a rollback, because a pause
+    /// does not stop a rollback.
     pub fn is_also_paused(&self) -> bool {
-        self.intent == Intent::Pause && matches!(self.phase(), Phase::Halted { .. })
+        self.intent == Intent::Pause
+            && matches!(self.phase(), Phase::Halted { .. })
+            && !self.is_rolling_back()
+    }
+
+    /// Whether the rollout will finish although it is paused. This happens if its last nodes
+    /// already hold their leases.
+    pub fn finishes_despite_pause(&self) -> bool {
+        let needs_no_new_lease =
+            |state: &NodeState| state.is_raised() || state.lease().is_some() || *state == NodeState::Gone;
+        self.phase() == Phase::Paused
+            && self.path.ahead().is_none()
+            && self.quarantined.is_empty()
+            && self.nodes.iter().all(needs_no_new_lease)
     }
 
     /// Explains why `liftlock resume` would change nothing, and names the command to run instead.
