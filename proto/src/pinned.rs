@@ -26,9 +26,9 @@ pub fn certificate_sha256(der: &[u8]) -> String {
 /// The coordinator's certificate was not signed by the CA whose hash is in the join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the coordinator's CA does not match the hash in the join token (SHA-256 {expected}). Another \
-     coordinator may be answering at this address, or something may be intercepting the connection. Check \
-     the address"
+    "the coordinator's CA does not match the hash in the join token (SHA-256 {expected}). If the CA was \
+     replaced after the token was created, get a new token. Otherwise check the address: another \
+     coordinator may be answering there, or something may be intercepting the connection"
 )]
 pub struct ForeignCa {
     /// The hash of the CA, as given in the join token.

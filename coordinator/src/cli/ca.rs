@@ -87,6 +87,9 @@ async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliErr
         )));
     }
     rotation::finish(&ca)?;
+    if !behind.is_empty() {
+        output::note(&format!("These agents and users will lose their access: {}.", behind.join(", ")));
+    }
     output::note(
         "Run `systemctl restart liftlock`, so that the coordinator stops trusting the old CA. Unused join tokens no longer \
          work after that. Then make a new backup with `liftlock backup`: older backups still have the old CA.",

@@ -153,7 +153,8 @@ async fn forced_ca_rotation_revokes_unused_tokens_and_tells_users_to_log_in_agai
     fleet.token(&["--operator", "during"]).await.unwrap();
     assert!(revoked_tokens(&fleet).await.is_empty());
 
-    run(&fleet, &["ca", "finish", "--force", &state]).await;
+    let forced = fleet.cli(&["ca", "finish", "--force", &state]).await.unwrap().success().unwrap();
+    forced.stderr.must_contain(&["will lose their access", "operator otto"]);
     fleet.kill_coordinator().unwrap();
     fleet.start_coordinator().await.unwrap();
     let refused = fleet.cli_as(&otto, &["nodes"]).await.unwrap();
