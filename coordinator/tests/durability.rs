@@ -60,7 +60,7 @@ fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
 /// This function tests nothing itself. The tests below run it as a child process.
 #[test]
 #[ignore = "the other tests start it as a child process"]
-fn not_a_test_but_a_child_process() {
+fn helper_process_that_the_other_tests_start() {
     let Ok(order) = std::env::var(ORDER) else { return };
     let (kind, folder) = order.split_once(':').unwrap();
     let folder = Path::new(folder);
@@ -103,7 +103,7 @@ fn fill_up(folder: &Path) {
 
 fn start(kind: &str, folder: &Path, stdout: Stdio) -> Child {
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "not_a_test_but_a_child_process", "--ignored", "--nocapture"])
+        .args(["--exact", "helper_process_that_the_other_tests_start", "--ignored", "--nocapture"])
         .env(ORDER, format!("{kind}:{}", folder.display()))
         .stdout(stdout)
         .spawn()

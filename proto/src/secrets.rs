@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn hook_output_is_masked_but_the_next_log_entry_is_not() {
+    fn masking_of_hook_output_ends_at_the_next_log_entry() {
         let log = "2026-01-01T12:00:00.000000Z  WARN a hook failed: `/opt/x`; its last output: a\nplain secret\n\
                    2026-01-01T12:00:01.000000Z  INFO next\n";
         let shown = masked_lines(log, starts_entry);

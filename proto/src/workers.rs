@@ -106,7 +106,7 @@ pub struct Pool {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct PlannedPool {
-    /// The pool's name, which the operator chose.
+    /// The pool's name. The pool `others` contains the workers that no other pool selects.
     pub name: String,
     /// How many workers of the pool may be unavailable at once. If this is `None`, workers are
     /// upgraded one at a time, no matter how many other workers are unavailable.

@@ -57,7 +57,7 @@ const PLAN: &str = "p-0123456789ab";
 /// its writes.
 #[test]
 #[ignore = "the other tests start it as a child"]
-fn not_a_test_but_a_child_process() {
+fn helper_process_that_the_other_tests_start() {
     let Ok(order) = std::env::var(ORDER) else { return };
     let (kind, folder) = order.split_once(':').unwrap();
     let folder = Path::new(folder);
@@ -79,7 +79,7 @@ fn recorded(kind: &str) -> Recording {
     let folder = scratch.path().join("disk");
     std::fs::create_dir(&folder).unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "not_a_test_but_a_child_process", "--ignored", "--nocapture"]);
+    command.args(["--exact", "helper_process_that_the_other_tests_start", "--ignored", "--nocapture"]);
     command.env(ORDER, format!("{kind}:{}", folder.display())).stdout(Stdio::null());
     let recording = record(&mut command, &folder).unwrap();
     assert!(recording.calls.len() > 20, "{:?}", recording.calls);

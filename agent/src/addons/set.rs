@@ -104,8 +104,8 @@ impl Set {
         if manifests.is_empty() {
             return Err(format!(
                 "the folder {folder} contains no objects, so Liftlock would delete every add-on that it \
-                 applied earlier. To keep the add-ons, put their manifests into this folder. To leave them \
-                 unchanged, remove the folder"
+                 applied earlier. If Liftlock should still manage the add-ons, put their manifests into \
+                 this folder. If Liftlock should not touch the add-ons, remove the folder"
             ));
         }
         if manifests.len() > MOST {
@@ -171,7 +171,8 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "{path} makes the add-on files too large: the limit for one version is {LARGEST} bytes in total"
+            "cannot use {path}: the add-on files for one Kubernetes version must not exceed {LARGEST} \
+             bytes in total"
         )));
     };
     *room = left;

@@ -213,7 +213,7 @@ impl<'a> Database<'a> {
                 for at in 0..page.count()? {
                     let (key, child) = page.branch(at)?;
                     if last.as_deref().is_some_and(|last| last >= key) {
-                        return Err(page.flaw("its keys are out of order"));
+                        return Err(page.flaw("the database keys are not sorted"));
                     }
                     self.tree(child, depth + 1, last, visit)?;
                 }
@@ -231,7 +231,7 @@ impl<'a> Database<'a> {
         let flaw = |why: &str| format!("page {id}: {why}");
         if id < 2 || id >= self.end {
             return Err(flaw(&format!(
-                "the database has {} pages, and no data page has this number",
+                "this page is not a data page of the database, which has {} pages",
                 self.end
             )));
         }
@@ -269,7 +269,7 @@ fn leaf(page: &Page<'_>, last: &mut Option<Vec<u8>>, visit: &mut Visit<'_>) -> R
     for at in 0..page.count()? {
         let (flags, key, value) = page.leaf(at)?;
         if last.as_deref().is_some_and(|last| last >= key) {
-            return Err(page.flaw("its keys are out of order"));
+            return Err(page.flaw("the database keys are not sorted"));
         }
         visit(key, value, flags).map_err(|why| page.flaw(&why))?;
         *last = Some(key.to_vec());

@@ -133,7 +133,7 @@ pub struct PrepareContext {
     pub node: NodeName,
     /// The plan for which this node is being prepared.
     pub plan: PlanId,
-    /// The step's name. It appears in reports and in the names of systemd units.
+    /// The step's name. It appears in reports and in the records of the step's commands.
     pub step: &'static str,
     /// Receives the step's output, and how long its commands and waits took.
     pub reporter: Arc<dyn Reporter>,

@@ -356,9 +356,9 @@ pub struct Limits {
 pub struct Bounds {
     /// How long the command may run in total, and how long it may run without printing anything.
     pub limits: Limits,
-    /// The paths that are read-only for the command. They are absolute and below the node's root
-    /// folder. Paths that do not exist are skipped. The command has its own mount namespace, so
-    /// other processes can still write to these paths.
+    /// The paths that are read-only for the command. Each path is absolute. On a simulated node, it
+    /// starts with the node's root folder. Paths that do not exist are skipped. The command has its
+    /// own mount namespace, so other processes can still write to these paths.
     pub read_only: Vec<Utf8PathBuf>,
     /// Exceptions to `read_only`: the command may write to these paths even if they are inside a
     /// read-only folder.

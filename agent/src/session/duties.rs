@@ -558,8 +558,8 @@ impl Stage {
                 outbox.push(Message::OutputLine(v1::OutputLine { line, ..v1::OutputLine::default() }));
             };
             while let Err(error) = host.commands.until_idle(&waits).await {
-                tracing::warn!(%error, "the lease was revoked, but the agent cannot find out whether \
-                    its commands are still running; the agent will check again");
+                tracing::warn!(%error, "the lease was revoked. The agent cannot tell whether the lease's \
+                    commands are still running; the agent will check again");
                 host.clock.sleep(RETRY_AFTER).await;
             }
         };

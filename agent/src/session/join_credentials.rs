@@ -90,7 +90,7 @@ impl Invitations for CredentialRequests {
             self.clock.sleep(PAUSE).await;
         }
         Err(HostError::Timeout {
-            what: "join credentials from a control plane".to_owned(),
+            what: "a control plane to send the credentials for joining".to_owned(),
             limit: LIMIT,
             seen: last,
         })

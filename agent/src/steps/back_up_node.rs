@@ -164,8 +164,8 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         cx.reporter.remark(
             cx.step,
             &format!(
-                "any edits of the static pod manifests on {} will be lost, because the agent cannot \
-                 detect them: {why}",
+                "cannot check whether the static pod manifests on {} were edited: {why}. If they were, \
+                 kubeadm will overwrite the edits",
                 cx.node
             ),
         );

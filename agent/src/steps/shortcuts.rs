@@ -33,8 +33,10 @@ pub(super) async fn taken_during<T>(
         if allowed.end_useless_api_server
             && let Err(error) = useless_api_server::end_each_time(cx, backup).await
         {
-            let text =
-                format!("cannot stop this node's API server early, so kubeadm will take longer: {error}");
+            let text = format!(
+                "cannot stop this node's old API server to speed up kubeadm; the upgrade \
+                    continues, but takes longer: {error}"
+            );
             cx.reporter.line(cx.step, &text);
         }
     };

@@ -5,8 +5,8 @@
 //! [`model`] contains kubeadm's decisions and the files that kubeadm writes. The stand-in programs
 //! of the end-to-end tests use the same module.
 //!
-//! The simulation behaves like the real programs. Their output is recorded in
-//! `tests/fixtures/real`. For example:
+//! The simulation behaves like the real programs, whose output is recorded in
+//! `tests/fixtures/real`. For example, it reproduces these behaviours:
 //!
 //! - kubeadm moves the old manifest away before it moves the new one in.
 //! - kubeadm treats a node without `kube-apiserver.yaml` as a worker and reports success.
@@ -15,7 +15,8 @@
 //! - Commands keep running after the agent exits.
 //!
 //! Time is virtual and advances only when nothing else can happen, so runs are fast and repeatable.
-//! Every change is counted, and a fault can happen before any change: see [`Fault`].
+//! The simulation numbers its changes, so a test can inject a fault just before any one of them:
+//! see [`Fault`].
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};

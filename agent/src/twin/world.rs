@@ -426,8 +426,8 @@ impl World {
 
     /// Stops a container. A running kubelet restarts it shortly afterwards.
     ///
-    /// The kubelet delays the start of a new etcd while it waits for an answer from the API server.
-    /// Stopping the API server ends this wait, and the kubelet then starts the new etcd.
+    /// Stopping the API server has a second effect. If the kubelet was waiting for the API server's
+    /// answer before starting a new etcd, it now starts etcd.
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);

@@ -37,7 +37,7 @@ pub(super) struct SignArgs {
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
     /// How long the signature is valid, from 1m (one minute) to 90d (90 days). If the signature
-    /// expires, no further node is upgraded until you sign again.
+    /// expires, the next node waits until you sign again.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity, requires = "sign")]
     valid_for: u32,
 }

@@ -72,7 +72,7 @@ struct Scope {
     /// upgraded after it.
     #[arg(value_name = "NODE")]
     node: Option<NodeName>,
-    /// The node to retry. This option is an alternative to the argument NODE.
+    /// The node to roll back. This option is an alternative to the argument NODE.
     #[arg(long = "node", value_name = "NODE")]
     named: Option<NodeName>,
     /// Roll back every node that the rollout changed, one at a time, starting with the node that

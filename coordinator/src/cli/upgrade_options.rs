@@ -68,9 +68,9 @@ struct PolicyArgs {
     #[arg(long, help_heading = "Policy")]
     workers_skip_stops: bool,
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout.
-    /// `pause` counts the worker as failed, so --on-failure applies. `skip` rolls the worker back
-    /// and upgrades the others. `force` deletes the pods that cannot be evicted. `w3=force` applies
-    /// only to the worker w3. Repeatable. [default: pause]
+    /// With `pause`, the worker counts as failed, and --on-failure decides what happens next.
+    /// `skip` rolls the worker back and upgrades the others. `force` deletes the pods that cannot
+    /// be evicted. `w3=force` applies only to the worker w3. Repeatable. [default: pause]
     #[arg(long, help_heading = "Policy", value_name = "[NODE=]WHAT")]
     on_blocked: Vec<BlockedArg>,
     /// The control planes that the cluster should have after the upgrade. List as many as it has

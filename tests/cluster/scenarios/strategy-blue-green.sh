@@ -8,7 +8,7 @@ APP_MAY_FAIL=yes
 before() { liftlock nodes | grep "^${PREFIX}w2 .*not joined" || die "w2 has joined already"; }
 
 fault() {
-  within 900 "the new node to soak" status_says "the soak time of the new nodes ends"
+  within 900 "the new node to soak" status_says "(the soak time) before the old nodes leave"
   # During the soak time, the old node still exists. It is cordoned and has no pods.
   kubectl_ get node "${PREFIX}w1" -o json | jq --exit-status .spec.unschedulable
 }

@@ -174,7 +174,8 @@ impl CoordinatorClock for Wall {
     }
 }
 
-/// Runs a schedule. If `tells` is true, the result contains a log of everything that happened.
+/// Runs one simulation with the faults in `schedule`. If `tells` is true, the result contains a log
+/// of everything that happened.
 pub fn run(
     schedule: &Schedule,
     sabotage: Option<Sabotage>,

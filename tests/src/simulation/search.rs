@@ -133,8 +133,8 @@ pub fn authority() -> Result<Arc<Authority>> {
     Ok(Arc::new(Authority::open(folder.path(), &SystemClock)?))
 }
 
-/// Runs a schedule. A panic counts as a broken invariant. If `tells` is true, the result contains a
-/// log of everything that happened.
+/// Runs one simulation with the faults in `schedule`. A panic counts as a broken invariant. If
+/// `tells` is true, the result contains a log of everything that happened.
 pub(super) fn run_one(
     schedule: &Schedule,
     sabotage: Option<Sabotage>,

@@ -225,8 +225,8 @@ async fn roll_back_cluster(fleet: &Fleet) {
     ends(fleet, RolloutPhase::RolledBack).await;
 }
 
-/// Waits until the rollout has ended, and checks the result. For example, every node must run
-/// `version` and have complete backups.
+/// Waits until the rollout has ended, and checks the result. For example, every node must have the
+/// Kubernetes version `version` and have complete backups.
 async fn raised(fleet: &Fleet, version: KubernetesVersion) -> Rollout {
     let rollout = ends(fleet, RolloutPhase::Raised).await;
     proofs::everything_runs(fleet, version).unwrap();

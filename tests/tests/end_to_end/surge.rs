@@ -63,7 +63,7 @@ fn nothing_of_ours_is_left(fleet: &Fleet) {
 /// Waits until the pods have moved from the old nodes to the new nodes, and the soak time has
 /// started.
 async fn until_soaking(fleet: &Fleet) -> Rollout {
-    until_reason(fleet, "the soak time of the new nodes ends").await
+    until_reason(fleet, "(the soak time) before the old nodes leave").await
 }
 
 /// Waits until the rollout reports that the Node of n1 was deleted.

@@ -200,8 +200,8 @@ pub fn keep_a_snapshot() -> Vec<Step> {
 /// cluster. One of the remaining control planes runs these steps.
 ///
 /// If a control plane has left, it is the only entry in `leavers`, and the steps also remove its
-/// etcd member. `answered` is false if that control plane could not make its own backup before it
-/// left. In that case, the steps first take a snapshot of etcd.
+/// etcd member. `answered` says whether the leaving control plane still responded and could back
+/// itself up. If it could not, the steps first take a snapshot of etcd.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

@@ -39,8 +39,8 @@ pub enum Wait {
     /// The new machines have joined, and all pods now run on them. The old nodes leave only after
     /// the soak time.
     #[error(
-        "the old nodes leave the cluster in {}, when the soak time of the new nodes ends; until then, you \
-         can go back to the old nodes with `liftlock rollback --cluster`",
+        "the new nodes must run for another {} (the soak time) before the old nodes leave the cluster; \
+         until then, you can go back to the old nodes with `liftlock rollback --cluster`",
         span(*.left_ms)
     )]
     LookingAtNewNodes {
