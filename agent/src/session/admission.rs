@@ -195,7 +195,7 @@ async fn signed_lease(
         (Purpose::Raise, _) if lease.steps == share.steps => false,
         (Purpose::Raise, Some(steps)) if lease.steps == *steps => true,
         (Purpose::RollBack, None) if lease.steps == share.steps => true,
-        _ => return Err(Refused::Differs("the list of steps is not the one that was signed".to_owned())),
+        _ => return Err(Refused::Differs("the list of steps does not match".to_owned())),
     };
     let last = read::<Last>(place, LAST)?.filter(|last| last.share.position == share.position);
     let is_done = last.is_some_and(|last| last.is_done);

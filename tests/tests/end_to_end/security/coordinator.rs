@@ -57,10 +57,7 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
     let with = |approval| Forged { approval: Some(approval), ..good.clone() };
     for (lease, why) in [
         (Forged { approval: None, ..good.clone() }, "sent no signature"),
-        (
-            Forged { steps: worse.steps.clone(), ..good.clone() },
-            "the list of steps is not the one that was signed",
-        ),
+        (Forged { steps: worse.steps.clone(), ..good.clone() }, "the list of steps does not match"),
         (Forged { steps: worse.steps, ..with(rewritten) }, "valid: 0)"),
         (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan does not match"),
         (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node does not match"),
@@ -74,11 +71,7 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
         assert!(!fleet.cluster.is_cordoned("w1"), "{why}");
     }
     let fetch = Forged { steps: vec![Step::FetchPackages { version: TO }], ..good.clone() };
-    w1.prepare(&fetch)
-        .await
-        .unwrap()
-        .unwrap_err()
-        .must_contain(&["the list of steps is not the one that was signed"]);
+    w1.prepare(&fetch).await.unwrap().unwrap_err().must_contain(&["the list of steps does not match"]);
     runs(&mut w1, &good).await;
     assert!(fleet.cluster.is_cordoned("w1"));
 }
