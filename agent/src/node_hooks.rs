@@ -39,8 +39,8 @@ struct RawHook {
 impl TryFrom<BTreeMap<String, RawHook>> for HookCommands {
     type Error = String;
 
-    fn try_from(words: BTreeMap<String, RawHook>) -> Result<Self, String> {
-        for (name, RawHook { command }) in &words {
+    fn try_from(raw: BTreeMap<String, RawHook>) -> Result<Self, String> {
+        for (name, RawHook { command }) in &raw {
             check_name(name).map_err(|why| why.to_string())?;
             let program = command.first().map(String::as_str).unwrap_or_default();
             clean(program).map_err(|why| format!("[hooks.{name}] command: {why}"))?;
@@ -52,7 +52,7 @@ impl TryFrom<BTreeMap<String, RawHook>> for HookCommands {
                 ));
             }
         }
-        Ok(Self(words.into_iter().map(|(name, RawHook { command })| (name, command)).collect()))
+        Ok(Self(raw.into_iter().map(|(name, RawHook { command })| (name, command)).collect()))
     }
 }
 

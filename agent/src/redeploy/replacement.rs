@@ -60,7 +60,7 @@ struct RawSettings {
 impl TryFrom<RawSettings> for Replacement {
     type Error = String;
 
-    fn try_from(words: RawSettings) -> Result<Self, String> {
+    fn try_from(raw: RawSettings) -> Result<Self, String> {
         let path = |key: &str, path: &str| clean(path).map_err(|why| format!("in `{key}`, {why}"));
         let limit = |limit: Option<SignedDuration>, usual: Duration| {
             let limit = limit.map_or(Ok(usual), Duration::try_from).ok().filter(|limit| !limit.is_zero());
@@ -69,16 +69,16 @@ impl TryFrom<RawSettings> for Replacement {
                     .to_owned()
             })
         };
-        path("command", words.command.first().map(String::as_str).unwrap_or_default())?;
+        path("command", raw.command.first().map(String::as_str).unwrap_or_default())?;
         Ok(Self {
-            store: path("store", &words.store)?,
-            keeps: words.keeps.iter().map(|kept| path("keeps", kept)).collect::<Result<_, _>>()?,
-            key_file: words.key_file.map(|file| path("key-file", &file)).transpose()?,
+            store: path("store", &raw.store)?,
+            keeps: raw.keeps.iter().map(|kept| path("keeps", kept)).collect::<Result<_, _>>()?,
+            key_file: raw.key_file.map(|file| path("key-file", &file)).transpose()?,
             limits: Limits {
-                time: limit(words.time_limit, TIME)?,
-                silence: limit(words.silence_limit, SILENCE)?,
+                time: limit(raw.time_limit, TIME)?,
+                silence: limit(raw.silence_limit, SILENCE)?,
             },
-            command: words.command,
+            command: raw.command,
         })
     }
 }

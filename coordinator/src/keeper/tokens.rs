@@ -192,8 +192,7 @@ impl Keeper {
             if has_old_ca && token.is_spare(now_ms) {
                 let text =
                     format!("revoked the join token of {}, because the CA was replaced", token.subject);
-                change.history.push(about(token, self.record(HistoryKind::TokenRevoked, text)));
-                change.tokens.insert(id.clone(), TokenRecord { revoked: true, ..token.clone() });
+                add_revocation(&mut change, id, token, self.record(HistoryKind::TokenRevoked, text));
             }
         }
         if !change.tokens.is_empty() {
@@ -246,9 +245,8 @@ impl Keeper {
     /// `change`.
     fn revoke_unused(&self, change: &mut Change, id: &str, token: &TokenRecord, operator: &str) {
         let text = format!("revoked the join token of {}", token.subject);
-        let record = about(token, self.record(HistoryKind::TokenRevoked, text));
-        change.history.push(HistoryRecord { operator: Some(operator.to_owned()), ..record });
-        change.tokens.insert(id.to_owned(), TokenRecord { revoked: true, ..token.clone() });
+        let record = self.record(HistoryKind::TokenRevoked, text);
+        add_revocation(change, id, token, HistoryRecord { operator: Some(operator.to_owned()), ..record });
     }
 
     /// Ends the lease of a node whose certificate was revoked. The agent can no longer renew the
@@ -302,6 +300,12 @@ impl State {
              decide how to continue"
         )))
     }
+}
+
+/// Adds the revoked token and its history record to `change`.
+fn add_revocation(change: &mut Change, id: &str, token: &TokenRecord, record: HistoryRecord) {
+    change.history.push(about(token, record));
+    change.tokens.insert(id.to_owned(), TokenRecord { revoked: true, ..token.clone() });
 }
 
 pub(super) fn about(token: &TokenRecord, record: HistoryRecord) -> HistoryRecord {

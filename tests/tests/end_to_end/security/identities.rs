@@ -17,7 +17,8 @@ use liftlock_tests::standin::pki::write_secret;
 
 use super::{channel, identity_in, identity_of, log_in};
 use crate::{
-    LIMIT, Printed, TO, fails, raised, restart_coordinator, run, see, small_fleet, tree, upgrade_until,
+    LIMIT, Printed, TO, fails, raised, restart_coordinator, run, run_json, see, small_fleet, tree,
+    upgrade_until,
 };
 
 const HOUR: i64 = 3600;
@@ -155,21 +156,18 @@ async fn forced_ca_rotation_revokes_unused_tokens_and_tells_users_to_log_in_agai
 
     let forced = fleet.cli(&["ca", "finish", "--force", &state]).await.unwrap().success().unwrap();
     forced.stderr.must_contain(&["will lose their access", "operator otto"]);
-    fleet.kill_coordinator().unwrap();
-    fleet.start_coordinator().await.unwrap();
+    restart_coordinator(&mut fleet).await;
     let refused = fleet.cli_as(&otto, &["nodes"]).await.unwrap();
     refused.stderr.must_contain(&["run `liftlock login` with a new token"]);
     fleet.token(&["--operator", "after"]).await.unwrap();
-    fleet.kill_coordinator().unwrap();
-    fleet.start_coordinator().await.unwrap();
+    restart_coordinator(&mut fleet).await;
     assert_eq!(revoked_tokens(&fleet).await, ["before", "during"]);
 }
 
 /// The names of the nodes and users whose tokens are revoked, in alphabetical order.
 async fn revoked_tokens(fleet: &Fleet) -> Vec<String> {
-    let listed = run(fleet, &["token", "list", "-o", "json"]).await;
-    let tokens: Vec<serde_json::Value> = serde_json::from_str(&listed).unwrap();
-    let revoked = tokens.iter().filter(|token| token["revoked"] == true);
+    let tokens = run_json(fleet, &["token", "list"]).await;
+    let revoked = tokens.as_array().unwrap().iter().filter(|token| token["revoked"] == true);
     let mut names: Vec<String> = revoked.map(|token| token["name"].as_str().unwrap().to_owned()).collect();
     names.sort();
     names
