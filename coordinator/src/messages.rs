@@ -8,7 +8,7 @@ use liftlock_proto::v1;
 
 use crate::core::history::HistoryRecord;
 use crate::core::plan::forecast::{Budget, Finding, Forecast, What};
-use crate::core::plan::gates::{Consent, Gate, Verdict, When};
+use crate::core::plan::gates::{Acceptable, Gate, Verdict, When};
 use crate::core::plan::membership::Membership;
 use crate::core::plan::refusal::Refusal;
 use crate::core::rollout::accepted_orders::AcceptedOrders;
@@ -46,10 +46,10 @@ const FINDINGS: usize = 1000;
 
 /// Converts a gate and the result of its check to a gRPC message.
 pub fn gate((gate, verdict, findings): (&Gate, Verdict, Vec<String>)) -> v1::Gate {
-    let consent = match gate.consent {
-        Consent::Never => v1::GateConsent::Never,
-        Consent::ToTheUnknown => v1::GateConsent::ToTheUnknown,
-        Consent::Always => v1::GateConsent::Always,
+    let consent = match gate.acceptable {
+        Acceptable::Never => v1::GateConsent::Never,
+        Acceptable::IfUnknown => v1::GateConsent::ToTheUnknown,
+        Acceptable::Always => v1::GateConsent::Always,
     };
     let verdict = match verdict {
         Verdict::Passed => v1::GateVerdict::Passed,
@@ -288,8 +288,8 @@ pub fn forecast(met: Result<Forecast, String>, durations: Durations) -> v1::Fore
     let all = findings.len();
     let mut bearable = 0;
     findings.retain(|finding| {
-        bearable += usize::from(!finding.what.is_always_told());
-        finding.what.is_always_told() || bearable <= FINDINGS
+        bearable += usize::from(!finding.what.is_always_shown());
+        finding.what.is_always_shown() || bearable <= FINDINGS
     });
     let role = |known: RoleDuration| v1::RoleDuration {
         role: known.role.into(),

@@ -52,7 +52,7 @@ async fn apply(fleet: &Fleet, end: RolloutPhase) -> Result<()> {
 
 async fn follow(fleet: &Fleet, end: RolloutPhase) -> Result<()> {
     let rollout = fleet.operator().await?.watch_to_the_end(LIMIT).await?;
-    ensure!(rollout.phase() == end, "{:?}: {}\n{}", rollout.phase(), rollout.reason, fleet.last_words());
+    ensure!(rollout.phase() == end, "{:?}: {}\n{}", rollout.phase(), rollout.reason, fleet.end_of_logs());
     Ok(())
 }
 

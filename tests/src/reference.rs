@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use clap::{Arg, Command};
 use liftlock::cli::exit::Exit;
 use liftlock::cli::man::{ENVIRONMENT, FILES};
-use liftlock::core::plan::gates::{self, Consent, When};
+use liftlock::core::plan::gates::{self, Acceptable, When};
 
 /// Options that nearly every subcommand has. The reference describes them once, instead of under
 /// each subcommand.
@@ -59,10 +59,10 @@ pub fn reference() -> String {
     table(&mut page, "Files", "file", FILES.iter().map(|(name, meaning)| (format!("`{name}`"), *meaning)));
     page.push_str(GATES);
     for gate in gates::all() {
-        let accept = match gate.consent {
-            Consent::Never => "no",
-            Consent::ToTheUnknown => "unknown",
-            Consent::Always => "yes",
+        let accept = match gate.acceptable {
+            Acceptable::Never => "no",
+            Acceptable::IfUnknown => "unknown",
+            Acceptable::Always => "yes",
         };
         let again = match gate.when {
             When::Before => "",

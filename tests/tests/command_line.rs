@@ -172,7 +172,7 @@ async fn commands_print_the_expected_texts_before_and_after_an_upgrade() {
         .unwrap();
     let mut operator = fleet.operator().await.unwrap();
     if let Err(error) = operator.watch_to_the_end(LIMIT).await {
-        panic!("{error:#}\n{}", fleet.last_words());
+        panic!("{error:#}\n{}", fleet.end_of_logs());
     }
     in_every_format(&fleet, "status-raised", &["status"]).await;
     in_every_format(&fleet, "nodes-after", &["nodes"]).await;

@@ -50,7 +50,7 @@ impl Followed {
                 waiting,
                 "`liftlock apply` did not print {text:?}: {}\n{}",
                 self.said(),
-                self.fleet.last_words()
+                self.fleet.end_of_logs()
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -66,7 +66,7 @@ async fn apply_command_keeps_showing_progress_after_the_coordinator_restarts() {
     followed.fleet.start_coordinator().await.unwrap();
     let code = followed.apply.ended(LIMIT).await.unwrap();
     let said = followed.said();
-    assert_eq!(code, Some(0), "{said}\n{}", followed.fleet.last_words());
+    assert_eq!(code, Some(0), "{said}\n{}", followed.fleet.end_of_logs());
     assert!(
         said.contains("reconnected to the coordinator") && said.contains("upgraded: every node runs v1.31.2"),
         "{said}"
@@ -83,5 +83,5 @@ async fn ctrl_c_stops_liftlock_apply_but_not_the_rollout() {
     assert!(said.contains("The rollout continues") && !said.contains("every node runs"), "{said}");
     let mut operator = followed.fleet.operator().await.unwrap();
     let rollout = operator.watch_to_the_end(LIMIT).await.unwrap();
-    assert_eq!(rollout.phase(), RolloutPhase::Raised, "{}", followed.fleet.last_words());
+    assert_eq!(rollout.phase(), RolloutPhase::Raised, "{}", followed.fleet.end_of_logs());
 }

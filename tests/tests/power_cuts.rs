@@ -29,7 +29,7 @@ use liftlock_agent::disk::LocalDisk;
 use liftlock_agent::engine::context::{Captured, Context, Reporter, TimeSpent};
 use liftlock_agent::engine::fence::Fence;
 use liftlock_agent::engine::journal::{Header, Journal};
-use liftlock_agent::engine::recovery::{Begun, Journals};
+use liftlock_agent::engine::recovery::{Journals, LeaseAction};
 use liftlock_agent::engine::step::Observed;
 use liftlock_agent::engine::transition::{End, Event, Spent, State as LeaseState};
 use liftlock_agent::host::lease::Lease;
@@ -129,8 +129,8 @@ fn journals(folder: &Utf8Path) -> Journals {
 
 fn begin(folder: &Utf8Path, token: u64) -> Box<Journal> {
     match journals(folder).begin(header(token)).unwrap() {
-        Begun::Run(journal) => journal,
-        Begun::Ended(end) => panic!("lease {token} has ended: {end:?}"),
+        LeaseAction::Run(journal) => journal,
+        LeaseAction::Ended(end) => panic!("lease {token} has ended: {end:?}"),
     }
 }
 
@@ -201,8 +201,8 @@ fn check_journals(state: &State) {
     // The recovered journal must be usable: it either accepts the next event, or reports how the
     // lease ended.
     match journals(folder).begin(header(token)).unwrap_or_else(|error| panic!("{name}: {error}")) {
-        Begun::Ended(_) => {}
-        Begun::Run(mut journal) => {
+        LeaseAction::Ended(_) => {}
+        LeaseAction::Run(mut journal) => {
             let at = possible.iter().position(|state| state == journal.state()).unwrap();
             journal.append(2, &events()[count + at]).unwrap_or_else(|error| panic!("{name}: {error}"));
         }

@@ -47,8 +47,8 @@ async fn apply(fleet: &Fleet) -> Result<()> {
 /// Waits for the end of the upgrade, and then checks that every node runs the target version.
 async fn upgraded(fleet: &Fleet) -> Result<()> {
     let rollout = fleet.operator().await?.watch_to_the_end(LIMIT).await;
-    let rollout = rollout.with_context(|| fleet.last_words())?;
-    ensure!(rollout.phase() == RolloutPhase::Raised, "{}\n{}", rollout.reason, fleet.last_words());
+    let rollout = rollout.with_context(|| fleet.end_of_logs())?;
+    ensure!(rollout.phase() == RolloutPhase::Raised, "{}\n{}", rollout.reason, fleet.end_of_logs());
     proofs::everything_runs(fleet, TO)?;
     proofs::holds_are_back(fleet)?;
     proofs::only_cordoned(fleet, &[])?;
@@ -76,7 +76,7 @@ async fn new_coordinator_continues_an_upgrade_that_the_previous_liftlock_release
     let node = fleet.cluster.machine("w1")?.tree.clone();
     let fault = Fault::arm(&node, &Point::AptUnpacked("kubeadm".to_owned()), &Action::Pause)?;
     apply(&fleet).await?;
-    fault.reached(LIMIT).await.with_context(|| fleet.last_words())?;
+    fault.reached(LIMIT).await.with_context(|| fleet.end_of_logs())?;
     fleet.upgrade_coordinator().await?;
     fault.disarm()?;
     upgraded(&fleet).await
@@ -118,7 +118,7 @@ async fn agents_and_operators_keep_their_access_after_liftlock_is_upgraded() -> 
         ensure!(
             tokio::time::Instant::now() < end,
             "the new agents have not connected\n{}",
-            fleet.last_words()
+            fleet.end_of_logs()
         );
     }
     let new = certificate()?;
@@ -193,7 +193,7 @@ async fn printed(
     ] {
         let arguments = [&[verb], options, &["-o", "json"]].concat();
         let output = process::run(program, &arguments, &environment).await?.success();
-        let output = output.with_context(|| fleet.last_words())?;
+        let output = output.with_context(|| fleet.end_of_logs())?;
         let mut found = BTreeSet::new();
         collect_fields(&serde_json::from_str(&output.stdout)?, "", &mut found);
         ensure!(!found.is_empty(), "`liftlock {verb} -o json` has printed nothing");

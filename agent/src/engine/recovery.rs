@@ -32,7 +32,7 @@ pub struct Journals {
 }
 
 /// The action that the agent must take for a lease that the coordinator has granted.
-pub enum Begun {
+pub enum LeaseAction {
     /// Run the steps of the lease, starting where the journal ends.
     Run(Box<Journal>),
     /// The lease has already ended on this node, but the coordinator has not recorded the end yet.
@@ -112,13 +112,13 @@ impl Journals {
 
     /// Starts or continues a lease. Call this only after the agent has accepted and stored the
     /// lease's fencing token.
-    pub fn begin(&self, lease: Header) -> Result<Begun, JournalError> {
+    pub fn begin(&self, lease: Header) -> Result<LeaseAction, JournalError> {
         let entries = self.entries()?;
         let token = lease.token;
         let same = entries.iter().find(|entry| entry.plan == lease.plan && entry.token == token);
         let begun = match same {
             Some(entry) => self.resume(entry, &lease)?,
-            None => Begun::Run(Box::new(self.create(lease, &entries)?)),
+            None => LeaseAction::Run(Box::new(self.create(lease, &entries)?)),
         };
         // Close the journals of older leases only after the new lease's journal exists. If the
         // power fails earlier, the older journals are still open and show which work was started.
@@ -194,7 +194,7 @@ impl Journals {
         Journal::create(self.disk.as_ref(), self.path(&entry), lease)
     }
 
-    fn resume(&self, entry: &Entry, granted: &Header) -> Result<Begun, JournalError> {
+    fn resume(&self, entry: &Entry, granted: &Header) -> Result<LeaseAction, JournalError> {
         let Reading { header, state, .. } = self.read(entry)?;
         if !header.same_lease(granted) {
             return Err(self.foreign(
@@ -204,8 +204,8 @@ impl Journals {
             ));
         }
         match (state.end(), entry.open) {
-            (Some(end), _) => Ok(Begun::Ended(end.clone())),
-            (None, true) => self.open(entry).map(Box::new).map(Begun::Run),
+            (Some(end), _) => Ok(LeaseAction::Ended(end.clone())),
+            (None, true) => self.open(entry).map(Box::new).map(LeaseAction::Run),
             (None, false) => Err(self.foreign(
                 entry,
                 "the coordinator revoked this lease before the agent had finished its steps. To get a new \
@@ -312,8 +312,8 @@ mod tests {
 
     fn begin(disk: &MemoryDisk, token: u64) -> Box<Journal> {
         match journals(disk).begin(header(token)).unwrap() {
-            Begun::Run(journal) => journal,
-            Begun::Ended(end) => panic!("ended: {end:?}"),
+            LeaseAction::Run(journal) => journal,
+            LeaseAction::Ended(end) => panic!("ended: {end:?}"),
         }
     }
 
@@ -363,7 +363,7 @@ mod tests {
         let back = |token| Header { purpose: Purpose::RollBack, ..header(token) };
         assert!(matches!(journals(&disk).begin(back(8)), Err(JournalError::NothingKnown { .. })));
         begin(&disk, 7).append(1, &started()).unwrap();
-        assert!(matches!(journals(&disk).begin(back(8)), Ok(Begun::Run(_))));
+        assert!(matches!(journals(&disk).begin(back(8)), Ok(LeaseAction::Run(_))));
     }
 
     // Invariant: BACK-2
@@ -376,10 +376,10 @@ mod tests {
                 journals(&disk).begin(Header { purpose, steps, ..header(token) })
             };
             if !is_lost {
-                let Ok(Begun::Run(mut first)) = grant(7, Purpose::Raise) else { panic!() };
+                let Ok(LeaseAction::Run(mut first)) = grant(7, Purpose::Raise) else { panic!() };
                 first.append(1, &started()).unwrap();
             }
-            let Ok(Begun::Run(mut retried)) = grant(8, Purpose::Raise) else { panic!() };
+            let Ok(LeaseAction::Run(mut retried)) = grant(8, Purpose::Raise) else { panic!() };
             retried.append(2, &Event::Adopted { index: 0 }).unwrap();
             let refused = matches!(grant(9, Purpose::RollBack), Err(JournalError::NothingKnown { .. }));
             assert_eq!(refused, is_lost);
@@ -391,9 +391,9 @@ mod tests {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &ended()).unwrap();
-        assert!(matches!(journals(&disk).begin(header(7)), Ok(Begun::Ended(_))));
+        assert!(matches!(journals(&disk).begin(header(7)), Ok(LeaseAction::Ended(_))));
         close(&disk, 7);
-        assert!(matches!(journals(&disk).begin(header(7)), Ok(Begun::Ended(_))));
+        assert!(matches!(journals(&disk).begin(header(7)), Ok(LeaseAction::Ended(_))));
         assert!(journals(&disk).held().unwrap().is_none());
     }
 
@@ -447,7 +447,7 @@ mod tests {
 
     fn over(disk: &MemoryDisk, plan: &str, token: u64) {
         let header = Header { plan: plan.parse().unwrap(), ..header(token) };
-        let Begun::Run(mut journal) = journals(disk).begin(header).unwrap() else { panic!() };
+        let LeaseAction::Run(mut journal) = journals(disk).begin(header).unwrap() else { panic!() };
         journal.append(1, &started()).unwrap();
         journal.append(2, &ended()).unwrap();
         journals(disk).close(&plan.parse().unwrap(), FencingToken(token)).unwrap();
@@ -474,7 +474,7 @@ mod tests {
         // The plan `backed_up` has a backup, so its journal was not pruned. The plan can therefore
         // still be rolled back.
         let back = Header { plan: backed_up.parse().unwrap(), purpose: Purpose::RollBack, ..header(30) };
-        let Begun::Run(journal) = journals(&disk).begin(back).unwrap() else { panic!() };
+        let LeaseAction::Run(journal) = journals(&disk).begin(back).unwrap() else { panic!() };
         assert_eq!(journal.state().captured()["etcd-snapshot"], json!("as it was"));
     }
 

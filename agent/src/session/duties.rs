@@ -15,7 +15,7 @@ use liftlock_proto::v1::agent_message::Message;
 use crate::disk::Disk;
 use crate::engine::fence::{Fence, FenceError};
 use crate::engine::journal::{Header, Journal};
-use crate::engine::recovery::{Begun, Journals};
+use crate::engine::recovery::{Journals, LeaseAction};
 use crate::engine::runner::{Engine, Gear, Stopped};
 use crate::engine::step::{Preparation, StepRunner};
 use crate::engine::transition::{End, Spent};
@@ -663,8 +663,8 @@ async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header
     }
     header.granted_at_ms = gear.host.clock.unix_ms();
     let journal = match journals.begin(header) {
-        Ok(Begun::Run(journal)) => journal,
-        Ok(Begun::Ended(end)) => return Outcome::Ended(end),
+        Ok(LeaseAction::Run(journal)) => journal,
+        Ok(LeaseAction::Ended(end)) => return Outcome::Ended(end),
         Err(error) => return Outcome::Refused(error.to_string()),
     };
     match Engine::new(journal, gear).run().await {

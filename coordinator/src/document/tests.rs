@@ -400,7 +400,7 @@ fn control_planes() -> impl Strategy<Value = ControlPlanes> {
 }
 
 fn policies() -> impl Strategy<Value = Policy> {
-    let gates = prop::sample::subsequence(gates::consents().collect::<Vec<_>>(), 0..4);
+    let gates = prop::sample::subsequence(gates::acceptable_names().collect::<Vec<_>>(), 0..4);
     let checks = prop::collection::vec("[A-Za-z0-9-]{1,12}", 0..3);
     let on_failure = prop::sample::select(OnFailure::ALL.to_vec());
     let nodes = (words(), workers(), control_planes());

@@ -33,7 +33,7 @@ pub struct ObjectName(pub(super) String);
 /// The name of a gate that an operator may accept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
-#[schemars(with = "String", extend("enum" = gates::consents().collect::<Vec<_>>()))]
+#[schemars(with = "String", extend("enum" = gates::acceptable_names().collect::<Vec<_>>()))]
 pub struct GateName(#[serde(deserialize_with = "known_gate")] String);
 
 /// A kubeadm preflight check.
@@ -137,10 +137,10 @@ pub(super) fn object_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
 
 fn known_gate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let text = String::deserialize(deserializer)?;
-    if let Some(gate) = gates::consents().find(|gate| gate.eq_ignore_ascii_case(&text)) {
+    if let Some(gate) = gates::acceptable_names().find(|gate| gate.eq_ignore_ascii_case(&text)) {
         return Ok(gate.to_owned());
     }
-    let known: Vec<&str> = gates::consents().collect();
+    let known: Vec<&str> = gates::acceptable_names().collect();
     let instead = gates::suggestion(&text, &known);
     Err(de::Error::custom(format!("\"{text}\" is not a gate that can be accepted: {instead}")))
 }

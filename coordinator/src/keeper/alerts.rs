@@ -6,7 +6,7 @@ use liftlock_proto::name::FencingToken;
 use super::gate_recheck::Clearance;
 use super::{Keeper, State};
 use crate::clock::Clock;
-use crate::core::plan::gates::alerts::CONSENT;
+use crate::core::plan::gates::alerts::ALERTS_GATE;
 use crate::core::rollout::Rollout;
 use crate::core::rollout::alerts::Alert;
 use crate::core::rollout::hold::Hold;
@@ -66,7 +66,7 @@ impl State {
 
     /// Checks whether the firing alerts allow the upgrade of the next node.
     pub(super) fn clearance_from_alerts(&mut self, rollout: &Rollout, clock: &dyn Clock) -> Clearance {
-        if rollout.plan.policy.accepts(CONSENT) {
+        if rollout.plan.policy.accepts(ALERTS_GATE) {
             return Clearance::Open;
         }
         let last = self.saved.fence;

@@ -218,7 +218,7 @@ impl State {
         }
         let before =
             self.saved.newest().and_then(|(number, _)| self.saved.rollouts.get(&number.checked_sub(1)?));
-        let before = before.filter(|before| before.path.next == Next::Begun);
+        let before = before.filter(|before| before.path.next == Next::Started);
         before.and_then(|before| Membership::of(&before.plan)).unwrap_or_default().joins
     }
 

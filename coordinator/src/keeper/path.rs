@@ -141,7 +141,7 @@ impl Keeper {
     /// Stores the end of one rollout and the start of the next rollout in one batch. So after a
     /// crash, the store has either both changes or neither.
     fn begin(&self, state: &mut State, number: u64, reached: &Rollout, rollout: Rollout) -> Result<()> {
-        let ended = reached.after(&Event::NextStopBegun { at_ms: rollout.started_at_ms })?;
+        let ended = reached.after(&Event::NextStopStarted { at_ms: rollout.started_at_ms })?;
         let (path, plan) = (&reached.path, &rollout.plan);
         let nodes = counted(plan.nodes.len(), "node");
         let on = match (Membership::of(plan), etcd_minors::upgraded_by(plan)) {

@@ -89,7 +89,7 @@ impl Keeper {
         let state = self.lock();
         let mut number = state.saved.objects.get(uid)?.rollout?;
         let mut rollout = state.saved.rollouts.get(&number)?;
-        while rollout.path.next == Next::Begun
+        while rollout.path.next == Next::Started
             && let Some(next) = state.saved.rollouts.get(&(number + 1))
         {
             (number, rollout) = (number + 1, next);

@@ -15,7 +15,7 @@ use crate::core::history::HistoryRecord;
 use crate::core::plan::catalogue::Catalogue;
 use crate::core::plan::gates::{ROLLOUT_ACTIVE, Verdict, When};
 use crate::core::plan::path::{Path, gates_on_the_way};
-use crate::core::plan::planning::unknown_consents;
+use crate::core::plan::planning::refuse_unknown_gates;
 use crate::core::rollout::budget::Wait;
 use crate::core::rollout::cause::Cause;
 use crate::core::rollout::conduct::Conduct;
@@ -48,7 +48,7 @@ impl Keeper {
     /// newest version to which every node can be upgraded. A gate is listed as closed if it would
     /// make [`Keeper::plan`] fail, or if it blocks the active rollout.
     pub fn gates(&self, target: Option<KubernetesVersion>, policy: &Policy) -> Result<v1::ListGatesResponse> {
-        if let Some(unknown) = unknown_consents(policy).next() {
+        if let Some(unknown) = refuse_unknown_gates(policy).next() {
             return Err(KeeperError::Invalid(unknown.message));
         }
         let (report, under_way, is_node_at_work) = {

@@ -1595,7 +1595,7 @@ fn old_worker_stays_until_its_replacement_has_a_node_object() {
     ];
     let lease = Lease { token: FencingToken(1), granted_at_ms: 0 };
     let raised = NodeState::Raised { lease, ended_at_ms: 1, timings: Timings::default() };
-    let first = rollout(joined, raised, Next::Begun);
+    let first = rollout(joined, raised, Next::Started);
     let second = rollout(leaves, NodeState::Prepared, Next::Awaited);
     let change = Change { rollouts: [(1, first), (2, second)].into(), ..Change::default() };
     coordinator.keeper.commit(&mut coordinator.keeper.lock(), change).unwrap();

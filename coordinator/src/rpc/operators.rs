@@ -592,7 +592,7 @@ impl Watched {
             }
             self.id = rollout.plan.as_ref().and_then(|plan| plan.id.parse().ok());
             self.last = Some(rollout.clone());
-            let (ended, next) = (rollout.ended_at_ms != 0, begun_after(&rollout));
+            let (ended, next) = (rollout.ended_at_ms != 0, started_after(&rollout));
             to.send(Ok(rollout)).await.ok()?;
             match next {
                 Some(next) => self.id = Some(next),
@@ -604,7 +604,7 @@ impl Watched {
 
 /// The id of the next plan in the upgrade. `None` if there is no next plan, or if this rollout has
 /// not completed successfully.
-fn begun_after(rollout: &v1::Rollout) -> Option<PlanId> {
+fn started_after(rollout: &v1::Rollout) -> Option<PlanId> {
     let reached = rollout.phase() == v1::RolloutPhase::Raised;
     rollout.onward.first().filter(|_| reached)?.plan_id.parse().ok()
 }

@@ -82,9 +82,9 @@ liftlock_start() {
 
 agents_connected() { [ "$(liftlock nodes -o json | grep -c '"connected": true')" = $((CONTROL_PLANES + WORKERS)) ]; }
 
-# consents: prints the rules that an operator must accept with this number of control planes and
+# gates_to_accept: prints the rules that an operator must accept with this number of control planes and
 # workers
-consents() {
+gates_to_accept() {
   # Three control planes avoid an API outage, because etcd keeps its quorum while one of three
   # members restarts. With an external etcd, only the API server restarts, so two control planes are
   # enough.
@@ -96,10 +96,10 @@ consents() {
   ((WORKERS != 1)) || echo drain-only-node
 }
 
-# planned ARGUMENT...: runs `liftlock plan` with `--accept` for each rule that `consents` prints
+# planned ARGUMENT...: runs `liftlock plan` with `--accept` for each rule that `gates_to_accept` prints
 planned() {
   local name policy=()
-  for name in $(consents); do policy+=(--accept "$name"); done
+  for name in $(gates_to_accept); do policy+=(--accept "$name"); done
   for name in $(passed_over "$TO"); do policy+=(--ignore-preflight-errors "$name"); done
   liftlock plan "$TO" "${policy[@]}" "$@"
 }

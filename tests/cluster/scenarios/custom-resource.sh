@@ -62,7 +62,7 @@ proof() {
 # rules; the default is `accepted`.
 wanted() {
   printf 'apiVersion: liftlock.dev/v1\nkind: UpgradePlan\nmetadata: {name: %s}\nspec:\n  toVersion: %s\n  policy: {%s: [%s], ignorePreflightErrors: [%s]}\n' \
-    "$1" "$2" "${3:-accepted}" "$(consents | paste --serial --delimiters=,)" "$(passed_over "$TO" | paste --serial --delimiters=,)"
+    "$1" "$2" "${3:-accepted}" "$(gates_to_accept | paste --serial --delimiters=,)" "$(passed_over "$TO" | paste --serial --delimiters=,)"
 }
 
 # is NAME CONDITION STATUS REASON: whether this condition of the UpgradePlan NAME has this status

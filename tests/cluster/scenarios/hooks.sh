@@ -81,7 +81,7 @@ metadata: {name: with-hooks}
 spec:
   toVersion: $TO
   policy:
-    accepted: [$(consents | paste --serial --delimiters=,)]
+    accepted: [$(gates_to_accept | paste --serial --delimiters=,)]
     ignorePreflightErrors: [$(passed_over "$TO" | paste --serial --delimiters=,)]
   hooks:
     beforePlan: [{name: gate, on: coordinator}, {name: record, on: coordinator}]

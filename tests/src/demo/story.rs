@@ -53,7 +53,7 @@ pub(super) async fn tell(narrator: &Narrator, tempo: Tempo) -> Result<Report> {
         fleet.start_agent(node).await?;
     }
     let mut operator = fleet.operator().await?;
-    operator.wait_for_facts(&nodes, Duration::from_mins(1)).await.with_context(|| fleet.last_words())?;
+    operator.wait_for_facts(&nodes, Duration::from_mins(1)).await.with_context(|| fleet.end_of_logs())?;
     narrator.line(&format!(
         "  The coordinator listens at {}.\n  \
          Each agent has enrolled with a one-time token, and has reported its node's facts over mutual TLS.",
@@ -66,7 +66,8 @@ pub(super) async fn tell(narrator: &Narrator, tempo: Tempo) -> Result<Report> {
     fleet.cli(&["apply", &to, "--yes", "--detach"]).await?.success()?;
     let between = Point::KubeadmBetweenRenames("kube-apiserver".to_owned());
     let fault = Fault::arm(&fleet.cluster.machine(KILLED)?.tree, &between, &Action::Pause)?;
-    let (rollout, killed) = follow(narrator, &mut fleet, &fault).await.with_context(|| fleet.last_words())?;
+    let (rollout, killed) =
+        follow(narrator, &mut fleet, &fault).await.with_context(|| fleet.end_of_logs())?;
     let raise_s = raise.elapsed().as_secs_f64();
 
     let history = operator.history().await?;

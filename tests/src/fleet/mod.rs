@@ -146,7 +146,7 @@ impl Fleet {
             .await?
             .wait_for_facts(&nodes, START_LIMIT)
             .await
-            .with_context(|| fleet.last_words())?;
+            .with_context(|| fleet.end_of_logs())?;
         Ok(fleet)
     }
 
@@ -233,7 +233,7 @@ impl Fleet {
     }
 
     /// The last lines of every log, for the message of a failing test.
-    pub fn last_words(&self) -> String {
+    pub fn end_of_logs(&self) -> String {
         let names = self.nodes().into_iter().chain(["coordinator".to_owned()]);
         let words = names.map(|name| {
             let log = self.log_of(&name);

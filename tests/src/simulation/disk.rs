@@ -142,7 +142,7 @@ impl Disk for SimulatedDisk {
             && let Some(header) = content.get(FRAME_HEAD..)
             && let Ok(header) = serde_json::from_slice::<Header>(header)
         {
-            self.invariants.journal_begun(&self.node, header);
+            self.invariants.journal_started(&self.node, header);
         }
         Ok(())
     }

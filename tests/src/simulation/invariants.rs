@@ -189,7 +189,7 @@ impl Invariants {
     }
 
     /// Records the start of a rollout of these nodes.
-    pub(super) fn rollout_begun(&self, nodes: Vec<String>) {
+    pub(super) fn rollout_started(&self, nodes: Vec<String>) {
         let mut state = self.lock();
         state.raised = false;
         state.leases.begin(nodes);
@@ -225,7 +225,7 @@ impl Invariants {
     }
 
     /// Records that an agent has started a new journal on its disk.
-    pub(super) fn journal_begun(&self, node: &str, header: Header) {
+    pub(super) fn journal_started(&self, node: &str, header: Header) {
         let mut state = self.lock();
         let (token, plan) = (header.token.0, header.plan.to_string());
         let lease = format!("{:?} of {node} by {}", header.purpose, header.plan);

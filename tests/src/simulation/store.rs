@@ -240,7 +240,7 @@ impl Store for SimulatedStore {
         let newest = state.newest_head();
         if newest != state.newest {
             state.newest = newest;
-            self.invariants.rollout_begun(state.names());
+            self.invariants.rollout_started(state.names());
         }
         self.invariants.written(state.written(batch.writes()));
         if let Some(before) = leases_before {

@@ -33,7 +33,7 @@ async fn only_w1_is_skipped(fleet: &Fleet, policy: Policy, why: &str) {
     let rollout = ends(fleet, RolloutPhase::Halted).await;
     let phases = ["cp1", "w1", "w2"].map(|name| node(&rollout, name).phase());
     let expected = [NodePhase::Raised, NodePhase::Quarantined, NodePhase::Raised];
-    assert_eq!(phases, expected, "{}", fleet.last_words());
+    assert_eq!(phases, expected, "{}", fleet.end_of_logs());
     rollout.reason.must_contain(&["upgraded, except for nodes that could not be drained: w1"]);
     node(&rollout, "w1").failure.must_contain(&[why]);
 }
@@ -114,7 +114,7 @@ async fn blocked_drain_halts_the_rollout_by_default() {
     apply(&fleet, with(OnBlocked::Pause)).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
     let phases = ["w1", "w2"].map(|name| node(&rollout, name).phase());
-    assert_eq!(phases, [NodePhase::Failed, NodePhase::Prepared], "{}", fleet.last_words());
+    assert_eq!(phases, [NodePhase::Failed, NodePhase::Prepared], "{}", fleet.end_of_logs());
     proofs::only_cordoned(&fleet, &["w1"]).unwrap_err();
     assert!(fleet.cluster.is_cordoned("w1"), "w1 stays cordoned until an operator decides");
 }

@@ -126,7 +126,7 @@ async fn run(fleet: &Fleet, arguments: &[&str]) -> String {
 async fn run_with(fleet: &Fleet, arguments: &[&str], input: &str) -> String {
     match fleet.cli_with_input(arguments, input).await.unwrap().success() {
         Ok(output) => output.stdout,
-        Err(error) => panic!("{arguments:?}: {error:#}\n{}", fleet.last_words()),
+        Err(error) => panic!("{arguments:?}: {error:#}\n{}", fleet.end_of_logs()),
     }
 }
 
@@ -183,9 +183,9 @@ async fn ends(fleet: &Fleet, phase: RolloutPhase) -> Rollout {
     match operator.watch_to_the_end(LIMIT).await {
         Ok(rollout) if rollout.phase() == phase => rollout,
         Ok(rollout) => {
-            panic!("{:?} instead of {phase:?}: {}\n{}", rollout.phase(), rollout.reason, fleet.last_words())
+            panic!("{:?} instead of {phase:?}: {}\n{}", rollout.phase(), rollout.reason, fleet.end_of_logs())
         }
-        Err(error) => panic!("{error:#}\n{}", fleet.last_words()),
+        Err(error) => panic!("{error:#}\n{}", fleet.end_of_logs()),
     }
 }
 
@@ -194,7 +194,7 @@ async fn until(fleet: &Fleet, what: &str, condition: impl FnMut(&Rollout) -> boo
     let mut operator = fleet.operator().await.unwrap();
     match operator.watch_until(what, LIMIT, condition).await {
         Ok(rollout) => rollout,
-        Err(error) => panic!("{error:#}\n{}", fleet.last_words()),
+        Err(error) => panic!("{error:#}\n{}", fleet.end_of_logs()),
     }
 }
 
@@ -321,7 +321,7 @@ fn pause_at(fleet: &Fleet, node: &str, point: &Point) -> Fault {
 /// Waits until a stand-in program has reached the point at which `fault` is injected.
 async fn reached(fleet: &Fleet, fault: &Fault) {
     if let Err(error) = fault.reached(LIMIT).await {
-        panic!("{error:#}\n{}", fleet.last_words());
+        panic!("{error:#}\n{}", fleet.end_of_logs());
     }
 }
 
@@ -380,7 +380,7 @@ async fn until_status(fleet: &Fleet, words: &str, shown: bool) {
     let end = tokio::time::Instant::now() + LIMIT;
     while status(fleet).await.contains(words) != shown {
         let in_time = tokio::time::Instant::now() < end;
-        assert!(in_time, "`status` shows {words:?}: {}\n{}", !shown, fleet.last_words());
+        assert!(in_time, "`status` shows {words:?}: {}\n{}", !shown, fleet.end_of_logs());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

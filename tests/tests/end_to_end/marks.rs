@@ -20,7 +20,7 @@ use crate::{
 /// control plane is upgraded.
 async fn until_w1_is_in_hand(fleet: &Fleet) -> Fault {
     let fault = upgrade_until(fleet, "w1", &Point::AptUnpacked("kubelet".to_owned())).await;
-    assert_eq!(fleet.cluster.not_raised(), ["w1", "w2"], "{}", fleet.last_words());
+    assert_eq!(fleet.cluster.not_raised(), ["w1", "w2"], "{}", fleet.end_of_logs());
     fault
 }
 

@@ -67,10 +67,10 @@ async fn upgrade_continues_if_the_coordinator_crashes_between_two_stops() {
     let watched = tokio::time::timeout(LIMIT, async {
         while let Some(rollout) = stream.message().await.unwrap() {
             seen.push((rollout.stop, rollout.phase()));
-            assert_ne!(rollout.phase(), RolloutPhase::Halted, "{}\n{}", rollout.reason, fleet.last_words());
+            assert_ne!(rollout.phase(), RolloutPhase::Halted, "{}\n{}", rollout.reason, fleet.end_of_logs());
         }
     });
-    assert!(watched.await.is_ok(), "{seen:?}\n{}", fleet.last_words());
+    assert!(watched.await.is_ok(), "{seen:?}\n{}", fleet.end_of_logs());
     assert_eq!(seen.first(), Some(&(1, RolloutPhase::BetweenStops)));
     assert_eq!(seen.last(), Some(&(2, RolloutPhase::Raised)));
     every_node_was_raised_twice(&fleet, &history(&fleet).await);

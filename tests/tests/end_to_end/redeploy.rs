@@ -31,7 +31,7 @@ fn replacing() -> Policy {
 /// Waits until a host's operating system is replaced. Then starts the programs of the new system.
 async fn start_new_system(fleet: &mut Fleet, name: &str) {
     if let Err(error) = fleet.start_new_system(name, LIMIT).await {
-        panic!("{error:#}\n{}\n{}", status(fleet).await, fleet.last_words());
+        panic!("{error:#}\n{}\n{}", status(fleet).await, fleet.end_of_logs());
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
     until_status,
 };
 
-const CONSENT: &str = "{accepted: [api-outage]}";
+const ACCEPTS_OUTAGE: &str = "{accepted: [api-outage]}";
 
 /// Creates or changes an `UpgradePlan` object, as Argo CD and Flux do.
 fn deliver(fleet: &Fleet, name: &str, version: &str, policy: &str) {
@@ -60,7 +60,7 @@ async fn until(fleet: &Fleet, name: &str, kind: &str, is: &str, reason: &str) ->
     let waited = fleet.cluster.wait_for(&what, LIMIT, |_| so(&object(fleet, name)).is_some()).await;
     match waited {
         Ok(()) => so(&object(fleet, name)).unwrap_or_default(),
-        Err(error) => panic!("{error:#}\n{:#}\n{}", object(fleet, name), fleet.last_words()),
+        Err(error) => panic!("{error:#}\n{:#}\n{}", object(fleet, name), fleet.end_of_logs()),
     }
 }
 
@@ -80,7 +80,7 @@ async fn start() -> Fleet {
 /// of the first node.
 async fn begin(fleet: &Fleet) -> Fault {
     let fault = pause_at(fleet, "cp1", &Point::KubeadmImagePull);
-    deliver(fleet, "autumn", "v1.31.2", CONSENT);
+    deliver(fleet, "autumn", "v1.31.2", ACCEPTS_OUTAGE);
     reached(fleet, &fault).await;
     fault
 }
@@ -93,7 +93,7 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
     let why = until(&fleet, "autumn", "Accepted", "False", "ApiOutage").await;
     assert!(why.starts_with("api-outage: "), "{why}");
     until_status(&fleet, "upgradeplan autumn is refused: api-outage: ", true).await;
-    deliver(&fleet, "back", "v1.29.0", CONSENT);
+    deliver(&fleet, "back", "v1.29.0", ACCEPTS_OUTAGE);
     until(&fleet, "back", "Accepted", "False", "Downgrade").await;
     // An unknown field is refused, not silently dropped.
     deliver(&fleet, "misspelt", "v1.31.2", "{acepted: [api-outage]}");
@@ -106,12 +106,12 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
     // The current rollout belongs to the `UpgradePlan` named `autumn`. A second `UpgradePlan` must
     // wait until this rollout ends, even if it has the same target version. If the policy of
     // `autumn` is edited, `autumn` must report `Waiting` too.
-    deliver(&fleet, "same", "v1.31.2", CONSENT);
+    deliver(&fleet, "same", "v1.31.2", ACCEPTS_OUTAGE);
     let why = until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
     assert!(why.starts_with("the rollout of plan p-"), "{why}");
     deliver(&fleet, "autumn", "v1.31.2", "{}");
     until(&fleet, "autumn", "Accepted", "Unknown", "Waiting").await;
-    deliver(&fleet, "autumn", "v1.31.2", CONSENT);
+    deliver(&fleet, "autumn", "v1.31.2", ACCEPTS_OUTAGE);
     until(&fleet, "autumn", "Accepted", "True", "Begun").await;
 
     restart_coordinator(&mut fleet).await;
@@ -153,7 +153,7 @@ async fn maintenance_window_added_to_a_running_upgradeplan_takes_effect_at_once(
     let day = (Timestamp::now() + SignedDuration::from_hours(48)).to_zoned(TimeZone::UTC).strftime("%a");
     let day = day.to_string().to_lowercase();
     let shut = format!(
-        "policy: {CONSENT}\n  windows: [{{days: [{day}], from: \"02:00\", to: \"06:00\", timeZone: UTC}}]"
+        "policy: {ACCEPTS_OUTAGE}\n  windows: [{{days: [{day}], from: \"02:00\", to: \"06:00\", timeZone: UTC}}]"
     );
     // The `UpgradePlan` named `autumn` has started the rollout. A second `UpgradePlan`, named
     // `same`, must not change this rollout's maintenance windows.
@@ -171,7 +171,7 @@ async fn maintenance_window_added_to_a_running_upgradeplan_takes_effect_at_once(
     until_status(&fleet, "waits for the window", true).await;
     let edits = events(&fleet, "edited").await;
     assert_eq!(edits.iter().map(|edit| edit.operator.as_str()).collect::<Vec<_>>(), ["upgradeplan:autumn"]);
-    deliver(&fleet, "autumn", "v1.31.2", CONSENT);
+    deliver(&fleet, "autumn", "v1.31.2", ACCEPTS_OUTAGE);
     until(&fleet, "autumn", "Ready", "True", "Raised").await;
     assert_eq!(appliers(&fleet).await, ["upgradeplan:autumn"]);
 }
@@ -183,7 +183,7 @@ async fn rollout_continues_after_its_upgradeplan_object_is_deleted() {
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Accepted", "True", "Begun").await;
     fleet.cluster.objects.remove(&key("autumn"));
-    deliver(&fleet, "winter", "v1.31.2", CONSENT);
+    deliver(&fleet, "winter", "v1.31.2", ACCEPTS_OUTAGE);
     until(&fleet, "winter", "Accepted", "Unknown", "Waiting").await;
     fleet.cluster.objects.remove(&key("winter"));
     status(&fleet).await.must_contain(&["running"]);
@@ -193,7 +193,7 @@ async fn rollout_continues_after_its_upgradeplan_object_is_deleted() {
     let nodes = fleet.nodes();
     fleet.operator().await.unwrap().wait_for_facts(&nodes, LIMIT).await.unwrap();
 
-    deliver(&fleet, "autumn", "v1.31.2", CONSENT);
+    deliver(&fleet, "autumn", "v1.31.2", ACCEPTS_OUTAGE);
     until(&fleet, "autumn", "Succeeded", "True", "Raised").await;
     assert_eq!(appliers(&fleet).await, ["upgradeplan:autumn", "upgradeplan:autumn"]);
 }

@@ -37,7 +37,7 @@ async fn rollback_of_one_worker_does_not_affect_other_nodes() {
     fails_at_the_drain_of(&fleet, "w1").await;
     run(&fleet, &["rollback", "--node", "w1"]).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
-    assert_eq!(node(&rollout, "w1").phase(), NodePhase::RolledBack, "{}", fleet.last_words());
+    assert_eq!(node(&rollout, "w1").phase(), NodePhase::RolledBack, "{}", fleet.end_of_logs());
     assert_eq!(kubeadm_package(&fleet, "w1"), "1.30.4-1.1");
     assert_eq!(fleet.cluster.kubeadm_config_version(), TO.to_string(), "the control plane stays upgraded");
     proofs::only_cordoned(&fleet, &[]).unwrap();
@@ -129,7 +129,7 @@ async fn rollback_from_v1_36_restores_coredns_and_kube_proxy() {
     fleet.cluster.add_unmanaged_pod("debug", "w1");
     apply_to(&fleet, to, accepting(&["drain-only-node"])).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
-    assert_eq!(node(&rollout, "w1").step, "drain", "{}\n{}", rollout.reason, fleet.last_words());
+    assert_eq!(node(&rollout, "w1").step, "drain", "{}\n{}", rollout.reason, fleet.end_of_logs());
     has_addons_of(&fleet, to);
     roll_back_cluster(&fleet).await;
     is_back_at(&fleet, from);

@@ -28,7 +28,7 @@ async fn full_screen_view_shows_the_progress_and_lets_the_operator_pause_the_rol
     terminal.press("y").unwrap();
 
     let (code, text) = terminal.ended(LIMIT).await.unwrap();
-    assert_eq!(code, Some(0), "{text}\n{}", fleet.last_words());
+    assert_eq!(code, Some(0), "{text}\n{}", fleet.end_of_logs());
     text.must_contain(&["upgraded, 3 of 3 nodes upgraded"]);
     assert!(!text.contains("q: close"), "the view is still there: {text}");
     raised(&fleet, TO).await;

@@ -28,7 +28,7 @@ fn by(strategy: Strategy, soak_seconds: Option<u32>) -> Policy {
 async fn done(fleet: &Fleet) -> Rollout {
     let last = |rollout: &Rollout| {
         let over = rollout.onward.is_empty() && rollout.phase() == RolloutPhase::Raised;
-        assert_ne!(rollout.phase(), RolloutPhase::Halted, "{}\n{}", rollout.reason, fleet.last_words());
+        assert_ne!(rollout.phase(), RolloutPhase::Halted, "{}\n{}", rollout.reason, fleet.end_of_logs());
         over
     };
     let rollout = until(fleet, "the end of the path", last).await;

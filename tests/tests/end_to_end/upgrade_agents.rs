@@ -61,7 +61,7 @@ async fn upgrade_agents(fleet: &mut Fleet, nodes: &[&str]) -> String {
     }
     let printed = fs::read_to_string(&log).unwrap();
     let code = command.ended(LIMIT).await.unwrap();
-    assert_eq!(code, Some(0), "{printed}\n{}", fleet.last_words());
+    assert_eq!(code, Some(0), "{printed}\n{}", fleet.end_of_logs());
     printed
 }
 

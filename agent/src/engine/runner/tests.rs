@@ -13,7 +13,7 @@ use super::*;
 use crate::disk::memory::{AppendFault, MemoryDisk};
 use crate::engine::context::TimeSpent;
 use crate::engine::journal::Header;
-use crate::engine::recovery::{Begun, Journals};
+use crate::engine::recovery::{Journals, LeaseAction};
 use crate::engine::step::StepPolicy;
 use crate::twin::{Outcome, Shape, Twin};
 
@@ -212,8 +212,8 @@ impl Bench {
     fn engine(&self, lease: Header) -> Engine {
         let (granted_at_ms, gear) = (self.twin.host("cp1").clock.unix_ms(), self.gear(lease.token.0));
         match self.journals().begin(Header { granted_at_ms, ..lease }).unwrap() {
-            Begun::Run(journal) => Engine::new(journal, gear),
-            Begun::Ended(end) => panic!("the lease has ended already: {end:?}"),
+            LeaseAction::Run(journal) => Engine::new(journal, gear),
+            LeaseAction::Ended(end) => panic!("the lease has ended already: {end:?}"),
         }
     }
 
@@ -236,11 +236,11 @@ impl Bench {
         assert!(matches!(stopped, Stopped::Journal(_)), "append {at} {fault:?}: {stopped}");
         assert_eq!(self.effects(), effects, "append {at} {fault:?}");
         match self.journals().begin(lease.clone()).unwrap() {
-            Begun::Ended(end) => {
+            LeaseAction::Ended(end) => {
                 assert_eq!(fault, AppendFault::Unacknowledged, "append {at}");
                 end
             }
-            Begun::Run(journal) => {
+            LeaseAction::Run(journal) => {
                 let mut engine = Engine::new(journal, self.gear(lease.token.0));
                 self.twin.drive(engine.run()).done().unwrap().unwrap()
             }
@@ -353,7 +353,7 @@ fn failed_step_ends_the_lease_and_no_later_step_runs() {
         assert_eq!(bench.ended(header(7)).failure, Some(format!("step etcd-snapshot: {failure}")));
         assert_eq!(bench.effects(), effects, "{failure}");
         let again = bench.journals().begin(header(7));
-        assert!(matches!(again, Ok(Begun::Ended(_))), "the end is not on the disk");
+        assert!(matches!(again, Ok(LeaseAction::Ended(_))), "the end is not on the disk");
     }
 }
 

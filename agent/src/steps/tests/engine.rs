@@ -12,7 +12,7 @@ use super::harness::{Leased, one_of_each};
 use crate::disk::memory::MemoryDisk;
 use crate::engine::context::Context;
 use crate::engine::journal::Header;
-use crate::engine::recovery::{Begun, Journals};
+use crate::engine::recovery::{Journals, LeaseAction};
 use crate::engine::runner::{Engine, Gear, Observer, Stopped};
 use crate::engine::transition::{End, Event};
 use crate::steps::runner;
@@ -33,8 +33,8 @@ fn granted(leased: &Leased, disk: &MemoryDisk) -> Outcome<Result<End, Stopped>> 
     let (hash, steps) = ("0123456789ab".to_owned(), leased.steps.clone());
     let header = Header::new(node.clone(), plan, hash, FencingToken(7), Purpose::Raise, steps);
     let journal = match journals.begin(header).unwrap() {
-        Begun::Run(journal) => journal,
-        Begun::Ended(end) => return Outcome::Done(Ok(end)),
+        LeaseAction::Run(journal) => journal,
+        LeaseAction::Ended(end) => return Outcome::Done(Ok(end)),
     };
     let resources = leased.twin.resources(leased.node);
     let steps = Arc::new(move |step: &Step| runner(step, &resources));

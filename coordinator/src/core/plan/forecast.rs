@@ -243,7 +243,7 @@ impl What {
     }
 
     /// Whether this finding is always shown, even if there are too many findings to show them all.
-    pub fn is_always_told(&self) -> bool {
+    pub fn is_always_shown(&self) -> bool {
         matches!(self, Self::Blocked { .. } | Self::Refused(_))
     }
 }

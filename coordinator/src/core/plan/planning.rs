@@ -237,7 +237,7 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
             )
         })
         .collect();
-    refusals.extend(unknown_consents(policy));
+    refusals.extend(refuse_unknown_gates(policy));
     refusals.extend(pools::policy_rules(policy));
     refusals.extend(strategy::policy_rules(policy));
     if policy.drain_timeout_seconds == 0 {
@@ -251,8 +251,8 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
 
 /// Returns a refusal for each invalid name in `policy.accepted`. Only the names of gates that an
 /// operator may accept are valid.
-pub fn unknown_consents(policy: &Policy) -> impl Iterator<Item = Refusal> {
-    let consents: Vec<&str> = gates::consents().collect();
+pub fn refuse_unknown_gates(policy: &Policy) -> impl Iterator<Item = Refusal> {
+    let consents: Vec<&str> = gates::acceptable_names().collect();
     let is_known = |name: &str| consents.iter().any(|gate| gate.eq_ignore_ascii_case(name));
     let unknown: Vec<&String> = policy.accepted.iter().filter(|name| !is_known(name)).collect();
     unknown.into_iter().map(move |name| {

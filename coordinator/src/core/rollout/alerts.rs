@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::core::lists::{listed, listed_if_any};
-use crate::core::plan::gates::alerts::CONSENT;
+use crate::core::plan::gates::alerts::ALERTS_GATE;
 
 /// The severity of alerts that always fire. Such alerts prove that alerting works. An example is
 /// `Watchdog` of kube-prometheus
@@ -157,7 +157,7 @@ impl fmt::Display for Alarm {
                 write!(
                     f,
                     "no other node is upgraded while {verb}: {}{more}; to ignore some alerts, list them in \
-                     spec.alerts.ignore; to ignore all alerts, use --accept {CONSENT}",
+                     spec.alerts.ignore; to ignore all alerts, use --accept {ALERTS_GATE}",
                     listed(alerts)
                 )
             }

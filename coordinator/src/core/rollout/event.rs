@@ -136,7 +136,7 @@ pub enum Event {
     },
     /// The rollout for the path's next stop has started. The store saves this event together with
     /// the new rollout.
-    NextStopBegun {
+    NextStopStarted {
         /// The time at which the next rollout starts, in milliseconds since the Unix epoch.
         at_ms: u64,
     },

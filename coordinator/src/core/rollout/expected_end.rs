@@ -15,7 +15,7 @@ impl Rollout {
     /// - The phase is not `Running`.
     /// - A lease has no earlier, similar lease to estimate from.
     pub fn expected_end_ms(&self, expected: &Expected, progressed_at_ms: u64) -> Option<u64> {
-        if self.phase() != Phase::Running || !self.nodes.iter().any(NodeState::is_begun) {
+        if self.phase() != Phase::Running || !self.nodes.iter().any(NodeState::is_started) {
             return None;
         }
         let mut end_ms: u64 = 0;

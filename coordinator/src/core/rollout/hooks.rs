@@ -311,7 +311,7 @@ impl Rollout {
         if self.conduct.hooks.is_default() {
             return None;
         }
-        begun_moments(planned).into_iter().find_map(|moment| self.next_of(moment))
+        started_moments(planned).into_iter().find_map(|moment| self.next_of(moment))
     }
 
     /// The hook that must succeed before this node can be upgraded.
@@ -355,7 +355,7 @@ impl Rollout {
             let pools = self.plan.pools.iter().filter(|pool| self.pool_has_ended(&pool.name));
             moments.extend(pools.map(|pool| Moment::AfterPool(pool.name.clone())));
         }
-        if self.outcome().is_some() && self.has_begun() {
+        if self.outcome().is_some() && self.has_started() {
             moments.push(Moment::AfterPlan);
         }
         moments
@@ -369,8 +369,8 @@ impl Rollout {
     }
 
     /// Whether the rollout has done anything yet: granted a lease or called a hook.
-    fn has_begun(&self) -> bool {
-        self.nodes.iter().any(NodeState::is_begun)
+    fn has_started(&self) -> bool {
+        self.nodes.iter().any(NodeState::is_started)
             || self.hooks.values().any(|progress| *progress != Progress::default())
     }
 
@@ -413,8 +413,8 @@ impl Rollout {
     /// [`Moment`] that has already passed, so the hook runs only at later moments. `before` is the
     /// rollout without the operator's change.
     pub(super) fn settle_what_was_passed(&mut self, before: &Self) {
-        let begun = before.nodes().filter(|(_, state)| state.is_begun());
-        let mut passed: Vec<Moment> = begun.flat_map(|(planned, _)| begun_moments(planned)).collect();
+        let begun = before.nodes().filter(|(_, state)| state.is_started());
+        let mut passed: Vec<Moment> = begun.flat_map(|(planned, _)| started_moments(planned)).collect();
         passed.extend(before.ended_moments());
         passed.retain(|moment| before.next_of(moment.clone()).is_none());
         for moment in passed {
@@ -441,7 +441,7 @@ impl Rollout {
 /// Returns the points at which hooks run before this node's upgrade. They are in this order: the
 /// start of the plan, the start of the node's pool (if any), and the start of the node's own
 /// upgrade.
-fn begun_moments(planned: &PlannedNode) -> Vec<Moment> {
+fn started_moments(planned: &PlannedNode) -> Vec<Moment> {
     let pool = pool_of(planned).map(|pool| Moment::BeforePool(pool.to_owned()));
     let node = Moment::BeforeNode(planned.name.clone());
     std::iter::once(Moment::BeforePlan).chain(pool).chain([node]).collect()

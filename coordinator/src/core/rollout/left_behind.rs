@@ -18,7 +18,7 @@ enum Half {
     Emptied,
     NotDrained,
     GoingBack,
-    Begun,
+    PartlyUpgraded,
 }
 
 impl Rollout {
@@ -45,7 +45,7 @@ impl Rollout {
     /// state ([`Half`]), and returns one text for each group.
     fn half_done(&self) -> impl Iterator<Item = String> {
         let target = self.plan.to_version;
-        [Half::Emptied, Half::NotDrained, Half::GoingBack, Half::Begun].into_iter().filter_map(move |half| {
+        [Half::Emptied, Half::NotDrained, Half::GoingBack, Half::PartlyUpgraded].into_iter().filter_map(move |half| {
             let of_this = self.nodes().filter(|(planned, state)| self.half(planned, state) == Some(half));
             let names: Vec<&str> = of_this.map(|(planned, _)| planned.name.as_str()).collect();
             let (were, they) = if names.len() == 1 { ("was", "it") } else { ("were", "they") };
@@ -53,7 +53,7 @@ impl Rollout {
                 Half::Emptied => format!("{were} being drained"),
                 Half::NotDrained => format!("could not be drained and {were} not rolled back yet"),
                 Half::GoingBack => format!("{were} not rolled back, or only partly"),
-                Half::Begun => format!("{were} only partly upgraded"),
+                Half::PartlyUpgraded => format!("{were} only partly upgraded"),
             };
             let goes_on = if half == Half::Emptied {
                 String::new()
@@ -81,7 +81,7 @@ impl Rollout {
                 Part::Raise,
                 NodeState::ToRollBack { .. } | NodeState::Failed { purpose: Purpose::RollBack, .. },
             ) => Some(Half::GoingBack),
-            (Part::Raise, NodeState::Failed { .. } | NodeState::ToRetry { .. }) => Some(Half::Begun),
+            (Part::Raise, NodeState::Failed { .. } | NodeState::ToRetry { .. }) => Some(Half::PartlyUpgraded),
             _ => None,
         }
     }
@@ -120,7 +120,7 @@ impl Rollout {
     /// kubeadm-config may still pin the etcd release (`etcd.local.imageTag`).
     fn half_upgraded_etcd(&self, planned: &PlannedNode, state: &NodeState) -> Option<String> {
         let PlannedNode { name, .. } = planned;
-        (state.is_begun() && !state.is_raised() && !state.is_rolled_back()).then(|| {
+        (state.is_started() && !state.is_raised() && !state.is_rolled_back()).then(|| {
             format!(
                 "the upgrade of etcd on {name} was started and is not complete, and kubeadm-config may \
                  still pin the etcd release (etcd.local.imageTag): to complete the upgrade, run `liftlock \
@@ -134,7 +134,7 @@ impl Rollout {
     /// aborted.
     fn half_left(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
-        if state.is_raised() || !state.is_begun() {
+        if state.is_raised() || !state.is_started() {
             return None;
         }
         if may_be_past(planned, state, |step| matches!(step, Step::KubeadmReset { .. })) {
@@ -206,7 +206,7 @@ fn uncordon(names: &str) -> String {
 fn may_be_past(planned: &PlannedNode, state: &NodeState, wanted: fn(&Step) -> bool) -> bool {
     let was_rolled_back =
         matches!(state, NodeState::Failed { purpose: Purpose::RollBack, .. } | NodeState::ToRollBack { .. });
-    was_rolled_back || state.begun_steps(planned).any(wanted)
+    was_rolled_back || state.started_steps(planned).any(wanted)
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::core::plan::sequence::{end_memberships, leave_again};
 
 /// The first irreversible step that was started on this node, if any.
 fn final_step<'a>(planned: &'a PlannedNode, state: &NodeState) -> Option<&'a Step> {
-    state.begun_steps(planned).find(|step| is_final(step))
+    state.started_steps(planned).find(|step| is_final(step))
 }
 
 /// Returns the steps to run for a rollback of this node. Returns `None` if the agent only has to

@@ -77,7 +77,8 @@ pub enum Next {
     #[default]
     Awaited,
     /// The rollout to the next stop has started.
-    Begun,
+    #[serde(rename = "begun")]
+    Started,
     /// The next stop cannot start, because the cluster is not in the state that the path's plans
     /// expect.
     Halted {
@@ -112,7 +113,7 @@ impl PathProgress {
     /// The next stop of the path. `None` if there is none, or if the rollout to it has already
     /// started.
     pub fn ahead(&self) -> Option<&Stop> {
-        self.onward.first().filter(|_| self.next != Next::Begun)
+        self.onward.first().filter(|_| self.next != Next::Started)
     }
 
     /// The version of the stop after the next one, if there is such a stop. Stops that upgrade only

@@ -262,7 +262,7 @@ impl NodeState {
     }
 
     /// Whether the node ever had a lease.
-    pub(super) fn is_begun(&self) -> bool {
+    pub(super) fn is_started(&self) -> bool {
         !matches!(self, Self::Pending | Self::Prepared | Self::Unprepared { .. } | Self::Gone)
     }
 
@@ -294,7 +294,7 @@ impl NodeState {
 
     /// The steps that an upgrade has started on the node. The list is empty while the node holds a
     /// lease, and after a failed rollback.
-    pub(super) fn begun_steps<'a>(&self, planned: &'a PlannedNode) -> impl Iterator<Item = &'a Step> {
+    pub(super) fn started_steps<'a>(&self, planned: &'a PlannedNode) -> impl Iterator<Item = &'a Step> {
         let count = match self {
             Self::Leased { .. } | Self::Failed { purpose: Purpose::RollBack, .. } => 0,
             _ => self.reached(planned).map_or(0, |reached| reached.saturating_add(1)),

@@ -462,9 +462,9 @@ fn at_the_stop() -> Rollout {
 
 #[test]
 fn rollout_to_an_intermediate_version_ends_when_the_next_rollout_begins() {
-    let begun = after(&at_the_stop(), &[Event::NextStopBegun { at_ms: 12 }]);
+    let begun = after(&at_the_stop(), &[Event::NextStopStarted { at_ms: 12 }]);
     assert_eq!((begun.phase(), begun.ended_at_ms), (Phase::Raised, Some(12)));
-    assert!(matches!(begun.after(&Event::NextStopBegun { at_ms: 13 }), Err(TransitionError::Final { .. })));
+    assert!(matches!(begun.after(&Event::NextStopStarted { at_ms: 13 }), Err(TransitionError::Final { .. })));
     assert_eq!(
         (begun.path.stops(), begun.path.following().stop, begun.path.following().onward.len()),
         (2, 2, 0)
@@ -474,7 +474,7 @@ fn rollout_to_an_intermediate_version_ends_when_the_next_rollout_begins() {
 // Invariant: PATH-1
 #[test]
 fn next_stop_starts_only_after_every_node_is_upgraded() {
-    let begins = Event::NextStopBegun { at_ms: 12 };
+    let begins = Event::NextStopStarted { at_ms: 12 };
     let halted = Event::NextStopRefused { why: "w9 has joined".to_owned() };
     assert!(after(&on_the_way(1), &[granted("n0", 1)]).after(&begins).is_err());
     assert!(after(&at_the_stop(), &[Event::Paused]).after(&begins).is_err());
@@ -521,7 +521,7 @@ fn any_event() -> impl Strategy<Value = Event> {
         2 => node.clone().prop_map(retry),
         1 => prop::option::of(node.clone()).prop_map(|node| Event::RollbackOrdered { node: node.map(name) }),
         3 => (node, 0..9u64).prop_map(|(node, token)| granted_back(node, token)),
-        1 => Just(Event::NextStopBegun { at_ms: 2 }),
+        1 => Just(Event::NextStopStarted { at_ms: 2 }),
         1 => Just(Event::NextStopRefused { why: "another plan".to_owned() }),
     ]
 }

@@ -113,12 +113,12 @@ impl Rollout {
                 next.quarantined.retain(|name, _| node.as_ref().is_some_and(|node| node != name));
                 next.dismissed.retain(|name| node.as_ref().is_some_and(|node| node != name));
             }
-            Event::NextStopBegun { at_ms } => {
+            Event::NextStopStarted { at_ms } => {
                 if self.hook_after().is_some() {
                     let why = "a hook that runs after this stop has not succeeded yet".into();
                     return Err(TransitionError::NotNow { what: "continue this rollout", why });
                 }
-                next.leave_the_stop(Next::Begun)?;
+                next.leave_the_stop(Next::Started)?;
                 next.note_end(*at_ms);
             }
             Event::Edited { conduct } => {

@@ -141,7 +141,7 @@ impl ResourceFollower {
                 Acceptance::Refused { why, .. } => {
                     said.push(format!("upgradeplan {} is refused: {why}", object.name));
                 }
-                Acceptance::Begun | Acceptance::AlreadyThere | Acceptance::BegunElsewhere => {}
+                Acceptance::Started | Acceptance::AlreadyThere | Acceptance::StartedElsewhere => {}
             }
             said.extend(self.write_status(object, &acceptance).await);
         }
@@ -191,7 +191,7 @@ impl ResourceFollower {
             return acceptance;
         }
         if object.before.accepted(object.generation) {
-            return Acceptance::BegunElsewhere;
+            return Acceptance::StartedElsewhere;
         }
         if object.is_deleted {
             return Acceptance::Waiting(
@@ -204,7 +204,7 @@ impl ResourceFollower {
             // object take effect immediately.
             if self.keeper.rollout_of(&object.uid).is_some_and(|rollout| rollout.ended_at_ms == 0) {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
-                    Ok(()) => Acceptance::Begun,
+                    Ok(()) => Acceptance::Started,
                     Err(why) => Acceptance::Waiting(format!("{waits}: {why}")),
                 };
             }
@@ -215,22 +215,22 @@ impl ResourceFollower {
         }
         let attempts = self.attempts.entry(object.uid.clone()).or_default();
         match attempts.begin(&self.keeper, &followed, document, hash).await {
-            Ok(()) => self.acted_on(&followed, hash).unwrap_or(Acceptance::Begun),
+            Ok(()) => self.acted_on(&followed, hash).unwrap_or(Acceptance::Started),
             Err(why) => refused(&why).unwrap_or_else(|| Acceptance::Waiting(why.to_string())),
         }
     }
 
     /// Checks whether the coordinator has already handled this version of an `UpgradePlan` object.
     /// `hash` is the hash of the object's content. Returns the earlier result, such as
-    /// [`Acceptance::Begun`], or `None` if the coordinator has not handled this version.
+    /// [`Acceptance::Started`], or `None` if the coordinator has not handled this version.
     fn acted_on(&self, followed: &Followed, hash: &str) -> Option<Acceptance> {
         let Followed::Object { uid, .. } = followed else { return None };
         self.keeper.acted_on(followed).filter(|acted_on| acted_on == hash)?;
         Some(match self.keeper.rollout_of(uid) {
-            Some(_) => Acceptance::Begun,
+            Some(_) => Acceptance::Started,
             // The store no longer has the rollout. The status of the `UpgradePlan` object already
             // shows the result, so leave the status unchanged.
-            None if self.keeper.rollout_is_forgotten(uid) => Acceptance::BegunElsewhere,
+            None if self.keeper.rollout_is_forgotten(uid) => Acceptance::StartedElsewhere,
             None => Acceptance::AlreadyThere,
         })
     }
@@ -241,14 +241,15 @@ impl ResourceFollower {
         if self.unwritten.is_some() || self.is_left_alone() {
             return None;
         }
-        let elsewhere = *acceptance == Acceptance::BegunElsewhere;
+        let elsewhere = *acceptance == Acceptance::StartedElsewhere;
         if elsewhere && object.before.ended() {
             return None;
         }
         // If the object's spec has changed since the rollout started, the rollout's result does not
         // apply to the new spec. The status then shows the rollout only while it is in progress.
         let rollout = self.keeper.rollout_of(&object.uid);
-        let rollout = rollout.filter(|rollout| *acceptance == Acceptance::Begun || rollout.ended_at_ms == 0);
+        let rollout =
+            rollout.filter(|rollout| *acceptance == Acceptance::Started || rollout.ended_at_ms == 0);
         let now_ms = self.clock.unix_ms();
         let status = Status::of(acceptance, rollout.as_ref(), object.generation, &object.before, now_ms);
         let (Some(whole), Some(api)) = (object.with_status(&status), &self.api) else { return None };

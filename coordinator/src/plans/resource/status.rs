@@ -134,12 +134,12 @@ enum Is {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Acceptance {
     /// The coordinator has started the upgrade that this `UpgradePlan` describes.
-    Begun,
+    Started,
     /// Every node already ran the target version.
     AlreadyThere,
     /// The object's status says that its upgrade was started, but this coordinator's store has no
     /// record of that upgrade.
-    BegunElsewhere,
+    StartedElsewhere,
     /// The object's upgrade cannot start yet. The text says why.
     Waiting(String),
     /// The document cannot be parsed, or a closed gate prevents the upgrade.
@@ -331,20 +331,20 @@ fn phase(acceptance: &Acceptance, rollout: Option<&v1::Rollout>) -> Phase {
         Acceptance::AlreadyThere => Phase::Raised,
         Acceptance::Waiting(_) => Phase::Waiting,
         Acceptance::Refused { .. } => Phase::Refused,
-        Acceptance::Begun | Acceptance::BegunElsewhere => Phase::Unknown,
+        Acceptance::Started | Acceptance::StartedElsewhere => Phase::Unknown,
     }
 }
 
 fn accepted(acceptance: &Acceptance, plan: Option<&v1::Plan>) -> Verdict {
     match acceptance {
-        Acceptance::Begun => {
+        Acceptance::Started => {
             let plan = plan.map(|plan| format!("plan {} was applied", plan.id));
             (Is::True, "Begun".to_owned(), plan.unwrap_or_else(|| "the upgrade has started".to_owned()))
         }
         Acceptance::AlreadyThere => {
             (Is::True, "AlreadyThere".to_owned(), "every node already runs the target version".to_owned())
         }
-        Acceptance::BegunElsewhere => (
+        Acceptance::StartedElsewhere => (
             Is::True,
             "BegunElsewhere".to_owned(),
             "another coordinator has started this upgrade, or this coordinator has lost its state. The \

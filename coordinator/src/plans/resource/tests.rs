@@ -216,8 +216,9 @@ fn status_of_a_refused_upgradeplan_object_lists_all_reasons_for_the_refusal() {
 
 #[test]
 fn upgradeplan_status_shows_the_progress_and_whether_an_operator_must_act() {
-    let of =
-        |phase, reason| status(&Acceptance::Begun, Some(&rollout(phase, reason)), &Before::default(), NOW_MS);
+    let of = |phase, reason| {
+        status(&Acceptance::Started, Some(&rollout(phase, reason)), &Before::default(), NOW_MS)
+    };
     let running = of(v1::RolloutPhase::Running, "");
     assert_eq!(
         conditions(&running),
@@ -258,7 +259,7 @@ fn upgradeplan_status_shows_the_progress_and_whether_an_operator_must_act() {
 
     let mut raised = rollout(v1::RolloutPhase::Raised, "");
     raised.ended_at_ms = NOW_MS + 1000;
-    let raised = status(&Acceptance::Begun, Some(&raised), &Before::default(), NOW_MS);
+    let raised = status(&Acceptance::Started, Some(&raised), &Before::default(), NOW_MS);
     assert_eq!(conditions(&raised)[1..3], ["Progressing False Raised", "Succeeded True Raised"]);
     assert_eq!(raised["endedAt"], "2026-01-01T12:00:01Z");
     assert_eq!(conditions(&of(v1::RolloutPhase::Aborted, ""))[2], "Succeeded False Aborted");
@@ -279,7 +280,7 @@ fn told() -> BTreeMap<String, Value> {
         ("waiting", waiting.clone(), None),
         ("waiting while an earlier spec is rolled out", waiting, Some(v1::RolloutPhase::Running)),
         ("already there", Acceptance::AlreadyThere, None),
-        ("begun elsewhere", Acceptance::BegunElsewhere, None),
+        ("begun elsewhere", Acceptance::StartedElsewhere, None),
     ];
     let phases = [
         ("preparing", v1::RolloutPhase::Preparing),
@@ -293,7 +294,7 @@ fn told() -> BTreeMap<String, Value> {
         ("rolled back", v1::RolloutPhase::RolledBack),
         ("raised", v1::RolloutPhase::Raised),
     ];
-    cases.extend(phases.map(|(case, phase)| (case, Acceptance::Begun, Some(phase))));
+    cases.extend(phases.map(|(case, phase)| (case, Acceptance::Started, Some(phase))));
     let mut told = BTreeMap::new();
     for (case, acceptance, phase) in cases {
         let rollout = phase.map(|phase| rollout(phase, "w1: drain"));
@@ -378,7 +379,7 @@ fn edited_upgradeplan_object_is_shown_as_waiting_while_a_rollout_is_active() {
 #[test]
 fn unchanged_status_is_not_written_again() {
     let of = |phase, before: &Before, now_ms| {
-        Status::of(&Acceptance::Begun, Some(&rollout(phase, "")), 3, before, now_ms)
+        Status::of(&Acceptance::Started, Some(&rollout(phase, "")), 3, before, now_ms)
     };
     let first = of(v1::RolloutPhase::Preparing, &Before::default(), NOW_MS);
     let written = object(&json!({"toVersion": "v1.20.2"})).with_status(&first).unwrap();
@@ -455,7 +456,7 @@ fn rbac_rules_grant_only_the_permissions_that_the_coordinator_needs() {
 async fn upgrade_started_by_another_coordinator_is_not_started_again() {
     let mut follower = unconnected(Path::new("/nowhere"));
     let begun = Status::of(
-        &Acceptance::Begun,
+        &Acceptance::Started,
         Some(&rollout(v1::RolloutPhase::Running, "")),
         3,
         &Before::default(),
@@ -464,7 +465,7 @@ async fn upgrade_started_by_another_coordinator_is_not_started_again() {
     let new = object(&json!({"toVersion": "v1.20.2"}));
     let told = Object::read(new.with_status(&begun).unwrap()).unwrap();
     let acceptance = follower.accept(&told).await;
-    assert_eq!(acceptance, Acceptance::BegunElsewhere);
+    assert_eq!(acceptance, Acceptance::StartedElsewhere);
     let status = status(&acceptance, None, &told.before, NOW_MS);
     assert_eq!(
         conditions(&status),

@@ -24,7 +24,7 @@ async fn sign(fleet: &Fleet, operator: &str, arguments: &[&str]) {
 
 async fn path_ends(fleet: &Fleet) {
     let has_ended = |rollout: &Rollout| {
-        assert_ne!(rollout.phase(), RolloutPhase::Halted, "{}\n{}", rollout.reason, fleet.last_words());
+        assert_ne!(rollout.phase(), RolloutPhase::Halted, "{}\n{}", rollout.reason, fleet.end_of_logs());
         rollout.phase() == RolloutPhase::Raised && rollout.onward.is_empty()
     };
     until(fleet, "the end of the path", has_ended).await;

@@ -448,7 +448,7 @@ proptest! {
         let names: Vec<&NodeName> = workloads.nodes.keys().collect();
         for batch in names.chunks(at_once) {
             for (name, unmet) in simulation.drain(batch.iter().map(|name| (*name, word)), &policy) {
-                let waits = unmet.iter().any(|(_, _, what)| what.is_always_told()) && word != OnBlocked::Force
+                let waits = unmet.iter().any(|(_, _, what)| what.is_always_shown()) && word != OnBlocked::Force
                     || unmet.iter().any(|(_, _, what)| matches!(what, What::Refused(_)));
                 let left = simulation.pods.iter().filter(|pod| pod.place == Place::On(name)).count();
                 prop_assert!(waits || left == 0 || workloads.nodes[name].schedulable, "{name} is not empty");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use liftlock_proto::name::NodeName;
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::cluster::Addons;
 use crate::core::lists::listed;
 use crate::core::plan::addons::{addons, set_of};
@@ -16,7 +16,7 @@ use crate::core::plan::situation::{Candidate, Situation};
 pub(super) static UNREADABLE: Gate = Gate {
     name: "addons-unreadable",
     about: "the add-ons for the target version are readable by the agents and writable only by root",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Machines(|situation| {
         if situation.to_raise().all(|node| !node.control_plane()) {
@@ -33,7 +33,7 @@ pub(super) static UNREADABLE: Gate = Gate {
 pub(super) static DIFFER: Gate = Gate {
     name: "addons-differ",
     about: "every control plane has the same add-ons for the target version",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Machines(differ),
 };

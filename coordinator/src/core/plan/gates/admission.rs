@@ -2,7 +2,7 @@
 
 use liftlock_proto::argv;
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::cluster::{Admission, LoneWebhook};
 
 /// The preflight check in which `kubeadm upgrade apply` runs a Job in the cluster.
@@ -14,7 +14,7 @@ const CHECK: &str = "CreateJob";
 pub(super) static JOB: Gate = Gate {
     name: "kubeadm-job",
     about: "the cluster can run the Job that kubeadm creates as a preflight check",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Plan(|situation, policy| {
         if argv::ignores(&policy.ignore_preflight_errors, CHECK) {
@@ -50,7 +50,7 @@ pub(super) static JOB: Gate = Gate {
 pub(super) static LONE_WEBHOOK: Gate = Gate {
     name: "lone-webhook",
     about: "every webhook runs on at least two nodes if its own pods cannot be created without it",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Between,
     look: Look::Cluster(|situation, cluster| {
         let webhooks = match &cluster.findings.admission {

@@ -1,7 +1,7 @@
 //! Gates for the agents: every node must have a connected agent and must be able to download the
 //! target version.
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::cluster::BACK_WITHIN_S;
 use crate::core::lists::listed_if_any;
 
@@ -10,7 +10,7 @@ use crate::core::lists::listed_if_any;
 pub(super) static WITHOUT_NODE: Gate = Gate {
     name: "agent-without-node",
     about: "every agent belongs to a Node of the cluster",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Nodes(|_, node| {
         node.object().is_none().then(|| {
@@ -29,7 +29,7 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
 pub(super) static MISSING: Gate = Gate {
     name: "node-without-agent",
     about: "every Node of the cluster that runs Linux has an agent",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Nodes(|situation, node| {
         let is_missing = node.object().is_some() && node.agent().is_none() && !node.raised_by_hand();
@@ -57,7 +57,7 @@ pub(super) static MISSING: Gate = Gate {
 pub(super) static NOT_CONNECTED: Gate = Gate {
     name: "agent-not-connected",
     about: "every agent is connected",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Nodes(|_, node| {
         let is_silent = node.object().is_some() && node.agent().is_some_and(|agent| !agent.connected);
@@ -74,7 +74,7 @@ pub(super) static NOT_CONNECTED: Gate = Gate {
 pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
     name: "version-not-offered",
     about: "the nodes' package repositories offer the target version",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Nodes(|situation, node| {
         let target = situation.target;

@@ -1,19 +1,19 @@
 //! The gate for firing alerts. The coordinator gets the alerts from Prometheus, and the gate is
 //! closed while an alert fires.
 
-use super::{Consent, Gate, Look, When};
+use super::{Acceptable, Gate, Look, When};
 
 /// The name that an operator passes to `--accept` to ignore all firing alerts.
-pub(crate) const CONSENT: &str = "alerts-firing";
+pub(crate) const ALERTS_GATE: &str = "alerts-firing";
 
 /// The gate for firing alerts. This gate checks nothing and never refuses a plan: agents do not
 /// report alerts, and each rollout has its own alert filter. Instead, the coordinator checks the
 /// alerts before each node is upgraded (see [`crate::core::rollout::hold`]).
 pub(super) static FIRING: Gate = Gate {
-    name: CONSENT,
+    name: ALERTS_GATE,
     about: "no alert is firing in the Prometheus server that coordinator.toml names (checked before each \
         node's upgrade, not for the plan)",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Between,
     look: Look::Elsewhere,
 };

@@ -1,13 +1,13 @@
 //! The gate for the API servers. Each API server is checked directly, not through a load balancer.
 
-use super::{Consent, Gate, Look, When};
+use super::{Acceptable, Gate, Look, When};
 
 /// Refuses an upgrade while an API server is not ready. Behind a load balancer, a broken API server
 /// would go unnoticed until the upgrade stopped the healthy ones.
 pub(super) static UNREADY: Gate = Gate {
     name: "api-server-unready",
     about: "the API server of every control plane is ready",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Between,
     look: Look::Nodes(|_, node| {
         let server = &node.agent().filter(|_| node.control_plane())?.findings.api_server;

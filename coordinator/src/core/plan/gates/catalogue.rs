@@ -1,13 +1,13 @@
 //! Gates for the operator's catalogue of versions.
 
-use super::{Consent, Finding, Gate, Look, Situation, When};
+use super::{Acceptable, Finding, Gate, Look, Situation, When};
 use crate::core::plan::catalogue::Entry;
 
 /// Refuses a target version that the catalogue lists as bad.
 pub(super) static KNOWN_BAD: Gate = Gate {
     name: "known-bad",
     about: "the catalogue does not list the target version as bad",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Machines(|situation| {
         let target = situation.target;
@@ -26,7 +26,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
 pub(super) static OFF_CATALOGUE: Gate = Gate {
     name: "off-catalogue",
     about: "the catalogue, if there is one, approves the target version",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Machines(|situation| {
         let (target, catalogue) = (situation.target, situation.catalogue());
@@ -41,7 +41,7 @@ pub(super) static OFF_CATALOGUE: Gate = Gate {
 pub(super) static REQUIRED_STOP: Gate = Gate {
     name: "required-stop",
     about: "the upgrade includes every stop that the catalogue requires",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
         let (present, target) = (cluster.kubeadm_config_version, situation.target);

@@ -3,7 +3,7 @@
 
 use liftlock_proto::name::NodeName;
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::lists::listed_if_any;
 
 /// Refuses an upgrade if a control plane has an expired certificate. Neither kubeadm nor the
@@ -11,7 +11,7 @@ use crate::core::lists::listed_if_any;
 pub(super) static EXPIRED: Gate = Gate {
     name: "certificate-expired",
     about: "no certificate of a control plane has expired",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Machines(|situation| {
         situation.obstacles("certificate-expired", "whether certificates have expired")
@@ -23,7 +23,7 @@ pub(super) static EXPIRED: Gate = Gate {
 pub(super) static EXPIRING: Gate = Gate {
     name: "certificate-expiring",
     about: "no certificate expires within 30 days, except those that the upgrade renews",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Nodes(|_, node| {
         node.check("when the certificates expire", &node.agent()?.findings.expiring, |expiring| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use liftlock_proto::etcd_release::EtcdRelease;
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::cluster::{ControlPlaneReport, Etcd, UNSAID};
 use crate::core::lists::{listed, listed_if_any};
 use crate::core::plan::etcd_minors::{pin_that_breaks, too_early};
@@ -23,7 +23,7 @@ const DEFRAGMENT: &str = "defrag --cluster --command-timeout=5m";
 pub(super) static EXTERNAL: Gate = Gate {
     name: "external-etcd",
     about: "etcd runs on the control planes",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Once(|_, cluster| {
         has_external_etcd(cluster).then(|| {
@@ -41,7 +41,7 @@ pub(super) static EXTERNAL: Gate = Gate {
 pub(super) static QUORUM: Gate = Gate {
     name: "quorum",
     about: "every etcd member is healthy",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Between,
     look: Look::Once(|_, cluster| {
         if let Some(why) = unasked(cluster) {
@@ -68,7 +68,7 @@ pub(super) static QUORUM: Gate = Gate {
 pub(super) static LEARNER: Gate = Gate {
     name: "etcd-learner",
     about: "every etcd member has a vote",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Once(|_, cluster| {
         check(cluster, "whether every etcd member has a vote", |etcd| {
@@ -89,7 +89,7 @@ pub(super) static LEARNER: Gate = Gate {
 pub(super) static ALARM: Gate = Gate {
     name: "etcd-alarm",
     about: "etcd has raised no alarm",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Between,
     look: Look::Once(|_, cluster| check(cluster, "whether etcd has raised an alarm", etcd_alarm)),
 };
@@ -115,7 +115,7 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
 pub(super) static VERSION: Gate = Gate {
     name: "etcd-version",
     about: "every etcd member can be upgraded to the etcd of the target Kubernetes version",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
         let target = situation.target;
@@ -146,7 +146,7 @@ pub(super) static VERSION: Gate = Gate {
 pub(super) static SPACE: Gate = Gate {
     name: "etcd-space",
     about: "etcd's database uses at most 80 % of its quota",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Once(|_, cluster| {
         check(cluster, "how full etcd's database is", |etcd| {
@@ -172,7 +172,7 @@ pub(super) static SPACE: Gate = Gate {
 pub(super) static API_OUTAGE: Gate = Gate {
     name: sequence::API_OUTAGE,
     about: "the API stays available while a control plane is upgraded",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
         // Skip this check if the plan upgrades no control plane. No etcd member or API server

@@ -10,7 +10,7 @@
 
 use liftlock_proto::version::KubernetesVersion;
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::plan::minors::{Requirement, minors};
 
 /// Refuses an upgrade if a kubelet's version is not a Kubernetes release. The version skew of such
@@ -18,7 +18,7 @@ use crate::core::plan::minors::{Requirement, minors};
 pub(super) static UNKNOWN: Gate = Gate {
     name: "unknown-kubelet",
     about: "every kubelet reports a released version",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Nodes(|_, node| {
         let is_unknown = node.object().is_some() && node.kubelet_version().is_none();
@@ -36,7 +36,7 @@ pub(super) static UNKNOWN: Gate = Gate {
 pub(super) static SKEW: Gate = Gate {
     name: "kubelet-skew",
     about: "no kubelet is newer than the target version or too old for it",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Nodes(|situation, node| {
         let (name, target, kubelet) = (node.name, situation.target, node.kubelet_version()?);
@@ -62,7 +62,7 @@ pub(super) static SKEW: Gate = Gate {
 pub(super) static KUBEADM_SKEW: Gate = Gate {
     name: "kubeadm-skew",
     about: "no kubelet is so old that the target's kubeadm refuses to upgrade a control plane",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
         let (present, target) = (cluster.kubeadm_config_version, situation.target);
@@ -122,7 +122,7 @@ pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
     about: "during the upgrade, the kubelets of control planes connect only to API servers that are new \
         enough for them",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
         let mut entered = minors().entered(cluster.kubeadm_config_version.minor, situation.target.minor);

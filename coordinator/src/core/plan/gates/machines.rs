@@ -6,7 +6,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::cluster::{self, AgentReport, NodeObject};
 use crate::core::lists::listed_if_any;
 use crate::core::plan::minors::{Requirement, minors};
@@ -18,7 +18,7 @@ use crate::core::plan::situation::Situation;
 pub(super) static CONTAINER_RUNTIME: Gate = Gate {
     name: "container-runtime",
     about: "every node's container runtime is new enough for the target's kubelet",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Nodes(|situation, node| {
         let object = node.object().filter(|_| situation.raises(node))?;
@@ -84,7 +84,7 @@ fn older(version: &str, than: &str) -> Option<bool> {
 pub(super) static DISK_SPACE: Gate = Gate {
     name: cluster::DISK_SPACE,
     about: "every node has enough disk space for the upgrade and its backups",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Machines(|situation| {
         let finding = |(name, found): (&NodeName, &str)| {
@@ -104,7 +104,7 @@ pub(super) static DISK_SPACE: Gate = Gate {
 pub(super) static CGROUP_V1: Gate = Gate {
     name: "cgroup-v1",
     about: "every node has cgroup v2, if the target's kubelet or kubeadm needs it",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Plan(cgroup_v1),
 };
@@ -190,7 +190,7 @@ pub(crate) fn cannot_join_on_cgroup_v1(
 pub(super) static SWAP: Gate = Gate {
     name: "swap",
     about: "swap is off on every node whose kubelet requires this",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Nodes(|situation, node| {
         let findings = &node.agent().filter(|_| situation.raises(node))?.findings;

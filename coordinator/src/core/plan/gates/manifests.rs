@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use liftlock_proto::name::NodeName;
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::cluster::edits::{Edit, Fate, plain};
 use crate::core::cluster::{Drift, UNREADABLE_FILE as UNREADABLE};
 use crate::core::lists::listed;
@@ -18,7 +18,7 @@ const DRIFT_LINES: usize = 4;
 pub(super) static STRAY_MANIFEST: Gate = Gate {
     name: "stray-manifest",
     about: "each control plane component has only one manifest in /etc/kubernetes/manifests",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Machines(|situation| {
         situation.obstacles("stray-manifest", "whether there is a second manifest of a static pod")
@@ -30,7 +30,7 @@ pub(super) static STRAY_MANIFEST: Gate = Gate {
 pub(super) static UNREADABLE_FILE: Gate = Gate {
     name: UNREADABLE,
     about: "the agents can read every file that an upgrade overwrites",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Machines(|situation| {
         let finding = |(name, why): (&NodeName, &str)| Finding {
@@ -50,7 +50,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
 pub(super) static DRIFT: Gate = Gate {
     name: "drift",
     about: "the upgrade keeps all your edits of manifests and of kube-proxy's DaemonSet",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Cluster(|situation, _| {
         let agents = || situation.to_raise().filter_map(|node| Some((node.name, node.agent()?)));

@@ -53,7 +53,7 @@ pub struct Gate {
     /// A description of the gate's condition, for operators.
     pub about: &'static str,
     /// The cases in which an operator can override this gate with `--accept`.
-    pub consent: Consent,
+    pub acceptable: Acceptable,
     /// The points in a rollout at which the gate is checked.
     pub when: When,
     look: Look,
@@ -61,13 +61,13 @@ pub struct Gate {
 
 /// Which findings of a gate an operator can accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Consent {
+pub enum Acceptable {
     /// An operator cannot override this gate, because the upgrade would fail or could break the
     /// cluster.
     Never,
     /// An operator can accept the closed gate only if Liftlock could not check the gate's
     /// condition. The operator can then check the condition by hand.
-    ToTheUnknown,
+    IfUnknown,
     /// An operator can accept every finding.
     Always,
 }
@@ -264,8 +264,8 @@ pub fn all() -> impl Iterator<Item = &'static Gate> {
 }
 
 /// The names of all gates that an operator can accept.
-pub fn consents() -> impl Iterator<Item = &'static str> {
-    all().filter(|gate| gate.consent != Consent::Never).map(|gate| gate.name)
+pub fn acceptable_names() -> impl Iterator<Item = &'static str> {
+    all().filter(|gate| gate.acceptable != Acceptable::Never).map(|gate| gate.name)
 }
 
 /// The minimum similarity, from 0 to 1, at which a known name is suggested for a mistyped name.
@@ -319,10 +319,10 @@ impl Gate {
         let refusal = |found: Joined<(Option<String>, bool)>| {
             let mut message = self.told(&found, causes) + &found.others();
             let (unread, fatal) = found.kind;
-            let allowed = match self.consent {
-                Consent::Never => false,
-                Consent::ToTheUnknown => unread.is_some(),
-                Consent::Always => true,
+            let allowed = match self.acceptable {
+                Acceptable::Never => false,
+                Acceptable::IfUnknown => unread.is_some(),
+                Acceptable::Always => true,
             };
             let acceptable = allowed && !fatal;
             if acceptable {

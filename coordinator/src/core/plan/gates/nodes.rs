@@ -2,7 +2,7 @@
 
 use liftlock_proto::name::NodeName;
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::cluster::NodeObject;
 use crate::core::lists::listed_if_any;
 use crate::core::plan::sequence;
@@ -12,7 +12,7 @@ use crate::core::plan::sequence;
 pub(super) static NOT_READY: Gate = Gate {
     name: "node-not-ready",
     about: "every Node is Ready",
-    consent: Consent::Never,
+    acceptable: Acceptable::Never,
     when: When::Between,
     look: Look::Nodes(|_, node| {
         let is_unready = !node.excused && node.object().is_some_and(|object| !object.ready);
@@ -31,7 +31,7 @@ pub(in crate::core::plan) fn not_ready(name: &NodeName) -> String {
 pub(super) static ONE_ZONE: Gate = Gate {
     name: "one-zone",
     about: "the control planes, if there are several, are not all in one zone",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Once(|situation, _| {
         let zones = situation.control_planes().map(|node| node.object()?.zone.as_deref());
@@ -50,7 +50,7 @@ pub(super) static ONE_ZONE: Gate = Gate {
 pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
     name: sequence::DRAIN_ONLY_NODE,
     about: "pods that are evicted from a node can run on another node",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Once(|situation, _| {
         let mut takers = situation.nodes().filter(|node| node.object().is_some_and(NodeObject::takes_pods));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Consent, Finding, Gate, Look, Situation, When};
+use super::{Acceptable, Finding, Gate, Look, Situation, When};
 use crate::core::cluster::edits::Edit;
 use crate::core::cluster::{ControlPlaneReport, ExtraArgument, Fact, RequestedApi, StoredKind};
 use crate::core::lists::listed_if_any;
@@ -18,7 +18,7 @@ const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
     name: "unknown-minor",
     about: "this version of Liftlock knows what changes in the target minor version",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
         let target = situation.target.minor;
@@ -55,7 +55,7 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
 pub(super) static KUBELET_FLAG: Gate = Gate {
     name: "removed-kubelet-flag",
     about: "the target version knows every flag that a kubelet uses",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Nodes(|situation, node| {
         let kubelet = &node.agent().filter(|_| situation.raises(node))?.findings.kubelet;
@@ -86,7 +86,7 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
 pub(super) static FEATURE_GATE: Gate = Gate {
     name: "removed-feature-gate",
     about: "the target version knows every feature gate that is set",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
         let kubelets = situation.to_raise().filter_map(|node| {
@@ -124,7 +124,7 @@ pub(super) static FEATURE_GATE: Gate = Gate {
 pub(super) static ARGUMENT: Gate = Gate {
     name: "removed-argument",
     about: "the target version accepts every argument of the control plane components",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
         let arguments = arguments(situation, cluster);
@@ -156,7 +156,7 @@ pub(super) static ARGUMENT: Gate = Gate {
 pub(super) static ADMISSION_PLUGIN: Gate = Gate {
     name: "removed-admission-plugin",
     about: "the target version knows every admission plugin that is set",
-    consent: Consent::ToTheUnknown,
+    acceptable: Acceptable::IfUnknown,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
         let arguments = arguments(situation, cluster);
@@ -179,7 +179,7 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
 pub(super) static API: Gate = Gate {
     name: "removed-api",
     about: "the target version serves every API version that clients request",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Nodes(|situation, node| {
         let (from, to) = (situation.cluster()?.kubeadm_config_version.minor, situation.target.minor);
@@ -206,7 +206,7 @@ pub(super) static API: Gate = Gate {
 pub(super) static STORED: Gate = Gate {
     name: "stored-objects",
     about: "the target version can read every stored object",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
         Finding::of("which kinds of objects the cluster stores", &cluster.findings.stored, |stored| {

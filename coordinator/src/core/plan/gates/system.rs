@@ -2,7 +2,7 @@
 
 use liftlock_proto::kube_proxy::FEW_NODES;
 
-use super::{Consent, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, Look, When};
 use crate::core::cluster::{Replicas, Workload};
 use crate::core::lists::listed_if_any;
 
@@ -17,7 +17,7 @@ const LAST_TO_WAIT_FOR_COREDNS: u16 = 20;
 pub(super) static COREDNS_UNREADY: Gate = Gate {
     name: "coredns-unready",
     about: "at least one CoreDNS pod is ready",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Between,
     look: Look::Once(|situation, cluster| {
         let waits = situation.target.minor <= LAST_TO_WAIT_FOR_COREDNS;
@@ -38,7 +38,7 @@ pub(super) static COREDNS_UNREADY: Gate = Gate {
 pub(super) static COREDNS_DEGRADED: Gate = Gate {
     name: "coredns-degraded",
     about: "all CoreDNS pods are ready",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Once(|_, cluster| {
         // If the state of CoreDNS is unknown, do not report it here. The gate `coredns-unready`
@@ -61,7 +61,7 @@ fn missing(Replicas { wanted, ready }: Replicas, consequence: &str) -> String {
 pub(super) static PODS: Gate = Gate {
     name: "system-pods",
     about: "all pods of Deployments and DaemonSets in kube-system are ready and up to date",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Once(|_, cluster| {
         let workloads = &cluster.findings.unready_workloads;
@@ -87,7 +87,7 @@ pub(super) static PODS: Gate = Gate {
 pub(super) static KUBE_PROXIES: Gate = Gate {
     name: "kube-proxy-rolling",
     about: "every node runs the current kube-proxy (checked only if there are at most 10 nodes)",
-    consent: Consent::Always,
+    acceptable: Acceptable::Always,
     when: When::BeforeWorkers,
     look: Look::Once(|situation, cluster| {
         let workloads = &cluster.findings.unready_workloads;

@@ -55,7 +55,7 @@ fn refuses(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport
 /// Applies `change` to a healthy cluster at 1.`minor`. Then checks that `gate` is the only gate
 /// that refuses the upgrade, and that an operator can override the refusal with `--accept`.
 #[track_caller]
-fn needs_consent(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport)) {
+fn must_be_accepted(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport)) {
     let mut report = cluster_at(minor);
     change(&mut report);
     assert_refused(&report, gate, words, true);
@@ -106,7 +106,7 @@ fn every_gate_has_a_unique_name_and_a_description() {
         );
         assert!(!about.is_empty() && !about.ends_with('.'), "{about}");
     }
-    assert!(consents().all(|name| names.contains(name)));
+    assert!(acceptable_names().all(|name| names.contains(name)));
 }
 
 // Invariant: HOLD-2
@@ -155,7 +155,7 @@ fn gate_is_closed_if_it_cannot_be_checked() {
     assert_refused(&report, "coredns-unready", &["it is unknown", "CoreDNS", WHY], true);
     assert_eq!(closed(&report, Role::ControlPlane, &Policy::default()), Some("coredns-unready"));
 
-    needs_consent(30, "drift", &["it is unknown", "cp2", WHY], |report| {
+    must_be_accepted(30, "drift", &["it is unknown", "cp2", WHY], |report| {
         report.agent_mut("cp2").drift = Err(WHY.to_owned());
     });
 
@@ -293,14 +293,14 @@ fn refusal_names_the_node_and_its_problem() {
         report.api_server_mut("cp2").unready = "[-]etcd failed".to_owned();
     });
     let words = ["w1", "pki/ca.crt", "2026-12-24", "renews no CA"];
-    needs_consent(30, "certificate-expiring", &words, |report| {
+    must_be_accepted(30, "certificate-expiring", &words, |report| {
         report.agent_mut("w1").findings.expiring = Ok(vec![ExpiringCertificate {
             path: "/etc/kubernetes/pki/ca.crt".to_owned(),
             ends: "2026-12-24".to_owned(),
             why: "kubeadm renews no CA".to_owned(),
         }]);
     });
-    needs_consent(30, "system-pods", &["DaemonSet calico-node (4 of 5 ready)"], |report| {
+    must_be_accepted(30, "system-pods", &["DaemonSet calico-node (4 of 5 ready)"], |report| {
         let (name, pods) = ("DaemonSet calico-node".to_owned(), Replicas { wanted: 5, ready: 4 });
         findings(report).unready_workloads = Ok(vec![Workload { name, pods }]);
     });
@@ -334,7 +334,7 @@ fn problems_with_etcd_close_the_etcd_gates() {
     refuses(30, "etcd-learner", &["cp1 has no vote", "exec etcd-cp2 -- etcdctl --endpoints="], |report| {
         report.etcd_mut().members[0].learner = true;
     });
-    needs_consent(30, "etcd-space", &["cp3 (1800 MiB)", "2048 MiB", "80 %"], |report| {
+    must_be_accepted(30, "etcd-space", &["cp3 (1800 MiB)", "2048 MiB", "80 %"], |report| {
         report.etcd_mut().members[2].db_bytes = 1800 << 20;
     });
     refuses(30, "etcd-version", &["3.5.12, 3.5.15, 3.5.9"], |report| {
@@ -476,7 +476,7 @@ fn upgrade_to_1_37_is_refused_if_the_cluster_uses_a_removed_kubelet_flag_or_api(
         report.kubelet_mut("w1").flags = names.map(|name| flag(name, "/etc/default/kubelet")).into();
     });
     let words = ["scheduling.k8s.io/v1alpha2/workloads (removed in 1.37)"];
-    needs_consent(36, "removed-api", &words, |report| {
+    must_be_accepted(36, "removed-api", &words, |report| {
         report.run_etcd("3.6.11");
         let api = "scheduling.k8s.io/v1alpha2/workloads".to_owned();
         report.api_server_mut("cp1").deprecated = vec![RequestedApi { api, removed_in: 0 }];
@@ -568,10 +568,10 @@ fn upgrade_to_1_31_is_refused_if_a_control_plane_kubelet_connects_via_a_load_bal
 
 #[test]
 fn unknown_minor_version_is_refused_unless_the_operator_accepts_it() {
-    needs_consent(38, "unknown-minor", &["v1.39", "choose v1.37", "install a newer version"], |report| {
+    must_be_accepted(38, "unknown-minor", &["v1.39", "choose v1.37", "install a newer version"], |report| {
         report.run_etcd("3.7.1");
     });
-    needs_consent(17, "unknown-minor", &["v1.18", "from 1.19", "CHANGELOG-1.18.md"], |_| {});
+    must_be_accepted(17, "unknown-minor", &["v1.18", "from 1.19", "CHANGELOG-1.18.md"], |_| {});
     assert_passes(&cluster_at(18));
     let refusals = refused(&cluster_at(37), &Policy::default());
     let partly = refusals.iter().find(|refusal| refusal.rule == "unknown-minor").unwrap();
@@ -609,7 +609,7 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
 #[test]
 fn kube_proxy_edit_causes_one_refusal_even_if_three_control_planes_report_it() {
     let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
-    needs_consent(30, "drift", &words, |report| {
+    must_be_accepted(30, "drift", &words, |report| {
         let file = "DaemonSet kube-system/kube-proxy";
         for name in ["cp1", "cp2", "cp3"] {
             let edit = edit(file, "env[HTTPS_PROXY]", "http://proxy:3128", Fate::Lost, "");

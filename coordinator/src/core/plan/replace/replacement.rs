@@ -34,7 +34,7 @@ use crate::core::plan::sequence::{
 pub const NODE_IS_GONE: &str = "node-is-gone";
 
 /// The gates whose findings an operator can accept when a node is replaced.
-pub const CONSENTS: [&str; 3] = [API_OUTAGE, DRAIN_ONLY_NODE, NODE_IS_GONE];
+pub const ACCEPTABLE_GATES: [&str; 3] = [API_OUTAGE, DRAIN_ONLY_NODE, NODE_IS_GONE];
 
 /// Makes a plan that replaces one node with another machine. The machine joins at the Kubernetes
 /// version that the cluster runs.
@@ -48,7 +48,7 @@ pub fn plan(
     Replacement { old, with }: &Replacement,
     policy: &Policy,
 ) -> Result<Plan, Vec<Refusal>> {
-    let mut refusals = unknown_consents(policy);
+    let mut refusals = refuse_unknown_gates(policy);
     let Some(cluster) = &report.cluster else {
         refusals.push(Refusal::no_report(report.unreported()));
         return Err(refusals);
@@ -96,15 +96,15 @@ pub fn plan(
     seal(target, target, nodes, policy, Vec::new())
 }
 
-fn unknown_consents(policy: &Policy) -> Vec<Refusal> {
-    let is_known = |name: &str| CONSENTS.iter().any(|rule| rule.eq_ignore_ascii_case(name));
+fn refuse_unknown_gates(policy: &Policy) -> Vec<Refusal> {
+    let is_known = |name: &str| ACCEPTABLE_GATES.iter().any(|rule| rule.eq_ignore_ascii_case(name));
     let unknown = policy.accepted.iter().filter(|name| !is_known(name));
     unknown
         .map(|name| {
             refusal!(
                 "unknown-consent",
                 "\"{name}\" cannot be accepted when a node is replaced: {}",
-                suggestion(name, &CONSENTS)
+                suggestion(name, &ACCEPTABLE_GATES)
             )
         })
         .collect()

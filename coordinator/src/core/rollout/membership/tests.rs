@@ -141,7 +141,7 @@ fn retry_is_refused_for_a_machine_that_a_rollback_removed_from_the_cluster() {
 
 // Invariant: REPLACE-3
 #[test]
-fn rollback_is_refused_once_a_node_has_begun_leaving_the_cluster() {
+fn rollback_is_refused_once_a_node_has_started_to_leave_the_cluster() {
     let reset = lease(&after_leases(&surge(), 2), Some("no"), 2);
     let why = back(&reset).unwrap_err().to_string();
     assert!(why.contains("w1 has left the cluster or started to leave (step kubeadm-reset on w1)"), "{why}");

@@ -16,7 +16,7 @@ pub(super) fn autumn() -> Value {
 /// The status that a coordinator writes to an `UpgradePlan` object while the object's rollout is
 /// running.
 fn running() -> Value {
-    status(&Acceptance::Begun, Some(&rollout(v1::RolloutPhase::Running, "")), &Before::default(), NOW_MS)
+    status(&Acceptance::Started, Some(&rollout(v1::RolloutPhase::Running, "")), &Before::default(), NOW_MS)
 }
 
 async fn pass(time: Duration) {
@@ -118,7 +118,7 @@ async fn coordinator_does_not_keep_overwriting_the_status_written_by_another_coo
     // coordinator's status.
     let mut raised = rollout(v1::RolloutPhase::Raised, "");
     raised.ended_at_ms = NOW_MS;
-    let raised = status(&Acceptance::Begun, Some(&raised), &Before::default(), NOW_MS);
+    let raised = status(&Acceptance::Started, Some(&raised), &Before::default(), NOW_MS);
     server.state().write("autumn", |object| object["status"] = raised);
     assert!(stale.look().await.is_empty());
     assert_eq!(server.state().writes(), 1);

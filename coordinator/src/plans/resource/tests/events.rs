@@ -61,7 +61,7 @@ async fn coordinator_ignores_a_failure_to_create_a_kubernetes_event() {
 #[test]
 fn kubernetes_event_is_a_warning_if_an_operator_must_act() {
     let known = |phase, before: &Before| {
-        let status = Status::of(&Acceptance::Begun, Some(&rollout(phase, "w1: drain")), 3, before, NOW_MS);
+        let status = Status::of(&Acceptance::Started, Some(&rollout(phase, "w1: drain")), 3, before, NOW_MS);
         let told = status.news(before).map(|news| (news.reason.to_owned(), news.is_warning));
         (told, Before::read(Some(&serde_json::to_value(status).unwrap())))
     };
