@@ -237,7 +237,7 @@ impl Backup {
             StepFailure::Refused(format!(
                 "{0} has no complete backup from before the upgrade, so the agent cannot restore the earlier \
                  state. If you have a copy of the folder {1}/liftlock-{2}-{0}-TIME, restore this folder and run \
-                 `liftlock rollback {0}`. Otherwise repair {0} by hand, move the journals \
+                 `liftlock retry {0}`. Otherwise repair {0} by hand, move the journals \
                  /var/lib/liftlock/journal/{2}-* away, and run `liftlock abort`",
                 cx.node,
                 cx.host.layout.backups(),

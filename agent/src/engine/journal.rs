@@ -142,8 +142,7 @@ pub enum JournalError {
     /// journal, the agent does not know what the plan changed on this node.
     #[error(
         "cannot roll back this node: a journal of plan {plan} is missing from {folder}, so the agent does \
-         not know what the plan changed here. If you have a copy of the journals, restore them and roll \
-         back again. Otherwise, repair the node by hand from the plan's backup in /etc/kubernetes/tmp. \
+         not know what the plan changed here. If you have a copy of the journals, restore them and run `liftlock retry` for this node. Otherwise, repair the node by hand from the plan's backup in /etc/kubernetes/tmp. \
          After the repair, move that backup and the plan's remaining journals away, and run `liftlock \
          abort`"
     )]

@@ -275,7 +275,7 @@ async fn put_back(cx: &Context, name: &ObjectName, object: &Value) -> Result<(),
         Applied::Is(_) => Ok(()),
         Applied::Refused { why, .. } => Err(StepFailure::Unproven(format!(
             "cannot restore the {name}: {why}; apply this object yourself from addons.json in this node's backup, then \
-             run `liftlock rollback --node {}`",
+             run `liftlock retry {}`",
             cx.node
         ))),
     }

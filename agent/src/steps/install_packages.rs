@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use liftlock_proto::plan::Purpose;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::{signed_packages, switch_repository};
@@ -152,7 +151,7 @@ impl InstallPackages {
 pub(super) async fn put_back(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {
-        switch_repository::lead_to(cx, version, Purpose::RollBack).await?;
+        switch_repository::lead_to(cx, version).await?;
     }
     let packages = &cx.host.packages;
     cx.timed(TimeSpent::Child, async {

@@ -10,7 +10,6 @@
 
 use async_trait::async_trait;
 use camino::Utf8PathBuf;
-use liftlock_proto::plan::Purpose;
 use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +56,7 @@ impl StepRunner for SwitchRepository {
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Backup::require(cx).await?;
-        lead_to(cx, self.version, Purpose::Raise).await
+        lead_to(cx, self.version).await
     }
 
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
@@ -83,17 +82,12 @@ impl StepRunner for SwitchRepository {
 }
 
 /// Switches the node's package repositories to the minor version of `version`. Does nothing if they
-/// are switched already, or if one repository serves all minor versions. `purpose` (upgrade or
-/// rollback) decides which command to suggest in an error message.
+/// are switched already, or if one repository serves all minor versions.
 ///
 /// A rollback calls this function right before it reinstalls the earlier packages. It cannot rely
 /// on undoing the step `switch-repository`, because that step is undone only after the
 /// reinstallation.
-pub(super) async fn lead_to(
-    cx: &Context,
-    version: KubernetesVersion,
-    purpose: Purpose,
-) -> Result<(), StepFailure> {
+pub(super) async fn lead_to(cx: &Context, version: KubernetesVersion) -> Result<(), StepFailure> {
     let found = split(cx).await?;
     if found.is_empty() {
         return Ok(());
@@ -110,14 +104,10 @@ pub(super) async fn lead_to(
     }
     let minors: Vec<String> =
         minors_of(&split(cx).await?).into_iter().map(|minor| format!("v1.{minor}")).collect();
-    let verb = match purpose {
-        Purpose::Raise => "retry",
-        Purpose::RollBack => "rollback",
-    };
     Err(StepFailure::Unproven(format!(
         "the package repositories of {0} were switched to {1}, but they do not offer kubeadm, kubelet and \
          kubectl {version}. Read the package manager's output with `liftlock logs {0}`. Repair the \
-         repositories, then run `liftlock {verb} {0}`",
+         repositories, then run `liftlock retry {0}`",
         cx.node,
         minors.join(", ")
     )))

@@ -196,7 +196,7 @@ fn error_about_missing_packages_names_the_command_to_run_next() {
     leased.carry_until("kubeadm-upgrade-node");
     leased.twin.world().offered = vec![TO];
     let End::Failed(why) = leased.undo(&leased.step("install-kubeadm")) else { panic!() };
-    says(&why, &["do not offer", "`liftlock rollback w1`"]);
+    says(&why, &["do not offer", "`liftlock retry w1`"]);
 }
 
 // Invariant: PKG-10

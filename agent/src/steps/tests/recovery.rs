@@ -406,7 +406,7 @@ fn lose_backup(leased: &Leased) {
 #[track_caller]
 fn lacks_backup(leased: &Leased, step: &Step) {
     let End::Failed(why) = leased.undo(step) else { panic!("{} was undone", step.name()) };
-    says(&why, &["no complete backup from before the upgrade", "`liftlock rollback ", "`liftlock abort`"]);
+    says(&why, &["no complete backup from before the upgrade", "`liftlock retry ", "`liftlock abort`"]);
 }
 
 // Invariant: BACK-2
