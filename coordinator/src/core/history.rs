@@ -83,6 +83,7 @@ history_kinds! {
     Warning = "warning",
     AgentUpgrade = "agent-upgrade",
     PlanSigned = "plan-signed",
+    CaReplaced = "ca-replaced",
 }
 
 impl HistoryKind {

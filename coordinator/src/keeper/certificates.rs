@@ -13,8 +13,9 @@ use super::{Keeper, KeeperError, Result, State};
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::plan::membership::Membership;
 use crate::core::rollout::{Phase, Rollout};
-use crate::identity::authority::{AGENT_LIFE, CheckedRequest, OLD_LIFE, USER_LIFE, now_s};
+use crate::identity::authority::{AGENT_LIFE, CheckedRequest, IdentityError, OLD_LIFE, USER_LIFE, now_s};
 use crate::identity::revocation::Revocation;
+use crate::identity::rotation;
 use crate::identity::scope::Scope;
 use crate::identity::subject::{Peer, Role, Subject};
 use crate::identity::token::{TokenRecord, TokenRefused};
@@ -278,6 +279,27 @@ impl Keeper {
             change.revocations.push(self.revocation(state, Subject::agent(&node)));
             change.unenrolled.push(node);
         }
+    }
+
+    /// Records in the history that the coordinator has replaced its CA at this start.
+    pub fn record_new_ca(&self) {
+        let text = format!("replaced the CA; the new CA has the SHA-256 {}", self.authority.fingerprint());
+        let change =
+            Change { history: vec![self.record(HistoryKind::CaReplaced, text)], ..Change::default() };
+        // The coordinator must start even if its disk is full. `commit` logs the failure.
+        let _ = self.commit(&mut self.lock(), change);
+    }
+
+    /// Fails between `liftlock ca finish` and the next restart. That restart revokes all unused
+    /// join tokens, so nobody should create one in this time.
+    pub(super) fn require_lasting_ca(&self) -> Result<()> {
+        let Some(installation) = &self.installation else { return Ok(()) };
+        if rotation::is_finished(&installation.state_dir.join("ca")).map_err(IdentityError::from)? {
+            let why = "cannot create a join token now: `liftlock ca finish` has run, so the next restart would \
+                       revoke the token. First run `systemctl restart liftlock` on the coordinator's machine";
+            return Err(KeeperError::NotNow(why.to_owned()));
+        }
+        Ok(())
     }
 
     /// The state of the rotation of the CA; `None` if no rotation has started.

@@ -26,6 +26,7 @@ impl Keeper {
         ttl_seconds: u32,
         operator: &str,
     ) -> Result<(JoinToken, u64)> {
+        self.require_lasting_ca()?;
         let expires_at_ms = self.expiry_ms(ttl_seconds)?;
         let (mut state, mut change) = (self.lock(), Change::default());
         let token = self.add_token(&state, &mut change, subject, scope, expires_at_ms, operator)?;
@@ -48,6 +49,7 @@ impl Keeper {
                 nodes.len()
             )));
         }
+        self.require_lasting_ca()?;
         let expires_at_ms = self.expiry_ms(ttl_seconds)?;
         let (mut state, mut change) = (self.lock(), Change::default());
         let mut tokens = Vec::with_capacity(nodes.len());

@@ -29,6 +29,7 @@ use crate::blocking::blocking;
 use crate::clock::SystemClock;
 use crate::identity::authority::{Authority, IdentityError};
 use crate::identity::files::{self, FileError};
+use crate::identity::rotation;
 use crate::keeper::{Installation, Keeper, LOOK_AGAIN, Whereabouts};
 use crate::notify::Notifier;
 use crate::page::Site;
@@ -302,6 +303,7 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     if !store.load()?.is_empty() {
         Authority::require(&ca)?;
     }
+    let replaces_ca = rotation::is_finished(&ca)?;
     let authority = Authority::open(&ca, &clock)?;
     let own = authority.server(&state_dir.join("server"), &settings.names(bound), &clock)?;
     authority.local_operator(&state_dir.join("operator"), &clock)?;
@@ -314,6 +316,9 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
         .client_auth_optional(true)
         .timeout(HANDSHAKE);
     let keeper = Keeper::open(Box::new(store), authority, Box::new(clock))?;
+    if replaces_ca {
+        keeper.record_new_ca();
+    }
     keeper.revoke_tokens_of_old_ca();
     let keeper = keeper.with_lease_ttl(settings.lease_ttl).with_catalogue(settings.catalogue.clone());
     let machine = settings.on_node.clone().map(Whereabouts::Node).or_else(this_machine);

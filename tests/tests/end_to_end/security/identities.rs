@@ -17,7 +17,7 @@ use liftlock_tests::standin::pki::write_secret;
 
 use super::{channel, identity_in, identity_of, log_in};
 use crate::{
-    LIMIT, Printed, TO, fails, raised, restart_coordinator, run, run_json, see, small_fleet, tree,
+    LIMIT, Printed, TO, events, fails, raised, restart_coordinator, run, run_json, see, small_fleet, tree,
     upgrade_until,
 };
 
@@ -156,12 +156,17 @@ async fn forced_ca_rotation_revokes_unused_tokens_and_tells_users_to_log_in_agai
 
     let forced = fleet.cli(&["ca", "finish", "--force", &state]).await.unwrap().success().unwrap();
     forced.stderr.must_contain(&["will lose their access", "operator otto"]);
+    for subject in ["--operator=too-late", "--nodes=w1,w2"] {
+        fails(&fleet, 3, &["token", "create", subject]).await.must_contain(&["systemctl restart liftlock"]);
+    }
+    assert!(events(&fleet, "ca-replaced").await.is_empty());
     restart_coordinator(&mut fleet).await;
     let refused = fleet.cli_as(&otto, &["nodes"]).await.unwrap();
     refused.stderr.must_contain(&["run `liftlock login` with a new token"]);
     fleet.token(&["--operator", "after"]).await.unwrap();
     restart_coordinator(&mut fleet).await;
     assert_eq!(revoked_tokens(&fleet).await, ["before", "during"]);
+    assert_eq!(events(&fleet, "ca-replaced").await.len(), 1);
 }
 
 /// The names of the nodes and users whose tokens are revoked, in alphabetical order.
