@@ -119,6 +119,7 @@ pub fn rollout(
         taint: String::new(),
         left_behind: Vec::new(),
         progressed_at_ms: 0,
+        halted_at_ms: 0,
         waits_for: String::new(),
         expected_end_ms: 0,
         warnings: Vec::new(),

@@ -97,6 +97,12 @@ impl HistoryKind {
         )
     }
 
+    /// Whether an operator has paused, resumed, edited or signed the rollout. None of these events
+    /// halts a rollout, so their times do not show when a halt began.
+    pub fn only_changes_settings(self) -> bool {
+        matches!(self, Self::Paused | Self::Resumed | Self::Edited | Self::PlanSigned)
+    }
+
     /// Whether the event is about a single step: the step started, ended, was found complete, or
     /// was undone.
     pub fn is_of_step(self) -> bool {

@@ -251,6 +251,11 @@ impl Keeper {
     pub fn order(&self, order: &Order, operator: &str) -> Result<()> {
         let mut state = self.lock();
         let (event, kind, text) = state.event_of(order, self.clock.unix_ms());
+        // A repeated pause is not recorded, so that `status` keeps showing when the pause began.
+        let changes_nothing = |rollout: &Rollout| rollout.after(&event).is_ok_and(|after| after == *rollout);
+        if *order == Order::Pause && state.rollout().is_some_and(changes_nothing) {
+            return Ok(());
+        }
         let node = match order {
             Order::Retry(node) | Order::Rollback(Some(node)) => Some(node.clone()),
             _ => None,

@@ -231,8 +231,13 @@ impl State {
         }
         let held_until_ms = self.held_until_ms(newest, now_ms);
         let of_the_plan = |record: &&HistoryRecord| record.plan.as_ref() == Some(&rollout.plan.id);
-        let progressed_at_ms =
-            if newest { last_progress_ms(self.saved.history.values().filter(of_the_plan)) } else { 0 };
+        let history = || self.saved.history.values().filter(of_the_plan);
+        let progressed_at_ms = if newest { last_progress_ms(history()) } else { 0 };
+        let halted_at_ms = if newest && matches!(rollout.phase(), Phase::Halted { .. }) {
+            last_progress_ms(history().filter(|record| !record.kind.only_changes_settings()))
+        } else {
+            0
+        };
         let left_behind = rollout.left_behind(self.certificates());
         let mut accepted = rollout.accepted_orders();
         accepted.abort |= newest && self.rollback_is_stuck(now_ms);
@@ -246,6 +251,7 @@ impl State {
             taint,
             held_until_ms,
             progressed_at_ms,
+            halted_at_ms,
             left_behind,
             waits_for,
             expected_end_ms,

@@ -76,6 +76,10 @@ pub struct RolloutView {
     /// `None` if this time is unknown.
     #[serde(skip)]
     pub progressed_at: Option<Timestamp>,
+    /// The time at which the rollout halted. `None` if it is not halted, or if the coordinator is
+    /// too old to report this.
+    #[serde(skip)]
+    pub halted_at: Option<Timestamp>,
     /// What the rollout waits for. `None` if the rollout is not waiting, or if the coordinator is
     /// too old to report this.
     #[serde(skip)]
@@ -208,6 +212,7 @@ impl From<v1::Rollout> for RolloutView {
             started_by: message.started_by,
             nodes,
             progressed_at: moment(message.progressed_at_ms),
+            halted_at: moment(message.halted_at_ms),
             waits_for: message.waits_for.parse().ok(),
             expected_end: moment(message.expected_end_ms),
         }
@@ -382,7 +387,11 @@ impl RolloutView {
         let end = self.expected_end?;
         let what = if self.stops > 1 { "expected end of this stop" } else { "expected end" };
         let left = end.duration_since(now);
-        let left = if left.is_positive() { format!(", in {}", minutes(left)) } else { " (late)".to_owned() };
+        let left = match left.as_secs() {
+            _ if !left.is_positive() => " (late)".to_owned(),
+            0..60 => ", in less than a minute".to_owned(),
+            _ => format!(", in {}", minutes(left)),
+        };
         Some(format!("{what} {}{left}", clock(Some(end))))
     }
 

@@ -92,11 +92,12 @@ impl RolloutView {
     }
 
     fn halted(&self) -> Standstill {
+        let since = self.halted_at.or(self.progressed_at);
         let first = |phase| self.nodes.iter().find(|node| node.phase == phase);
         let Some(node) = first(NodePhase::Failed).or_else(|| first(NodePhase::Quarantined)) else {
             return Standstill {
                 stuck: true,
-                since: self.progressed_at,
+                since,
                 node: None,
                 cause: Cause::Halted,
                 why: self.reason.clone().unwrap_or_else(|| "the rollout is halted".to_owned()),
@@ -117,7 +118,7 @@ impl RolloutView {
         } else {
             format!("Fix the cause and run `liftlock retry {name}`.")
         };
-        node.stuck(cause, node.lease_ended_at.or(self.progressed_at), why, help)
+        node.stuck(cause, node.lease_ended_at.or(since), why, help)
     }
 
     /// The node that gets the next lease; `None` while any node holds a lease.

@@ -253,6 +253,33 @@ fn multi_stop_upgrade_halts_if_the_plan_for_the_next_stop_has_changed() {
 }
 
 #[test]
+fn pause_does_not_change_the_time_of_a_halt() {
+    let mut journey = Journey::waiting();
+    journey.unready = Some("w1");
+    journey.all_speak();
+    assert_eq!(journey.coordinator.rollout().halted_at_ms, 0);
+    journey.time_passes(TOO_LONG);
+    let halted = journey.coordinator.rollout();
+    assert_eq!(halted.halted_at_ms, halted.progressed_at_ms);
+
+    journey.time_passes(TOO_LONG);
+    journey.order(&Order::Pause);
+    let paused = journey.coordinator.rollout();
+    assert!(paused.progressed_at_ms > halted.progressed_at_ms);
+    assert_eq!((paused.phase(), paused.halted_at_ms), (v1::RolloutPhase::Halted, halted.halted_at_ms));
+}
+
+#[test]
+fn repeated_pause_does_not_change_the_time_of_the_pause() {
+    let mut journey = Journey::waiting();
+    journey.order(&Order::Pause);
+    let paused_at_ms = journey.coordinator.rollout().progressed_at_ms;
+    journey.time_passes(TOO_LONG);
+    journey.order(&Order::Pause);
+    assert_eq!(journey.coordinator.rollout().progressed_at_ms, paused_at_ms);
+}
+
+#[test]
 fn halted_upgrade_path_can_be_resumed_after_the_problem_is_fixed() {
     let mut journey = Journey::waiting();
     journey.unready = Some("w1");
