@@ -62,6 +62,10 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
     refusals.extend(blocked::refusals(situation, policy));
     refusals.extend(version_rules(cluster, situation));
     refusals.extend(node_hooks::refusals(situation, policy));
+    // The gates advise how to prepare for the target version. That advice cannot help a downgrade.
+    if target < cluster.kubeadm_config_version {
+        return Err(refusals);
+    }
     refusals.extend(gates::GATES.into_iter().flat_map(&mut refused));
     if policy.redeploy {
         let found = situation.to_raise().filter_map(|node| Some((node.name, replacement(node).err()?)));

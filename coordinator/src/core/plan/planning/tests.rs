@@ -83,7 +83,7 @@ fn hash_of_a_plan_depends_on_the_cluster_and_the_policy() {
 fn planner_refuses_invalid_target_versions() {
     let report = report(3, 2);
     assert_eq!(refused(&report, version(21)), ["skipped-minor"]);
-    assert!(refused(&report, KubernetesVersion::new(1, 19, 6)).contains(&"downgrade"));
+    assert_eq!(refused(&report, KubernetesVersion::new(1, 19, 6)), ["downgrade"]);
     assert!(refused(&report, KubernetesVersion::new(1, 20, 9)).contains(&"version-not-offered"));
 }
 
