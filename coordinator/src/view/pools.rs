@@ -6,6 +6,7 @@ use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::workers::{Canary, PlannedPool};
 use serde::Serialize;
 
+use crate::core::plan::pools::OTHERS;
 use crate::view::plan::{PlanView, PlannedNodeView};
 use crate::view::time::span;
 
@@ -53,12 +54,15 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
             let of = of.map(|zone| format!(" (zone {zone})")).unwrap_or_default();
             format!("{}{of}", names.join(", "))
         });
-        let _ = write!(text, "Pool {}: {}; ", pool.name, zones.collect::<Vec<_>>().join(", then "));
+        let meaning = if pool.name == OTHERS { " (workers without a named pool)" } else { "" };
+        let _ = write!(text, "Pool {}{meaning}: {}; ", pool.name, zones.collect::<Vec<_>>().join(", then "));
+        let only_canaries = usize::try_from(pool.canary_nodes).is_ok_and(|canaries| canaries >= nodes.len());
         let _ = match pool.max_unavailable {
+            _ if only_canaries => write!(text, "one at a time, because all of them are canaries"),
             None | Some(1) => write!(text, "one at a time"),
             Some(most) => write!(text, "up to {most} at a time, within one zone"),
         };
-        if pool.canary_nodes > 0 {
+        if pool.canary_nodes > 0 && !only_canaries {
             let (first, soak) = (pool.canary_nodes, span(pool.soak_s.into()));
             let _ = write!(text, "; canary nodes: {first}, upgraded first and observed for {soak}");
         }

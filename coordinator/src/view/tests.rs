@@ -194,6 +194,13 @@ fn plan_summary_describes_pools() {
         on_blocked: pause_after.then_some(OnBlocked::Skip),
     };
     plan.pools = vec![pool("gpu", Some(3), canary, true), pool("others", None, None, false)];
+    let mut larger_pool = plan.clone();
+    larger_pool.nodes[4].place = Some(place("gpu", Some("a")));
+    larger_pool.pools.pop();
+    let summary = PlanView::from(larger_pool).summary(Paint::OFF);
+    let expected = "Pool gpu: w1, w2 (zone a); up to 3 at a time, within one zone; canary nodes: 1, upgraded \
+                    first and observed for 10 min;";
+    assert!(summary.contains(expected), "{summary}");
     let plan = PlanView::from(plan);
     assert_snapshot!(plan.summary(Paint::OFF));
     let json = serde_json::to_value(&plan).unwrap();
@@ -497,6 +504,8 @@ fn status_shows_the_expected_end_time_of_the_rollout() {
     let at = |expected_end_ms| status(v1::Rollout { expected_end_ms, ..running() }, Paint::OFF);
     let in_time = at(NOON + 45 * 60_000);
     assert!(in_time.contains(" by alice, expected end 2026-01-01T12:45:00Z, in 25 min\n"), "{in_time}");
+    let soon = at(NOON + 20 * 60_000 + 2000);
+    assert!(soon.contains("expected end 2026-01-01T12:20:02Z, in less than a minute\n"), "{soon}");
     let late = at(NOON + 60_000);
     assert!(late.contains("expected end 2026-01-01T12:01:00Z (late)\n"), "{late}");
 }

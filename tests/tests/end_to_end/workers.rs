@@ -41,7 +41,7 @@ async fn workers_of_the_same_zone_are_upgraded_in_parallel() {
 
     run_with(&fleet, &["plan", "-f", "-"], &document(POOLS)).await.must_contain(&[
         "Pool gpu: w5 (zone a); one at a time; then a pause until `liftlock resume`",
-        "Pool others: w3, w4 (zone a), then w1, w2 (zone b); up to 2 at a time, within one zone",
+        "Pool others (workers without a named pool): w3, w4 (zone a), then w1, w2 (zone b); up to 2 at a time, within one zone",
     ]);
     apply_document(&fleet, &document(POOLS)).await;
     let paused = until(&fleet, "the pause", |rollout| rollout.phase() == RolloutPhase::Paused).await;
