@@ -376,8 +376,8 @@ async fn keys(args: NodeArgs) -> Result<()> {
 async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args: NodeArgs) -> Result<()> {
     let start = Start::new(args)?;
     let layout = start.config.layout();
-    let said = store.map(|store| layout.at(store.as_str()));
-    let Some(store) = said.or_else(|| Some(start.config.redeploy()?.store(&layout))) else {
+    let from_flag = store.map(|store| layout.at(store.as_str()));
+    let Some(store) = from_flag.or_else(|| Some(start.config.redeploy()?.store(&layout))) else {
         tracing::info!(
             "no saved files to restore: `store` is not set in the [redeploy] section of the \
             configuration"

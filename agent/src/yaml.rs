@@ -24,7 +24,7 @@ pub fn parse<T: DeserializeOwned>(what: &str, content: &[u8]) -> HostResult<T> {
 /// not name the file.
 pub fn read<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| words(&error))
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| error_text(&error))
 }
 
 /// The content as text, without a byte order mark. Refuses UTF-16, which some editors on Windows
@@ -47,13 +47,13 @@ fn text(content: &[u8]) -> Result<&str, String> {
 
 /// Formats a YAML error as one line. The line starts with the error's position in the YAML, if the
 /// position is known.
-pub fn words(error: &Error) -> String {
+pub fn error_text(error: &Error) -> String {
     let error = error.without_snippet();
-    let said = error.to_string();
-    let said = said.split(" at line ").next().unwrap_or_default();
+    let message = error.to_string();
+    let message = message.split(" at line ").next().unwrap_or_default();
     match error.location() {
-        Some(place) => format!("line {}, column {}: {said}", place.line(), place.column()),
-        None => said.to_owned(),
+        Some(place) => format!("line {}, column {}: {message}", place.line(), place.column()),
+        None => message.to_owned(),
     }
 }
 

@@ -40,10 +40,10 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 ///   `None`.
 #[macro_export]
 macro_rules! same_fields {
-    ($($Type:ident { $($field:ident $(: $word:ident)?),+ $(,)? })+) => {$(
+    ($($Type:ident { $($field:ident $(: $mode:ident)?),+ $(,)? })+) => {$(
         impl From<$Type> for $crate::v1::$Type {
             fn from($Type { $($field),+ }: $Type) -> Self {
-                Self { $($field: $crate::convert_field!($field $($word)?)),+ }
+                Self { $($field: $crate::convert_field!($field $($mode)?)),+ }
             }
         }
 
@@ -52,21 +52,21 @@ macro_rules! same_fields {
 
             fn try_from($crate::v1::$Type { $($field),+ }: $crate::v1::$Type) -> Result<Self, Self::Error> {
                 Ok(Self {
-                    $($field: $crate::read_field!($field $($word)?).map_err($crate::convert::MessageError::of)?),+
+                    $($field: $crate::read_field!($field $($mode)?).map_err($crate::convert::MessageError::of)?),+
                 })
             }
         }
     )+};
-    ($($Spec:ident = $Type:ident { $($field:ident $(: $word:ident)?),+ $(; elsewhere $($other:ident),+)? })+) => {$(
+    ($($Spec:ident = $Type:ident { $($field:ident $(: $mode:ident)?),+ $(; elsewhere $($other:ident),+)? })+) => {$(
         impl From<$Spec> for $Type {
             fn from($Spec { $($field),+ }: $Spec) -> Self {
-                Self { $($field: $crate::convert_field!($field $($word)?),)+ $($($other: Default::default()),+)? }
+                Self { $($field: $crate::convert_field!($field $($mode)?),)+ $($($other: Default::default()),+)? }
             }
         }
 
         impl From<$Type> for $Spec {
             fn from($Type { $($field,)+ $($($other: _),+)? }: $Type) -> Self {
-                Self { $($field: $crate::convert_field!($field $($word)?)),+ }
+                Self { $($field: $crate::convert_field!($field $($mode)?)),+ }
             }
         }
     )+};

@@ -242,7 +242,7 @@ pub async fn request_certificate(
 /// Returns whether `status` is a final refusal, which means that the coordinator would refuse the
 /// same request again.
 fn is_refusal(status: &Status) -> bool {
-    let final_word = matches!(
+    let is_final_code = matches!(
         status.code(),
         Code::InvalidArgument
             | Code::NotFound
@@ -254,7 +254,7 @@ fn is_refusal(status: &Status) -> bool {
     );
     // If `status.source()` is set, the error arose locally and did not come from the coordinator.
     // Such an error is not a refusal.
-    final_word && status.source().is_none()
+    is_final_code && status.source().is_none()
 }
 
 #[cfg(test)]

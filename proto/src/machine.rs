@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 /// A constant text that is hashed together with the machine-id. It makes Liftlock's hash differ
 /// from other programs' hashes of the same machine-id.
-const WORD: &[u8] = b"liftlock.dev/machine\n";
+const HASH_PREFIX: &[u8] = b"liftlock.dev/machine\n";
 
 /// The file with the machine-id. The id changes only when the system is installed again.
 pub const MACHINE_ID: &str = "/etc/machine-id";
@@ -18,7 +18,7 @@ pub fn mark(machine_id: &str) -> Option<String> {
     let id = machine_id.trim();
     let is_id = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_id.then(|| {
-        let digest = Sha256::new().chain_update(WORD).chain_update(id.to_ascii_lowercase()).finalize();
+        let digest = Sha256::new().chain_update(HASH_PREFIX).chain_update(id.to_ascii_lowercase()).finalize();
         format!("{digest:x}")
     })
 }

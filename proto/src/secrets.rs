@@ -51,8 +51,8 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     match value {
         Value::String(_) if is_secret(name) || VALUES.contains(&name) => MASK.into(),
         Value::String(text) => masked(&text).into(),
-        Value::Array(words) if is_own_command(name, &words) => {
-            words.into_iter().take(1).chain([MASK.into()]).collect()
+        Value::Array(argv) if is_own_command(name, &argv) => {
+            argv.into_iter().take(1).chain([MASK.into()]).collect()
         }
         Value::Array(items) => items.into_iter().map(|item| cleaned(name, item)).collect(),
         Value::Object(fields) => {
@@ -66,15 +66,15 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     }
 }
 
-/// Returns whether `words` is a command that an operator has configured, with at least one
-/// argument. `words` is the value of the JSON field `name`.
+/// Returns whether `argv` is a command that an operator has configured, with at least one
+/// argument. `argv` is the value of the JSON field `name`.
 ///
 /// The field `command` always holds an operator's command. The field `commands` can also hold
 /// Liftlock's own commands. These start with a bare program name. An operator's command starts with
 /// an absolute path.
-fn is_own_command(name: &str, words: &[Value]) -> bool {
-    let Some(program) = words.first().and_then(Value::as_str) else { return false };
-    words.len() > 1 && (name == "command" || (name == "commands" && is_operators_own(program)))
+fn is_own_command(name: &str, argv: &[Value]) -> bool {
+    let Some(program) = argv.first().and_then(Value::as_str) else { return false };
+    argv.len() > 1 && (name == "command" || (name == "commands" && is_operators_own(program)))
 }
 
 /// Masks the secrets in one message, which can have several lines.

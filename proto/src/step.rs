@@ -299,12 +299,12 @@ pub(crate) const UNKNOWN_STEP: &str =
 /// Converts steps to and from messages. Each step has a message with the same name and fields. List
 /// the fields in the same syntax as for [`same_fields`](crate::same_fields).
 macro_rules! same_steps {
-    ($($Step:ident { $($field:ident $(: $word:ident)?),* })+) => {
+    ($($Step:ident { $($field:ident $(: $mode:ident)?),* })+) => {
         impl From<Step> for v1::Step {
             fn from(step: Step) -> Self {
                 let kind = match step {
                     $(Step::$Step { $($field),* } => {
-                        Kind::$Step(v1::$Step { $($field: convert_field!($field $($word)?)),* })
+                        Kind::$Step(v1::$Step { $($field: convert_field!($field $($mode)?)),* })
                     })+
                 };
                 Self { kind: Some(kind) }
@@ -317,7 +317,7 @@ macro_rules! same_steps {
             fn try_from(message: v1::Step) -> Result<Self, MessageError> {
                 Ok(match message.kind.ok_or_else(|| MessageError::of(UNKNOWN_STEP))? {
                     $(Kind::$Step(v1::$Step { $($field),* }) => Self::$Step {
-                        $($field: read_field!($field $($word)?).map_err(MessageError::of)?),*
+                        $($field: read_field!($field $($mode)?).map_err(MessageError::of)?),*
                     },)+
                 })
             }

@@ -22,7 +22,7 @@ pub async fn facts(host: &Host, addons: &Addons) -> Option<AddonFacts> {
 async fn sets(host: &Host, addons: &Addons) -> HostResult<Vec<AddonSet>> {
     let mut sets = Vec::new();
     for name in names(host, addons).await?.into_iter().rev().take(MOST) {
-        let told = match Set::read(host, addons, &name).await? {
+        let addon_set = match Set::read(host, addons, &name).await? {
             Ok(set) => AddonSet {
                 name,
                 digest: set.digest,
@@ -31,7 +31,7 @@ async fn sets(host: &Host, addons: &Addons) -> HostResult<Vec<AddonSet>> {
             },
             Err(refusal) => AddonSet { name, refusal, ..AddonSet::default() },
         };
-        sets.push(told);
+        sets.push(addon_set);
     }
     Ok(sets)
 }

@@ -22,7 +22,7 @@ pub struct Manifest {
 /// The objects in a file. The error says what is wrong and what to do.
 pub fn parse(file: &str, text: &str) -> Result<Vec<Manifest>, String> {
     let documents: Vec<Value> = serde_saphyr::from_multiple(text)
-        .map_err(|error| format!("{file} is not valid YAML: {}", yaml::words(&error)))?;
+        .map_err(|error| format!("{file} is not valid YAML: {}", yaml::error_text(&error)))?;
     let mut manifests = Vec::new();
     for (number, document) in (1..).zip(documents) {
         let place = format!("{file}, document {number}");
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn error_for_an_invalid_manifest_names_the_file() {
-        for (text, word) in [
+        for (text, expected) in [
             ("apiVersion: v1\nkind: ConfigMap\n", "metadata.name must be set"),
             ("kind: ConfigMap\nmetadata: {name: a}\n", "apiVersion must be set"),
             ("apiVersion: v1\nmetadata: {name: a}\n", "kind must be set"),
@@ -146,7 +146,7 @@ mod tests {
             ),
         ] {
             let why = parse("x.yaml", text).unwrap_err();
-            assert!(why.contains(word) && why.starts_with("x.yaml"), "{text:?}: {why}");
+            assert!(why.contains(expected) && why.starts_with("x.yaml"), "{text:?}: {why}");
         }
     }
 }

@@ -90,13 +90,13 @@ mod tests {
         assert_eq!(read(""), Ok(Addons::default()));
         let moved = Addons { directory: "/srv/addons".into(), take_over: true };
         assert_eq!(read("directory = '/srv/addons/'\ntake-over = true"), Ok(moved));
-        for (text, word) in [
+        for (text, expected) in [
             ("directory = 'addons'", "absolute"),
             ("directory = '/a/../b'", "`..`"),
             ("shell = true", "shell"),
         ] {
             let why = read(text).unwrap_err();
-            assert!(why.contains(word), "{text}: {why}");
+            assert!(why.contains(expected), "{text}: {why}");
         }
     }
 }

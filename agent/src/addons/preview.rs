@@ -75,7 +75,7 @@ async fn of_one(
     version: KubernetesVersion,
 ) -> HostResult<(AddonChange, Option<String>)> {
     let Manifest { file, name, object } = manifest;
-    let told = |kind: AddonChangeKind, message: String| AddonChange {
+    let new_change = |kind: AddonChangeKind, message: String| AddonChange {
         kind: kind.into(),
         object: name.to_string(),
         file: file.clone(),
@@ -96,12 +96,12 @@ async fn of_one(
             );
             (AddonChangeKind::Unknown, why)
         };
-        return Ok((told(kind, why), None));
+        return Ok((new_change(kind, why), None));
     };
     let live = host.objects.object(&resource, name).await?;
     let change = match host.objects.try_apply(&resource, name, object, set.take_over).await? {
         Applied::Is(wanted) => match &live {
-            None => told(AddonChangeKind::Created, String::new()),
+            None => new_change(AddonChangeKind::Created, String::new()),
             Some(live) => {
                 let fields = fields(&asked_for(live.clone()), &asked_for(wanted));
                 let kind =
@@ -110,17 +110,19 @@ async fn of_one(
                 AddonChange {
                     fields: fields.into_iter().take(FIELDS).map(|field| cut(field, LONGEST_FIELD)).collect(),
                     more_fields: u32::try_from(more).unwrap_or(u32::MAX),
-                    ..told(kind, String::new())
+                    ..new_change(kind, String::new())
                 }
             }
         },
         Applied::Refused { code: 404, .. }
             if resource.namespace_of(name).is_some_and(|namespace| set.makes_namespace(namespace)) =>
         {
-            told(AddonChangeKind::Created, "Liftlock first creates the object's namespace".to_owned())
+            new_change(AddonChangeKind::Created, "Liftlock first creates the object's namespace".to_owned())
         }
-        Applied::Refused { code: 400, why } if why.contains("dry run") => told(AddonChangeKind::Unknown, why),
-        Applied::Refused { why, .. } => told(AddonChangeKind::Refused, why),
+        Applied::Refused { code: 400, why } if why.contains("dry run") => {
+            new_change(AddonChangeKind::Unknown, why)
+        }
+        Applied::Refused { why, .. } => new_change(AddonChangeKind::Refused, why),
     };
     Ok((change, live.map(|live| uid(&live).to_owned())))
 }

@@ -110,11 +110,11 @@ impl SnapshotProof {
             ));
         }
         let found = hex(&body.finalize());
-        let said = hex(&tail);
-        if found == said {
+        let expected = hex(&tail);
+        if found == expected {
             Ok(FileDigest { size, sha256: found })
         } else {
-            Err(format!("the SHA-256 of its content is {found}, but the checksum from etcd is {said}"))
+            Err(format!("the SHA-256 of its content is {found}, but the checksum from etcd is {expected}"))
         }
     }
 }

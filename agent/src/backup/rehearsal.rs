@@ -130,11 +130,11 @@ impl Tool {
     /// another API.
     async fn find(host: &Host, etcd: Option<&str>) -> Option<Self> {
         for (program, from, to) in [("etcdutl", 5, u32::MAX), ("etcdctl", 4, 5)] {
-            let Ok(said) = host.commands.read(&argv::etcd_tool_version(program), VERSION).await else {
+            let Ok(output) = host.commands.read(&argv::etcd_tool_version(program), VERSION).await else {
                 continue;
             };
             let version =
-                said.lines().find_map(|line| line.strip_prefix(program)?.strip_prefix(" version: "));
+                output.lines().find_map(|line| line.strip_prefix(program)?.strip_prefix(" version: "));
             let Some(version) = version.map(str::trim) else {
                 continue;
             };

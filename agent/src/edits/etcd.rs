@@ -97,16 +97,16 @@ fn made(found: &Value, configured: &[(String, String)], variables: &[&str]) -> V
     if let Some(env) = etcd.get_mut("env").and_then(Value::as_array_mut) {
         env.retain(|variable| variables.iter().any(|name| variable["name"] == *name));
     }
-    let words = etcd["command"].as_array().cloned().unwrap_or_default();
-    let kept = words.iter().filter_map(Value::as_str).filter_map(|word| {
-        let (name, value) = word.split_once('=').unwrap_or((word, ""));
+    let args = etcd["command"].as_array().cloned().unwrap_or_default();
+    let kept = args.iter().filter_map(Value::as_str).filter_map(|arg| {
+        let (name, value) = arg.split_once('=').unwrap_or((arg, ""));
         if configured.iter().any(|(flag, _)| flag == name) {
             return None;
         }
         let (_, always) = FLAGS.iter().find(|(flag, _)| *flag == name)?;
         Some(match always {
             Some(always) if value != METRICS_V6 => format!("{name}={always}"),
-            _ => word.to_owned(),
+            _ => arg.to_owned(),
         })
     });
     let given = configured.iter().map(|(flag, value)| format!("{flag}={value}"));

@@ -64,10 +64,10 @@ mod tests {
         own["resources"] = json!({"requests": {"memory": "64Mi"}});
         own["env"].as_array_mut().unwrap().push(json!({"name": "HTTPS_PROXY", "value": "http://proxy:3128"}));
         let Compared { edits, .. } = compare(&found);
-        let told: Vec<(&str, &str)> =
+        let reported: Vec<(&str, &str)> =
             edits.iter().map(|edit| (edit.setting.as_str(), edit.value.as_str())).collect();
         let requests = ("resources.requests", "{\"memory\":\"64Mi\"}");
-        assert_eq!(told, [("env[HTTPS_PROXY]", "http://proxy:3128"), requests]);
+        assert_eq!(reported, [("env[HTTPS_PROXY]", "http://proxy:3128"), requests]);
         assert!(edits.iter().all(|edit| edit.fate() == EditFate::Lost));
     }
 }

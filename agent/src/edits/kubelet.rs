@@ -118,10 +118,10 @@ mod tests {
         node["syncFrequency"] = json!("30s");
         node["clusterDomain"] = json!("old.local");
         let Compared { edits, patches } = compare(&cluster, &node);
-        let told: Vec<_> =
+        let reported: Vec<_> =
             edits.iter().map(|edit| (edit.setting.as_str(), edit.fate(), edit.instead.as_str())).collect();
         assert_eq!(
-            told,
+            reported,
             [
                 ("clusterDomain", EditFate::Replaced, "cluster.local"),
                 ("evictionHard.memory.available", EditFate::Kept, ""),

@@ -290,7 +290,7 @@ fn parse_pod(component: &str, path: &str, manifest: &[u8]) -> HostResult<Value> 
 }
 
 /// Describes an edit in human-readable form, such as `maxPods=250 is kept`.
-pub fn words(edit: &Edit) -> String {
+pub fn describe(edit: &Edit) -> String {
     let Edit { setting, value, instead, .. } = edit;
     let now =
         if value.is_empty() { format!("the removal of {setting}") } else { format!("{setting}={value}") };
@@ -308,11 +308,16 @@ pub fn words(edit: &Edit) -> String {
 }
 
 fn edit(setting: &str, value: &Value, fate: EditFate, instead: &Value) -> Edit {
-    Edit { setting: setting.to_owned(), value: told(value), fate: fate.into(), instead: told(instead) }
+    Edit {
+        setting: setting.to_owned(),
+        value: display_value(value),
+        fate: fate.into(),
+        instead: display_value(instead),
+    }
 }
 
 /// Formats a value for display. Returns an empty string for null.
-fn told(value: &Value) -> String {
+fn display_value(value: &Value) -> String {
     let text = match value {
         Value::Null => String::new(),
         Value::String(text) => without_passwords(text),
@@ -328,17 +333,17 @@ fn told(value: &Value) -> String {
 /// them. The result looks like `http://…@proxy:3128`.
 fn without_passwords(text: &str) -> String {
     let mut parts = text.split("://");
-    let mut told = parts.next().unwrap_or_default().to_owned();
+    let mut masked = parts.next().unwrap_or_default().to_owned();
     for rest in parts {
         let end = rest.find(['/', ',', '"', ' ']).unwrap_or(rest.len());
         let at = rest.get(..end).and_then(|authority| authority.rfind('@'));
-        told.push_str("://");
+        masked.push_str("://");
         if at.is_some() {
-            told.push('…');
+            masked.push('…');
         }
-        told.push_str(rest.get(at.unwrap_or(0)..).unwrap_or_default());
+        masked.push_str(rest.get(at.unwrap_or(0)..).unwrap_or_default());
     }
-    told
+    masked
 }
 
 #[cfg(test)]
@@ -378,10 +383,10 @@ mod tests {
     #[test]
     fn proxy_passwords_are_not_shown() {
         let secret = json!("http://alice:s3cret@proxy:3128/x@y,https://proxy:1,http://bob:p@ss@b");
-        assert_eq!(told(&secret), "http://…@proxy:3128/x@y,https://proxy:1,http://…@b");
-        assert_eq!(told(&json!({"a": "ssh://git:x@host"})), "{\"a\":\"ssh://…@host\"}");
+        assert_eq!(display_value(&secret), "http://…@proxy:3128/x@y,https://proxy:1,http://…@b");
+        assert_eq!(display_value(&json!({"a": "ssh://git:x@host"})), "{\"a\":\"ssh://…@host\"}");
         for plain in ["--v=2", "Node,RBAC", "http://127.0.0.1:2381", "äöü://"] {
-            assert_eq!(told(&json!(plain)), plain);
+            assert_eq!(display_value(&json!(plain)), plain);
         }
     }
 
@@ -397,7 +402,7 @@ mod tests {
 
     #[test]
     fn long_value_is_cut_without_splitting_a_character() {
-        let told = told(&json!("ä".repeat(LENGTH + 1)));
-        assert_eq!((told.chars().count(), told.ends_with("ä…")), (LENGTH + 1, true));
+        let shown = display_value(&json!("ä".repeat(LENGTH + 1)));
+        assert_eq!((shown.chars().count(), shown.ends_with("ä…")), (LENGTH + 1, true));
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use liftlock_proto::v1::{Edit, EditFate};
 use serde_json::{Map, Value, json};
 
-use super::{Compared, Patch, PatchType, edit, told};
+use super::{Compared, Patch, PatchType, display_value, edit};
 use crate::kubeadm_config::spelled;
 
 /// The lists in a pod that a strategic merge patch merges item by item. Each entry has the list's
@@ -87,10 +87,10 @@ fn own_container(component: &str, manifest: &mut Value) -> Own {
     let containers = manifest.pointer_mut("/spec/containers").and_then(Value::as_array_mut);
     let own = containers.into_iter().flatten().find(|container| container["name"] == component);
     let Some(own) = own.and_then(Value::as_object_mut) else { return Own::default() };
-    let words = own.remove("command");
-    let words = words.as_ref().and_then(Value::as_array).into_iter().flatten();
+    let args = own.remove("command");
+    let args = args.as_ref().and_then(Value::as_array).into_iter().flatten();
     Own {
-        command: words.filter_map(Value::as_str).map(str::to_owned).collect(),
+        command: args.filter_map(Value::as_str).map(str::to_owned).collect(),
         image: own.remove("image").unwrap_or_default(),
     }
 }
@@ -98,8 +98,8 @@ fn own_container(component: &str, manifest: &mut Value) -> Own {
 /// Maps each flag in a command to its values. If a flag is repeated, its values keep their order.
 fn flags(command: &[String]) -> BTreeMap<String, Vec<String>> {
     let mut flags = BTreeMap::<_, Vec<_>>::new();
-    for word in command.iter().filter(|word| word.starts_with("--")) {
-        let (name, value) = word.split_once('=').unwrap_or((word, "true"));
+    for arg in command.iter().filter(|arg| arg.starts_with("--")) {
+        let (name, value) = arg.split_once('=').unwrap_or((arg, "true"));
         flags.entry(spelled(name)).or_default().push(value.to_owned());
     }
     flags
@@ -177,7 +177,7 @@ pub(super) fn difference(
             let made = made.as_array().unwrap_or(&empty);
             let mut patch = Vec::new();
             for item in found {
-                let inner = format!("{field}[{}]", told(&item[key]));
+                let inner = format!("{field}[{}]", display_value(&item[key]));
                 match made.iter().find(|other| other[key] == item[key]) {
                     None => {
                         changes.push((inner, item.get("value").unwrap_or(item).clone()));
@@ -192,7 +192,7 @@ pub(super) fn difference(
                 }
             }
             for gone in made.iter().filter(|item| !found.iter().any(|other| other[key] == item[key])) {
-                changes.push((format!("{field}[{}]", told(&gone[key])), Value::Null));
+                changes.push((format!("{field}[{}]", display_value(&gone[key])), Value::Null));
                 patch.push(json!({"$patch": "delete", key: gone[key]}));
             }
             // If the patch is empty, the two lists differ only in their order, which does not count
@@ -228,11 +228,11 @@ mod tests {
 
     fn compared(found: &Value, configured: &[(String, String)]) -> (Vec<String>, Vec<Value>) {
         let Compared { edits, patches } = compare("kube-controller-manager", &real(), found, configured);
-        let told = edits.iter().map(|edit| {
+        let descriptions = edits.iter().map(|edit| {
             let Edit { setting, value, instead, .. } = edit;
             format!("{} {setting}={value} not {instead}", edit.fate().as_str_name())
         });
-        (told.collect(), patches.into_iter().map(|patch| patch.content).collect())
+        (descriptions.collect(), patches.into_iter().map(|patch| patch.content).collect())
     }
 
     fn command(manifest: &mut Value) -> &mut Vec<Value> {
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn generated_patch_keeps_manually_added_and_changed_flags() {
         let mut found = real();
-        command(&mut found).retain(|word| word != "--bind-address=127.0.0.1");
+        command(&mut found).retain(|arg| arg != "--bind-address=127.0.0.1");
         command(&mut found).extend([json!("--bind-address=0.0.0.0"), json!("--profiling=false")]);
         let (edits, patches) = compared(&found, &[]);
         assert_eq!(
@@ -283,9 +283,9 @@ mod tests {
         let mut found = real();
         let controllers = "--controllers=*,bootstrapsigner,tokencleaner";
         command(&mut found)
-            .retain(|word| word != controllers && word != "--use-service-account-credentials=true");
+            .retain(|arg| arg != controllers && arg != "--use-service-account-credentials=true");
         command(&mut found).push(json!("--controllers=*"));
-        let cidrs = command(&mut found).iter_mut().find(|word| **word == "--allocate-node-cidrs=false");
+        let cidrs = command(&mut found).iter_mut().find(|arg| **arg == "--allocate-node-cidrs=false");
         *cidrs.unwrap() = json!("--allocate-node-cidrs=true");
         let configured = [("--allocate-node-cidrs".to_owned(), "false".to_owned())];
         let (edits, patches) = compared(&found, &configured);

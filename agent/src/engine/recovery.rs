@@ -116,7 +116,7 @@ impl Journals {
         let entries = self.entries()?;
         let token = lease.token;
         let same = entries.iter().find(|entry| entry.plan == lease.plan && entry.token == token);
-        let begun = match same {
+        let action = match same {
             Some(entry) => self.resume(entry, &lease)?,
             None => LeaseAction::Run(Box::new(self.create(lease, &entries)?)),
         };
@@ -125,7 +125,7 @@ impl Journals {
         for passed in entries.iter().filter(|entry| entry.open && entry.token < token) {
             self.put_away(passed)?;
         }
-        Ok(begun)
+        Ok(action)
     }
 
     /// Reads the header and all events of an open journal. The events are returned oldest first,

@@ -202,7 +202,7 @@ impl Etcd for RealEtcd {
                 } else {
                     Err("the member has not started yet (it has no client URL)".to_owned())
                 };
-                in_our_words(member, local, status)
+                to_etcd_member(member, local, status)
             }
         });
         Ok(join_all(asked).await)
@@ -247,7 +247,7 @@ impl Etcd for RealEtcd {
             let chunk = tokio::time::timeout(CHUNK, chunks.message())
                 .await
                 .map_err(|_| etcd.error(format!("etcd sent no data for {CHUNK:?}")))?
-                .map_err(|status| etcd.error(in_words(&status)))?;
+                .map_err(|status| etcd.error(error_text(&status)))?;
             match chunk {
                 Some(chunk) => sink.chunk(&chunk.blob).await?,
                 None => return Ok(()),
@@ -272,12 +272,12 @@ async fn answer<T>(
 ) -> Result<T, String> {
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(in_words(&status)),
+        Ok(Err(status)) => Err(error_text(&status)),
         Err(_) => Err(format!("no answer within {limit:?}")),
     }
 }
 
-fn in_words(status: &tonic::Status) -> String {
+fn error_text(status: &tonic::Status) -> String {
     format!("{} ({:?})", status.message(), status.code())
 }
 
@@ -285,7 +285,7 @@ fn name_of(member: &Member) -> String {
     if member.name.is_empty() { format!("member {:x}", member.id) } else { member.name.clone() }
 }
 
-fn in_our_words(member: Member, local: u64, status: Result<StatusResponse, String>) -> EtcdMember {
+fn to_etcd_member(member: Member, local: u64, status: Result<StatusResponse, String>) -> EtcdMember {
     EtcdMember {
         id: member.id,
         name: member.name,

@@ -4,7 +4,7 @@
 use liftlock_proto::v1::AdmissionFacts;
 use serde_json::{Value, json};
 
-use super::{told, webhooks};
+use super::{or_unread, webhooks};
 use crate::host::objects::{Applied, ObjectName, Resource};
 use crate::host::{Host, HostResult, NodeState};
 use crate::kubeadm_config::ClusterConfiguration;
@@ -19,7 +19,7 @@ pub(crate) async fn admission(host: &Host, nodes: &[NodeState]) -> AdmissionFact
             lone_webhooks: webhooks::lone(host).await?,
         })
     };
-    told(found.await, |facts| &mut facts.unread)
+    or_unread(found.await, |facts| &mut facts.unread)
 }
 
 /// Returns true if kubeadm would create its health check Job, but no node could run this Job. The

@@ -3,13 +3,13 @@
 
 use liftlock_proto::v1::{ApiServerFacts, RequestedApi};
 
-use super::told;
+use super::or_unread;
 use crate::host::{Host, HostError, HostResult};
 
 /// Reads whether this node's API server is ready, and which deprecated APIs clients request from
 /// it.
 pub(crate) async fn api_server(host: &Host) -> ApiServerFacts {
-    told(ask(host).await, |facts| &mut facts.unread)
+    or_unread(ask(host).await, |facts| &mut facts.unread)
 }
 
 async fn ask(host: &Host) -> HostResult<ApiServerFacts> {

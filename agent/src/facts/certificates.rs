@@ -6,7 +6,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::v1::{CertificateFacts, ExpiringCertificate};
 use x509_parser::time::ASN1Time;
 
-use super::told;
+use super::or_unread;
 use crate::certificates::{authorities, end, leaves};
 use crate::host::{Host, HostResult};
 
@@ -21,7 +21,7 @@ const KUBELET_CLIENT: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 
 /// Finds the certificates that expire within 30 days and must be renewed by hand.
 pub(crate) async fn certificates(host: &Host) -> CertificateFacts {
-    told(find(host).await, |facts| &mut facts.unread)
+    or_unread(find(host).await, |facts| &mut facts.unread)
 }
 
 async fn find(host: &Host) -> HostResult<CertificateFacts> {

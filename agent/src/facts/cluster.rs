@@ -5,7 +5,7 @@ use liftlock_proto::v1::{
     self, ArgumentFacts, EtcdFacts, EtcdMemberFacts, EtcdPinFacts, ExtraArgument, WorkloadFacts,
 };
 
-use super::told;
+use super::or_unread;
 use crate::edits::FIRST_WITH_PATCHES;
 use crate::host::{EtcdMember, Host, HostResult, Replicas};
 use crate::kube::static_pod::StaticPod;
@@ -26,7 +26,7 @@ pub(crate) async fn etcd(host: &Host, members: &[EtcdMember]) -> EtcdFacts {
             quota_bytes: quota(host).await?,
         })
     };
-    told(found.await, |facts| &mut facts.unread)
+    or_unread(found.await, |facts| &mut facts.unread)
 }
 
 fn member(member: &EtcdMember) -> EtcdMemberFacts {
@@ -73,7 +73,7 @@ pub(crate) async fn workloads(host: &Host) -> WorkloadFacts {
         });
         WorkloadFacts { unread: String::new(), unready: unready.collect() }
     });
-    told(found, |facts| &mut facts.unread)
+    or_unread(found, |facts| &mut facts.unread)
 }
 
 /// The flags that kubeadm-config sets for the components of the control plane.
@@ -82,7 +82,7 @@ pub(crate) async fn arguments(host: &Host) -> ArgumentFacts {
         unread: String::new(),
         arguments: extra_arguments(&configuration),
     });
-    told(found, |facts| &mut facts.unread)
+    or_unread(found, |facts| &mut facts.unread)
 }
 
 /// The etcd release that is pinned in the `ConfigMap` `kubeadm-config`.
@@ -92,7 +92,7 @@ pub(crate) async fn etcd_pin(host: &Host) -> EtcdPinFacts {
         image_tag: pin.image_tag,
         replaced_by: pin.replaced_by.unwrap_or_default(),
     });
-    told(found, |facts| &mut facts.unread)
+    or_unread(found, |facts| &mut facts.unread)
 }
 
 fn extra_arguments(configuration: &ClusterConfiguration) -> Vec<ExtraArgument> {

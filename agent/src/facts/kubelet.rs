@@ -8,7 +8,7 @@ use liftlock_proto::v1::{FileSetting, KubeconfigFacts, KubeletFacts};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::told;
+use super::or_unread;
 use crate::edits::{KUBELET_CONFIGURATION, kubelet_to_come};
 use crate::host::{Host, HostError, HostResult};
 use crate::kubeadm_config::spelled;
@@ -29,13 +29,13 @@ const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
 pub(crate) async fn kubelet(host: &Host) -> KubeletFacts {
-    told(read(host).await, |facts| &mut facts.unread)
+    or_unread(read(host).await, |facts| &mut facts.unread)
 }
 
 /// The API server that the kubelet uses.
 pub(crate) async fn kubelet_kubeconfig(host: &Host) -> KubeconfigFacts {
     let found = server(host).await.map(|server| KubeconfigFacts { server, ..KubeconfigFacts::default() });
-    told(found, |facts| &mut facts.unread)
+    or_unread(found, |facts| &mut facts.unread)
 }
 
 /// A flag with its value, and the file that sets it.

@@ -21,13 +21,13 @@ const FRAME: usize = 8;
 /// wrong results if some labels were missing.
 pub(crate) fn of_nodes(nodes: &[NodeState]) -> Vec<Option<Vec<Label>>> {
     let mut left = OF_ALL;
-    let told = nodes.iter().map(|node| {
+    let per_node = nodes.iter().map(|node| {
         let bytes: usize = node.labels.iter().map(|(key, value)| key.len() + value.len() + FRAME).sum();
         left = left.checked_sub(bytes).filter(|_| bytes <= OF_A_NODE)?;
         let label = |(key, value): (&String, &String)| Label { key: key.clone(), value: value.clone() };
         Some(node.labels.iter().map(label).collect())
     });
-    told.collect()
+    per_node.collect()
 }
 
 #[cfg(test)]
@@ -42,13 +42,13 @@ mod tests {
     #[test]
     fn agent_reports_either_all_labels_of_a_node_or_none() {
         let few: Vec<NodeState> = (0..3).map(|_| node(40)).collect();
-        assert!(of_nodes(&few).iter().all(|told| told.as_ref().is_some_and(|told| told.len() == 40)));
+        assert!(of_nodes(&few).iter().all(|labels| labels.as_ref().is_some_and(|labels| labels.len() == 40)));
         assert_eq!(of_nodes(&[node(40), node(1000)])[1], None);
         let many: Vec<NodeState> = (0..500).map(|_| node(20)).collect();
-        let told = of_nodes(&many);
-        assert!(told[0].is_some() && told[499].is_none());
+        let per_node = of_nodes(&many);
+        assert!(per_node[0].is_some() && per_node[499].is_none());
         let bytes: usize =
-            told.iter().flatten().flatten().map(|label| label.key.len() + label.value.len()).sum();
+            per_node.iter().flatten().flatten().map(|label| label.key.len() + label.value.len()).sum();
         assert!(bytes <= OF_ALL, "{bytes}");
     }
 }

@@ -2,7 +2,7 @@
 
 use liftlock_proto::v1::{CgroupFacts, RoomFacts, SwapFacts};
 
-use super::told;
+use super::or_unread;
 use crate::host::{Host, HostError, HostResult};
 
 /// A file that exists only if the machine uses cgroup v2 without v1. If both are mounted,
@@ -22,13 +22,13 @@ const CPUS: &str = "/sys/devices/system/cpu/online";
 /// Whether the machine uses cgroup v2.
 pub(crate) async fn cgroup(host: &Host) -> CgroupFacts {
     let v2 = host.files.exists(&host.layout.at(CGROUP_V2)).await;
-    told(v2.map(|v2| CgroupFacts { v2, ..CgroupFacts::default() }), |facts| &mut facts.unread)
+    or_unread(v2.map(|v2| CgroupFacts { v2, ..CgroupFacts::default() }), |facts| &mut facts.unread)
 }
 
 /// The swap areas of the machine.
 pub(crate) async fn swap(host: &Host) -> SwapFacts {
     let areas = swap_areas(host).await;
-    told(areas.map(|areas| SwapFacts { areas, ..SwapFacts::default() }), |facts| &mut facts.unread)
+    or_unread(areas.map(|areas| SwapFacts { areas, ..SwapFacts::default() }), |facts| &mut facts.unread)
 }
 
 async fn swap_areas(host: &Host) -> HostResult<Vec<String>> {
@@ -54,7 +54,7 @@ pub(crate) async fn room(host: &Host) -> RoomFacts {
             architecture: architecture(std::env::consts::ARCH).to_owned(),
         })
     };
-    told(found.await, |facts| &mut facts.unread)
+    or_unread(found.await, |facts| &mut facts.unread)
 }
 
 /// Reads a number from a file that the kernel provides. `read` parses the file's content.

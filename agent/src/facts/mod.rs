@@ -44,7 +44,7 @@ impl Errors {
 
     /// If `result` is `Ok`, returns its value and an empty string. Otherwise records the error, and
     /// returns the default value and the error message.
-    fn told<T: Default, E: Display>(&mut self, result: Result<T, E>) -> (T, String) {
+    fn note_with_message<T: Default, E: Display>(&mut self, result: Result<T, E>) -> (T, String) {
         let unread = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         (self.note(result), unread)
     }
@@ -97,12 +97,12 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
     };
     let hooks = errors.note(resources.hooks.facts(host).await);
     let addons = if control_plane { addons::facts::facts(host, &resources.addons).await } else { None };
-    let (obstacles, obstacles_unread) = errors.told(obstacles::find(host).await);
+    let (obstacles, obstacles_unread) = errors.note_with_message(obstacles::find(host).await);
     let (manifests, drift_unread) = match (&cluster, kubeadm_version.parse(), control_plane_version.parse()) {
         (None, ..) => Default::default(),
         (Some(_), Ok(kubeadm), Ok(running)) => match diff::unseen(kubeadm, running) {
             Some(why) => (Vec::new(), why),
-            None => errors.told(diff::find(host, running).await),
+            None => errors.note_with_message(diff::find(host, running).await),
         },
         (Some(_), ..) => (Vec::new(), "the version of kubeadm or of the API server is unknown".to_owned()),
     };
@@ -204,7 +204,7 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
     let labels = labels::of_nodes(&nodes);
     let certificates =
         errors.note(control_plane_folders::certificates(host.files.as_ref(), &host.layout).await);
-    let (dns, dns_unread) = errors.told(dns);
+    let (dns, dns_unread) = errors.note_with_message(dns);
     Some(ClusterFacts {
         kubeadm_config_version: errors.note(version.map(|version| version.to_string())),
         etcd_members: count(voters.count()),
@@ -265,7 +265,7 @@ fn agent_memory() -> u64 {
 
 /// Returns the facts. If they could not be read, returns empty facts with the reason in their field
 /// `unread`.
-fn told<T: Default>(read: HostResult<T>, unread: fn(&mut T) -> &mut String) -> T {
+fn or_unread<T: Default>(read: HostResult<T>, unread: fn(&mut T) -> &mut String) -> T {
     read.unwrap_or_else(|error| {
         let mut facts = T::default();
         *unread(&mut facts) = error.to_string();

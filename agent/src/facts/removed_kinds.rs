@@ -3,7 +3,7 @@
 
 use liftlock_proto::v1::{StoredFacts, StoredKind};
 
-use super::told;
+use super::or_unread;
 use crate::host::{Host, HostResult};
 
 /// The object kinds that newer Kubernetes versions no longer support. Each entry has a kind and the
@@ -39,7 +39,7 @@ pub const VANISHING: [(&str, &[&str]); 11] = [
 /// [`VANISHING`] lists these kinds.
 pub(crate) async fn stored(host: &Host) -> StoredFacts {
     let kinds = count(host).await;
-    told(kinds.map(|kinds| StoredFacts { unread: String::new(), kinds }), |facts| &mut facts.unread)
+    or_unread(kinds.map(|kinds| StoredFacts { unread: String::new(), kinds }), |facts| &mut facts.unread)
 }
 
 async fn count(host: &Host) -> HostResult<Vec<StoredKind>> {

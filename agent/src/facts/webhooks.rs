@@ -34,8 +34,8 @@ pub(super) async fn lone(host: &Host) -> HostResult<Vec<LoneWebhook>> {
 /// webhook with `matchConditions`, because these CEL expressions may make the API server skip the
 /// webhook for some pods.
 fn guards_pods(webhook: &Value) -> bool {
-    let any_of = |words: &Value, wanted: &[&str]| {
-        items(words).filter_map(Value::as_str).any(|word| wanted.contains(&word))
+    let any_of = |list: &Value, wanted: &[&str]| {
+        items(list).filter_map(Value::as_str).any(|item| wanted.contains(&item))
     };
     let is_for_new_pods = |rule: &Value| {
         any_of(&rule["operations"], &["CREATE", "*"])

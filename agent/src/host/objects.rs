@@ -54,8 +54,8 @@ impl Resource {
     /// Returns the object's namespace. Like kubectl, uses `default` if the manifest sets no
     /// namespace. Returns `None` if the kind is cluster-scoped.
     pub fn namespace_of<'a>(&self, object: &'a ObjectName) -> Option<&'a str> {
-        let said = if object.namespace.is_empty() { "default" } else { &object.namespace };
-        self.namespaced.then_some(said)
+        let namespace = if object.namespace.is_empty() { "default" } else { &object.namespace };
+        self.namespaced.then_some(namespace)
     }
 
     /// The object's path on the API server.

@@ -187,7 +187,7 @@ impl Access {
 
     pub(super) fn error(&self, what: &str, refusal: &Refusal) -> HostError {
         let (why, transient) = match refusal {
-            Refusal::Status(status) => (in_words(status), !final_answer(status.code)),
+            Refusal::Status(status) => (error_text(status), !final_answer(status.code)),
             Refusal::Other(why) => (why.clone(), true),
         };
         HostError::Api { what: what.to_owned(), endpoint: self.endpoint(), why, transient }
@@ -205,12 +205,14 @@ fn final_answer(code: u16) -> bool {
 }
 
 /// The API server's error as text: its message, its causes and its code.
-pub(super) fn in_words(status: &kube::core::Status) -> String {
+pub(super) fn error_text(status: &kube::core::Status) -> String {
     let causes =
         status.details.iter().flat_map(|details| &details.causes).map(|cause| cause.message.as_str());
-    let words: Vec<&str> =
-        std::iter::once(status.message.as_str()).chain(causes).filter(|words| !words.is_empty()).collect();
-    format!("{} ({} {})", words.join(" "), status.code, status.reason)
+    let messages: Vec<&str> = std::iter::once(status.message.as_str())
+        .chain(causes)
+        .filter(|message| !message.is_empty())
+        .collect();
+    format!("{} ({} {})", messages.join(" "), status.code, status.reason)
 }
 
 impl From<Error> for Refusal {

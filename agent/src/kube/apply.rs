@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::access::{Refusal, in_words};
+use super::access::{Refusal, error_text};
 use super::objects::List;
 use super::{RealKube, get, with_body};
 use crate::host::HostResult;
@@ -116,7 +116,7 @@ impl RealKube {
             // A 4xx code means that the API server has rejected the object. The exception is 429
             // (Too Many Requests).
             Err(Refusal::Status(status)) if (400..500).contains(&status.code) && status.code != 429 => {
-                Ok(Applied::Refused { code: status.code, why: in_words(&status) })
+                Ok(Applied::Refused { code: status.code, why: error_text(&status) })
             }
             Err(refusal) => Err(self.admin.error(&format!("cannot apply the {name}"), &refusal)),
         }

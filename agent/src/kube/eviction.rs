@@ -3,7 +3,7 @@
 
 use kube::core::Status;
 
-use super::access::in_words;
+use super::access::error_text;
 use crate::host::{Eviction, PodState};
 
 /// Interprets the API server's refusal to evict `pod`. Returns `None` if the refusal has nothing to
@@ -18,14 +18,14 @@ pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
         ));
     }
     if is_of_a_budget(status) || namespace_ends(status) || is_denied(status) {
-        return blocked(in_words(status));
+        return blocked(error_text(status));
     }
     match status.code {
         404 => Some(Eviction::Accepted),
         // The pod is already gone. Its name now belongs to another pod, with a different uid.
         409 if status.message.contains("UID") => Some(Eviction::Accepted),
         // Another client changed the pod at the same time.
-        409 => blocked(in_words(status)),
+        409 => blocked(error_text(status)),
         _ => None,
     }
 }
@@ -62,9 +62,9 @@ fn namespace_ends(status: &Status) -> bool {
 /// have any HTTP status code. Some webhooks move the pod themselves, and allow the eviction
 /// afterwards.
 fn is_denied(status: &Status) -> bool {
-    let said = |text| status.message.contains(text);
-    (said("admission webhook") && said("denied the request"))
-        || (said("ValidatingAdmissionPolicy") && said("denied request"))
+    let mentions = |text| status.message.contains(text);
+    (mentions("admission webhook") && mentions("denied the request"))
+        || (mentions("ValidatingAdmissionPolicy") && mentions("denied request"))
 }
 
 fn has_cause(status: &Status, reason: &str) -> bool {
@@ -79,7 +79,7 @@ mod tests {
 
     /// Builds an API server's refusal to evict a pod in the namespace `shop`. Returns how `refused`
     /// interprets this response.
-    fn said(code: u16, message: &str, details: &serde_json::Value) -> Option<Eviction> {
+    fn interpret_refusal(code: u16, message: &str, details: &serde_json::Value) -> Option<Eviction> {
         let status = json!({"status": "Failure", "message": message, "code": code, "details": details});
         let pod = PodState { namespace: "shop".to_owned(), ..PodState::default() };
         refused(&serde_json::from_value(status).unwrap(), &pod)
@@ -108,7 +108,7 @@ mod tests {
             (409, conflict, json!(null), "has been modified"),
             (403, "it is being terminated", ends, "namespace x is being terminated"),
         ] {
-            match said(code, message, &details) {
+            match interpret_refusal(code, message, &details) {
                 Some(Eviction::Blocked { message }) => assert!(message.contains(expected), "{message}"),
                 other => panic!("{message}: {other:?}"),
             }
@@ -123,7 +123,7 @@ mod tests {
             (503, "etcdserver: request timed out"),
             (504, "Timeout: couldn't update PodDisruptionBudget \"web\" due to conflicts"),
         ] {
-            assert_eq!(said(code, message, &json!(null)), None, "{message}");
+            assert_eq!(interpret_refusal(code, message, &json!(null)), None, "{message}");
         }
     }
 }

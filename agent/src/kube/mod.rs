@@ -45,7 +45,7 @@ mod tests;
 mod watch;
 mod workload;
 
-use access::{Access, Refusal, in_words};
+use access::{Access, Refusal, error_text};
 use evictable::Evictable;
 use eviction::knows_no_such_eviction;
 use marks::Taints;
@@ -398,7 +398,7 @@ impl Kube for RealKube {
                 match running.await {
                     Ok((body, version)) if body == "ok" && version == expected => return,
                     Ok((body, version)) => last = format!("{version}, /readyz: {body}"),
-                    Err(Refusal::Status(status)) => last = in_words(&status),
+                    Err(Refusal::Status(status)) => last = error_text(&status),
                     Err(Refusal::Other(why)) => last = why,
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -417,7 +417,7 @@ impl Kube for RealKube {
         let unready = match self.admin.to_server(address.clone()).text(&get("/readyz")?).await {
             Ok(body) if body == "ok" => String::new(),
             Ok(body) => readyz::in_short(&body),
-            Err(Refusal::Status(status)) => readyz::in_short(&in_words(&status)),
+            Err(Refusal::Status(status)) => readyz::in_short(&error_text(&status)),
             Err(Refusal::Other(why)) => why,
         };
         Ok(OwnApiServer { address, unready })

@@ -2,14 +2,14 @@
 
 /// Lists the failed checks of a `/readyz` response in one line. Returns the whole response if it
 /// names no failed check.
-pub(super) fn in_short(said: &str) -> String {
-    let failing: Vec<&str> = said
+pub(super) fn in_short(response: &str) -> String {
+    let failing: Vec<&str> = response
         .lines()
         .filter_map(|line| line.strip_prefix("[-]"))
         .filter_map(|check| check.split_whitespace().next())
         .collect();
     match failing.as_slice() {
-        [] => said.to_owned(),
+        [] => response.to_owned(),
         [check] => format!("its check {check} fails"),
         _ => format!("its checks {} fail", failing.join(", ")),
     }

@@ -65,15 +65,15 @@ impl StaticPod {
     /// the last value, which is also the value that the Kubernetes component uses.
     pub fn flag(&self, flag: &str) -> Option<&str> {
         let mut value = None;
-        let mut words = self.command.iter().map(String::as_str).peekable();
-        while let Some(word) = words.next() {
-            let Some(rest) = word.strip_prefix("--").and_then(|word| word.strip_prefix(flag)) else {
+        let mut args = self.command.iter().map(String::as_str).peekable();
+        while let Some(arg) = args.next() {
+            let Some(rest) = arg.strip_prefix("--").and_then(|arg| arg.strip_prefix(flag)) else {
                 continue;
             };
             if let Some(given) = rest.strip_prefix('=') {
                 value = Some(given);
             } else if rest.is_empty() {
-                value = words.next_if(|next| !next.starts_with("--")).or(value);
+                value = args.next_if(|next| !next.starts_with("--")).or(value);
             }
         }
         value
@@ -133,13 +133,13 @@ mod tests {
             value in "[a-z0-9:/.,]{1,20}",
             apart in proptest::bool::ANY,
         ) {
-            let mut words = before;
+            let mut args = before;
             if apart {
-                words.extend(["--the-flag".to_owned(), value.clone()]);
+                args.extend(["--the-flag".to_owned(), value.clone()]);
             } else {
-                words.push(format!("--the-flag={value}"));
+                args.push(format!("--the-flag={value}"));
             }
-            let pod = serde_json::json!({"spec": {"containers": [{"name": "x", "command": words}]}}).to_string();
+            let pod = serde_json::json!({"spec": {"containers": [{"name": "x", "command": args}]}}).to_string();
             let pod = StaticPod::parse("x", pod.as_bytes()).unwrap();
             proptest::prop_assert_eq!(pod.flag("the-flag"), Some(value.as_str()));
         }

@@ -688,8 +688,8 @@ async fn agent_reports_the_limit_and_the_status_of_each_disruption_budget() {
     });
     let (description, _) = workloads([list(&budgets), list(&[]), list(&[])]).await;
     let budgets = description.unwrap().budgets;
-    let said: Vec<&str> = budgets.iter().map(|budget| budget.rule.as_str()).collect();
-    assert_eq!(said, rules.map(|(_, said)| said));
+    let reported: Vec<&str> = budgets.iter().map(|budget| budget.rule.as_str()).collect();
+    assert_eq!(reported, rules.map(|(_, expected)| expected));
     assert!(
         budgets
             .iter()

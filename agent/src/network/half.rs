@@ -73,18 +73,18 @@ async fn answer(to_root: OwnedWriteHalf, answers: impl Stream<Item = Answer>) {
 async fn session(open: OpenSession, mut requests: Requests, to_root: OwnedWriteHalf) {
     // The channel holds only one message. The other messages wait in the root half, which sends the
     // most urgent one first.
-    let (say, said) = mpsc::channel(1);
+    let (sender, outgoing) = mpsc::channel(1);
     let upward = async {
         while let Some(Request::Message(message)) = requests.next().await {
             // Ignore a send error. It means that the stream to the coordinator has ended, and the
             // `answers` stream below reports why.
-            let _ = say.send(message).await;
+            let _ = sender.send(message).await;
         }
     };
     let opened = async {
         let OpenSession { coordinator, key_pem, certificate_pem, ca_pem } = open;
         let coordinator = address(&coordinator).map_err(TransportError::Unreachable)?;
-        TlsTransport.open(&coordinator, &Identity { key_pem, certificate_pem, ca_pem }, said).await
+        TlsTransport.open(&coordinator, &Identity { key_pem, certificate_pem, ca_pem }, outgoing).await
     };
     let answers = stream::once(opened).flat_map(|opened| match opened {
         Ok(heard) => {

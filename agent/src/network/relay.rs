@@ -88,11 +88,12 @@ impl Transport for Relay {
         &self,
         coordinator: &CoordinatorUrl,
         identity: &Identity,
-        said: mpsc::Receiver<AgentMessage>,
+        outgoing: mpsc::Receiver<AgentMessage>,
     ) -> Result<Heard, TransportError> {
         let Identity { key_pem, certificate_pem, ca_pem } = identity.clone();
         let open = OpenSession { coordinator: coordinator.to_string(), key_pem, certificate_pem, ca_pem };
-        let answers = self.call(Request::OpenSession(open), ReceiverStream::new(said).map(Request::Message));
+        let answers =
+            self.call(Request::OpenSession(open), ReceiverStream::new(outgoing).map(Request::Message));
         let mut answers = answers.await.map_err(TransportError::Unreachable)?;
         match answers.next().await {
             Some(Answer::Opened(_)) => {}

@@ -474,8 +474,8 @@ mod tests {
         let (file, expected) = (format!("{FOLDER}/{KUBEADM}"), sha256("kubeadm 1.31.2"));
         put(&twin, KUBEADM, "another");
         let wrong = why(&twin, directory.package("kubeadm", TO));
-        for said in [&file, &sha256("another"), &expected] {
-            assert!(wrong.contains(said), "{wrong}");
+        for part in [&file, &sha256("another"), &expected] {
+            assert!(wrong.contains(part), "{wrong}");
         }
         twin.world().change("cp1", |machine| machine.disk.remove(Utf8Path::new(&file))).unwrap();
         let exact = [("kubeadm".to_owned(), "1.31.2-1.1".to_owned())];

@@ -27,15 +27,15 @@ pub(super) static DNF: Installer = Installer {
 
 /// Refuses versions other than 4 and 5. dnf 4 prints `4.14.0`, dnf 5 prints `dnf5 version 5.2.6.2`.
 fn admit(version: &str) -> HostResult<()> {
-    let said = version.lines().next().unwrap_or_default().trim();
-    let number = said.strip_prefix("dnf5 version ").unwrap_or(said);
+    let first_line = version.lines().next().unwrap_or_default().trim();
+    let number = first_line.strip_prefix("dnf5 version ").unwrap_or(first_line);
     if matches!(number.split('.').next(), Some("4" | "5")) {
         return Ok(());
     }
     Err(HostError::Malformed {
         what: "the dnf of this node".to_owned(),
         why: format!(
-            "`dnf --version` prints {said:?}, but Liftlock supports only dnf 4 and 5; create a link named `dnf` that \
+            "`dnf --version` prints {first_line:?}, but Liftlock supports only dnf 4 and 5; create a link named `dnf` that \
              points to dnf 4 or 5. Then make the link's folder the first entry of `path` in /etc/liftlock/agent.toml"
         ),
     })
@@ -59,9 +59,9 @@ mod tests {
             admit(text).unwrap();
         }
         for text in ["dnf6 version 6.0.0\n", "3.7.1\n", "40.1\n", ""] {
-            let said = text.lines().next().unwrap_or_default();
+            let first_line = text.lines().next().unwrap_or_default();
             let why = admit(text).unwrap_err().to_string();
-            assert!(why.contains(said) && why.contains("dnf 4 and 5"), "{why}");
+            assert!(why.contains(first_line) && why.contains("dnf 4 and 5"), "{why}");
         }
     }
 }

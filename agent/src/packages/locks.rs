@@ -113,17 +113,23 @@ struct Wait<'a> {
     since: Instant,
     /// The lines that earlier attempts of the command have printed. A later attempt does not report
     /// these lines again.
-    said: BTreeSet<String>,
-    saying: Mutex<BTreeSet<String>>,
+    printed_earlier: BTreeSet<String>,
+    printed_now: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Wait<'a> {
     fn new(terms: &'a WaitingForLocks, lines: &'a dyn Lines) -> Self {
-        Self { terms, lines, since: Instant::now(), said: BTreeSet::new(), saying: Mutex::default() }
+        Self {
+            terms,
+            lines,
+            since: Instant::now(),
+            printed_earlier: BTreeSet::new(),
+            printed_now: Mutex::default(),
+        }
     }
 
     fn lines(&self) -> New<'_> {
-        New { lines: self.lines, said: &self.said, saying: &self.saying }
+        New { lines: self.lines, printed_earlier: &self.printed_earlier, printed_now: &self.printed_now }
     }
 
     /// Prints a message that another process holds `lock`, and then waits briefly. Fails if the
@@ -136,14 +142,14 @@ impl<'a> Wait<'a> {
                 seen: lock,
             });
         }
-        self.said.append(self.saying.get_mut().unwrap_or_else(PoisonError::into_inner));
+        self.printed_earlier.append(self.printed_now.get_mut().unwrap_or_else(PoisonError::into_inner));
         let line = format!("waiting for another package manager to end: {lock}");
-        if !self.said.contains(&line) {
+        if !self.printed_earlier.contains(&line) {
             // Also write the line to the log. Package queries run during planning too, and nobody
             // sees their output at that stage.
             tracing::info!("{line}");
             self.lines.line(&line);
-            self.said.insert(line);
+            self.printed_earlier.insert(line);
         }
         tokio::time::sleep(self.terms.pause).await;
         Ok(())
@@ -154,15 +160,15 @@ impl<'a> Wait<'a> {
 /// printed.
 struct New<'a> {
     lines: &'a dyn Lines,
-    said: &'a BTreeSet<String>,
-    saying: &'a Mutex<BTreeSet<String>>,
+    printed_earlier: &'a BTreeSet<String>,
+    printed_now: &'a Mutex<BTreeSet<String>>,
 }
 
 impl Lines for New<'_> {
     fn line(&self, line: &str) {
-        if !self.said.contains(line) {
+        if !self.printed_earlier.contains(line) {
             self.lines.line(line);
-            self.saying.lock().unwrap_or_else(PoisonError::into_inner).insert(line.to_owned());
+            self.printed_now.lock().unwrap_or_else(PoisonError::into_inner).insert(line.to_owned());
         }
     }
 
@@ -226,12 +232,12 @@ mod tests {
 
     #[tokio::test]
     async fn command_waits_for_a_lock_and_reports_the_wait_only_once() {
-        let (ended, said) = run(40, LISTS).await;
+        let (ended, output) = run(40, LISTS).await;
         ended.unwrap();
-        let waits: Vec<&String> = said.iter().filter(|line| line.starts_with("waiting for")).collect();
-        assert_eq!(waits.len(), 1, "{said:?}");
-        assert!(waits[0].contains("/var/lib/apt/lists/lock. It is held by process "), "{said:?}");
-        assert_eq!(said.len(), LISTS.lines().count() + 2, "{said:?}");
+        let waits: Vec<&String> = output.iter().filter(|line| line.starts_with("waiting for")).collect();
+        assert_eq!(waits.len(), 1, "{output:?}");
+        assert!(waits[0].contains("/var/lib/apt/lists/lock. It is held by process "), "{output:?}");
+        assert_eq!(output.len(), LISTS.lines().count() + 2, "{output:?}");
     }
 
     #[tokio::test]

@@ -108,8 +108,8 @@ pub(super) fn kubectl_version(text: &str) -> HostResult<KubernetesVersion> {
         what: "cannot parse the version that kubectl reports".to_owned(),
         why,
     };
-    let said: Value = serde_json::from_str(text).map_err(|error| malformed(error.to_string()))?;
-    let version = said.pointer("/clientVersion/gitVersion").and_then(Value::as_str).unwrap_or_default();
+    let json: Value = serde_json::from_str(text).map_err(|error| malformed(error.to_string()))?;
+    let version = json.pointer("/clientVersion/gitVersion").and_then(Value::as_str).unwrap_or_default();
     version.parse().map_err(|error| malformed(format!("{error}")))
 }
 

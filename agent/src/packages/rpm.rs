@@ -221,7 +221,7 @@ impl Manager for Rpm {
         let argv = match &self.directory {
             None => self.installer.commands.install(names, version),
             Some(directory) => {
-                self.installer.commands.files(&words(directory.at_version(names, version).await?), false)
+                self.installer.commands.files(&to_args(directory.at_version(names, version).await?), false)
             }
         };
         self.change(cx.permit, &format!("install-{}", names.join("-")), &argv, cx.lines).await
@@ -243,7 +243,7 @@ impl Manager for Rpm {
         for name in names {
             files.push(self.downloaded(name, version).await?);
         }
-        let argv = self.installer.commands.downloaded_files(&words(files));
+        let argv = self.installer.commands.downloaded_files(&to_args(files));
         self.change(cx.permit, &format!("install-{}", names.join("-")), &argv, cx.lines).await
     }
 
@@ -261,7 +261,7 @@ impl Manager for Rpm {
                 None => self.installer.commands.exact(name, version, is_there),
                 Some(directory) => {
                     let files = directory.exact(std::slice::from_ref(package)).await?;
-                    self.installer.commands.files(&words(files), is_there)
+                    self.installer.commands.files(&to_args(files), is_there)
                 }
             };
             self.change(cx.permit, &format!("put-back-{name}"), &argv, cx.lines).await?;
@@ -270,6 +270,6 @@ impl Manager for Rpm {
     }
 }
 
-fn words(files: Vec<Utf8PathBuf>) -> Vec<String> {
+fn to_args(files: Vec<Utf8PathBuf>) -> Vec<String> {
     files.into_iter().map(Utf8PathBuf::into_string).collect()
 }

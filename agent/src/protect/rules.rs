@@ -121,7 +121,7 @@ impl Rules {
                 rules.push(rule);
             }
         }
-        let mut said: Vec<Rule> = Vec::new();
+        let mut configured: Vec<Rule> = Vec::new();
         for (file, content) in files {
             for rule in parse(file, content)? {
                 let refuse = |why: String| Err(format!("{}: {why}", rule.source));
@@ -133,7 +133,7 @@ impl Rules {
                         rule.path
                     ));
                 }
-                match said.iter().find(|there| there.path == rule.path) {
+                match configured.iter().find(|there| there.path == rule.path) {
                     Some(there) if there.class != rule.class => {
                         return refuse(format!(
                             "{} already has the class `{}` in {}",
@@ -141,12 +141,12 @@ impl Rules {
                         ));
                     }
                     Some(_) => {}
-                    None => said.push(rule),
+                    None => configured.push(rule),
                 }
             }
         }
-        rules.retain(|rule| !said.iter().any(|over| over.path == rule.path));
-        rules.append(&mut said);
+        rules.retain(|rule| !configured.iter().any(|over| over.path == rule.path));
+        rules.append(&mut configured);
         rules.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(Self(rules))
     }
@@ -210,7 +210,9 @@ fn parse(file: &str, content: &[u8]) -> Result<Vec<Rule>, String> {
             continue;
         }
         let (class, path) = match line.split_once(char::is_whitespace) {
-            Some((word, path)) if !line.starts_with('/') => (class(word).map_err(refuse)?, path.trim_start()),
+            Some((class_name, path)) if !line.starts_with('/') => {
+                (class(class_name).map_err(refuse)?, path.trim_start())
+            }
             _ => (Class::Sealed, line),
         };
         let path = clean(path).map_err(|why| refuse(why.to_string()))?;
@@ -219,8 +221,8 @@ fn parse(file: &str, content: &[u8]) -> Result<Vec<Rule>, String> {
     Ok(rules)
 }
 
-fn class(word: &str) -> Result<Class, String> {
-    match word {
+fn class(class_name: &str) -> Result<Class, String> {
+    match class_name {
         "sealed" => Ok(Class::Sealed),
         "live" => Ok(Class::Live),
         "except" => Ok(Class::Except),

@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn redeploy_settings_with_relative_paths_or_invalid_time_limits_are_refused() {
-        for (text, word) in [
+        for (text, expected) in [
             ("command = ['replace-system']\nstore = '/mnt'", "replace-system"),
             ("command = []\nstore = '/mnt'", "command"),
             ("command = ['/a']\nstore = '/mnt/../etc'", "`..`"),
@@ -250,7 +250,7 @@ mod tests {
             ("command = ['/a']\nstore = '/mnt'\nshell = true", "shell"),
         ] {
             let why = read(text).unwrap_err();
-            assert!(why.contains(word), "{text}: {why}");
+            assert!(why.contains(expected), "{text}: {why}");
         }
     }
 }

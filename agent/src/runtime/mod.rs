@@ -84,12 +84,12 @@ impl RealRuntime {
                     // The runtime does not support CRI v1. Repeat the call with v1alpha2. If the
                     // call succeeds, use v1alpha2 from now on.
                     Err(status) if status.code() == Code::Unimplemented => {}
-                    answer => return answer.map_err(|status| error(in_words(&status), transient(&status))),
+                    answer => return answer.map_err(|status| error(error_text(&status), transient(&status))),
                 }
             }
             let answer = call(&channel, "v1alpha2", method, message).await;
             self.v1alpha2.store(answer.is_ok(), Ordering::Relaxed);
-            answer.map_err(|status| error(in_words(&status), transient(&status)))
+            answer.map_err(|status| error(error_text(&status), transient(&status)))
         };
         tokio::time::timeout(limit, calling)
             .await
@@ -110,7 +110,7 @@ impl ContainerRuntime for RealRuntime {
     async fn running(&self) -> HostResult<Vec<RunningContainer>> {
         let containers = self.list_running().await?;
         let images = self.list_images().await?;
-        Ok(containers.iter().map(|container| in_our_words(container, &images)).collect())
+        Ok(containers.iter().map(|container| to_running_container(container, &images)).collect())
     }
 
     async fn pods_with_sandboxes(&self) -> HostResult<BTreeSet<String>> {
@@ -227,7 +227,7 @@ fn spec(image: &str) -> ImageSpec {
     ImageSpec { image: image.to_owned() }
 }
 
-fn in_words(status: &Status) -> String {
+fn error_text(status: &Status) -> String {
     format!("{} ({:?})", status.message(), status.code())
 }
 
@@ -237,7 +237,7 @@ fn transient(status: &Status) -> bool {
     !matches!(status.code(), Code::Unimplemented | Code::InvalidArgument | Code::PermissionDenied)
 }
 
-fn in_our_words(container: &Container, images: &[Image]) -> RunningContainer {
+fn to_running_container(container: &Container, images: &[Image]) -> RunningContainer {
     let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
     let asked_for = container.image.as_ref().map(|image| image.image.clone()).unwrap_or_default();
     // containerd identifies a container's image by the image id. CRI-O uses a digest. Neither uses

@@ -158,7 +158,7 @@ pub(crate) enum Outcome {
 pub(crate) enum Done {
     /// The session has nothing to do, because the task's result is already in the queue of messages
     /// for the coordinator.
-    Told,
+    Queued,
     /// The lease expired before the coordinator renewed it. The session must reconnect, because the
     /// coordinator grants this lease again only after a new `Hello`.
     LeaseLapsed,
@@ -432,21 +432,21 @@ impl Duties {
             Finished::Engine(Err(error)) => Err(EngineFailed(error.to_string())),
             Finished::Report(message) => {
                 self.outbox.push(*message);
-                Ok(Done::Told)
+                Ok(Done::Queued)
             }
         }
     }
 
     async fn stopped(&mut self, outcome: Outcome) -> Result<Done, EngineFailed> {
         let Some(held) = &mut self.held else {
-            return Ok(Done::Told);
+            return Ok(Done::Queued);
         };
         let taken_back = match &held.stage {
             Stage::Running(running) => running.taken_back,
             Stage::AwaitingCommands(_) => true,
             Stage::Open | Stage::Ended(_) => false,
         };
-        let mut done = Done::Told;
+        let mut done = Done::Queued;
         match outcome {
             Outcome::Lost(why) => {
                 tracing::warn!(token = %held.token, why, "the agent lost its lease, so it stopped its work on this node");
@@ -466,7 +466,7 @@ impl Duties {
         }
         if let Some(next) = self.next.take() {
             self.begin(next);
-            done = Done::Told;
+            done = Done::Queued;
         }
         Ok(done)
     }

@@ -22,7 +22,7 @@ pub async fn enroll(
     clock: &dyn Clock,
 ) -> Result<Enrolled, IdentityError> {
     let mut backoff = Backoff::default();
-    let mut said = String::new();
+    let mut last_logged = String::new();
     loop {
         let error = match store.enroll(transport, coordinator, node, token_file).await {
             Err(
@@ -32,9 +32,9 @@ pub async fn enroll(
             ) => error.to_string(),
             result => return result,
         };
-        if error != said {
+        if error != last_logged {
             tracing::warn!(%error, "cannot enrol this node yet; the agent keeps trying");
-            said = error;
+            last_logged = error;
         }
         clock.sleep(backoff.next(transport.jitter())).await;
     }

@@ -96,15 +96,15 @@ impl Agent {
     async fn talk(&mut self) -> Result<std::convert::Infallible, Broken> {
         let clock = Arc::clone(&self.place.host.clock);
         let outbox = Arc::clone(&self.outbox);
-        let (say, said) = mpsc::channel(IN_FLIGHT);
+        let (sender, outgoing) = mpsc::channel(IN_FLIGHT);
         // Some work may have finished while the agent was disconnected. Process its results first,
         // so that the `Hello` message is up to date.
         while let Some(finished) = self.duties.finished().now_or_never() {
             self.duties.take(finished).await?;
         }
         self.duties.of_another_session();
-        self.greet(&say).await;
-        let mut heard = self.connect(said).await?;
+        self.greet(&sender).await;
+        let mut heard = self.connect(outgoing).await?;
 
         let now = clock.monotonic();
         let greet_by = now.saturating_add(WELCOME);
@@ -120,7 +120,7 @@ impl Agent {
             // Reserve a slot in the channel before taking a message from the outbox. Otherwise the
             // message could be lost while it waits for a slot.
             let speak = async {
-                let Ok(place) = say.reserve().await else {
+                let Ok(place) = sender.reserve().await else {
                     // The stream is closing. Keep receiving, because the last incoming message
                     // gives the reason.
                     return std::future::pending().await;
@@ -144,7 +144,7 @@ impl Agent {
                 Next::Say(place, due) => self.say(place, due, &mut talk),
                 Next::Finished(finished) => {
                     let done = self.duties.take(finished).await?;
-                    self.tell_status("connected");
+                    self.show_status("connected");
                     if done == Done::LeaseLapsed {
                         return Err(Broken::LeaseLapsed);
                     }
@@ -156,7 +156,7 @@ impl Agent {
 
     /// Queues `Hello` as the first message to the coordinator. The agent does this before it opens
     /// the stream.
-    async fn greet(&self, say: &Sender<AgentMessage>) {
+    async fn greet(&self, sender: &Sender<AgentMessage>) {
         let resources = &self.place.resources;
         let key = resources.invitation_key.as_ref().map(|key| key.recipient().to_string());
         let hello = Message::Hello(Hello {
@@ -169,14 +169,14 @@ impl Agent {
             invitation_key: key.unwrap_or_default(),
         });
         // This cannot fail: the receiver is still open, and the channel has room.
-        let _ = say.send(self.message(hello)).await;
+        let _ = sender.send(self.message(hello)).await;
     }
 
-    async fn connect(&self, said: mpsc::Receiver<AgentMessage>) -> Result<Heard, Broken> {
+    async fn connect(&self, outgoing: mpsc::Receiver<AgentMessage>) -> Result<Heard, Broken> {
         let coordinator = self.enrolled.coordinator.clone();
         tokio::select! {
             biased;
-            opened = self.place.transport.open(&self.enrolled.coordinator, &self.enrolled.identity, said) => opened.map_err(|error| match error {
+            opened = self.place.transport.open(&self.enrolled.coordinator, &self.enrolled.identity, outgoing) => opened.map_err(|error| match error {
                 TransportError::Unreachable(why) => Broken::Unreachable { coordinator, why },
                 TransportError::Refused(status) => self.ended(&status),
             }),
@@ -248,7 +248,7 @@ impl Agent {
             Order::Question(question) => self.duties.answer(question),
             Order::JoinAnswer(answer) => self.duties.mailbox.put(answer),
         }
-        self.tell_status("connected");
+        self.show_status("connected");
         Ok(())
     }
 

@@ -128,7 +128,7 @@ impl Agent {
     /// Connects to the coordinator, and reconnects whenever the connection is lost. Returns only if
     /// the agent cannot continue.
     async fn serve(&mut self) -> StartError {
-        self.tell_status("connecting");
+        self.show_status("connecting");
         loop {
             self.replace_expired_certificate().await;
             match self.converse().await {
@@ -160,11 +160,11 @@ impl Agent {
             tracing::warn!(why, "no connection to the coordinator; the agent keeps trying");
         }
         why.clone_into(&mut self.last_failure);
-        self.tell_status(&format!("not connected: {why}"));
+        self.show_status(&format!("not connected: {why}"));
     }
 
     /// Shows the state of the connection and of the lease in `systemctl status`.
-    fn tell_status(&self, connection: &str) {
+    fn show_status(&self, connection: &str) {
         let status = format!("{connection}; {}", self.duties.status());
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Status(&status)]) {
             tracing::debug!(%error, "cannot send the status to systemd");

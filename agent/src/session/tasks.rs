@@ -60,12 +60,12 @@ impl<T: Send + 'static> Task<T> {
     }
 
     fn of(work: impl Future<Output = T> + Send + 'static) -> (BoxFuture<'static, ()>, Self) {
-        let (tell, result) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
         let (work, abort) = abortable(AssertUnwindSafe(work).catch_unwind());
         let work = work.map(move |ended| {
             if let Ok(ended) = ended {
                 // The send fails if nothing waits for the result any more. That is fine.
-                let _ = tell.send(ended.map_err(|panic| words(panic.as_ref())));
+                let _ = sender.send(ended.map_err(|panic| panic_message(panic.as_ref())));
             }
         });
         (work.boxed(), Self { result, abort })
@@ -88,7 +88,7 @@ impl<T> Future for Task<T> {
     }
 }
 
-fn words(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("the work panicked").to_owned()
 }

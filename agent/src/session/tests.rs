@@ -11,10 +11,10 @@ use liftlock_proto::argv::Argv;
 use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
 use liftlock_proto::retention::Retention;
 use liftlock_proto::step::Step;
-use liftlock_proto::v1::agent_message::Message as Said;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::answer::Outcome;
 use liftlock_proto::v1::asked::Kind;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use liftlock_proto::v1::{self, AgentMessage, CoordinatorMessage};
 use liftlock_proto::version::KubernetesVersion;
 use rcgen::{CertificateParams, DnType, KeyPair};
@@ -49,10 +49,10 @@ struct FakeTransport(mpsc::Sender<Stream>);
 
 /// A stream between one agent and the test, which acts as the coordinator.
 struct Stream {
-    said: mpsc::Receiver<AgentMessage>,
-    tell: mpsc::Sender<Result<CoordinatorMessage, Status>>,
+    from_agent: mpsc::Receiver<AgentMessage>,
+    to_agent: mpsc::Sender<Result<CoordinatorMessage, Status>>,
     /// Messages that arrived while the test was waiting for a different message.
-    passed: VecDeque<Said>,
+    passed: VecDeque<FromAgent>,
 }
 
 #[async_trait]
@@ -61,13 +61,13 @@ impl Transport for FakeTransport {
         &self,
         _: &CoordinatorUrl,
         _: &Identity,
-        said: mpsc::Receiver<AgentMessage>,
+        from_agent: mpsc::Receiver<AgentMessage>,
     ) -> Result<Heard, TransportError> {
-        let (tell, told) = mpsc::channel(16);
-        let stream = Stream { said, tell, passed: VecDeque::new() };
+        let (to_agent, from_coordinator) = mpsc::channel(16);
+        let stream = Stream { from_agent, to_agent, passed: VecDeque::new() };
         let gone = |_| TransportError::Unreachable("the test has ended".to_owned());
         self.0.send(stream).await.map_err(gone)?;
-        Ok(ReceiverStream::new(told).boxed())
+        Ok(ReceiverStream::new(from_coordinator).boxed())
     }
 
     fn jitter(&self) -> u32 {
@@ -93,7 +93,7 @@ impl Issuer for FakeTransport {
 macro_rules! hear {
     ($stream:expr, $pattern:pat $(if $condition:expr)? => $part:expr) => {
         $stream
-            .hear(|said| match said {
+            .hear(|received| match received {
                 $pattern $(if $condition)? => Some($part),
                 _ => None,
             })
@@ -102,31 +102,31 @@ macro_rules! hear {
 }
 
 impl Stream {
-    async fn tell(&self, message: Told) {
-        self.tell.send(Ok(CoordinatorMessage { message: Some(message) })).await.unwrap();
+    async fn send(&self, message: ToAgent) {
+        self.to_agent.send(Ok(CoordinatorMessage { message: Some(message) })).await.unwrap();
     }
 
     /// Waits for a message for which `wanted` returns `Some`. Other messages are kept for later.
-    async fn hear<T>(&mut self, wanted: impl Fn(&Said) -> Option<T>) -> T {
-        if let Some(at) = self.passed.iter().position(|said| wanted(said).is_some()) {
-            return self.passed.remove(at).and_then(|said| wanted(&said)).unwrap();
+    async fn hear<T>(&mut self, wanted: impl Fn(&FromAgent) -> Option<T>) -> T {
+        if let Some(at) = self.passed.iter().position(|received| wanted(received).is_some()) {
+            return self.passed.remove(at).and_then(|received| wanted(&received)).unwrap();
         }
         loop {
-            let message = timeout(PATIENCE, self.said.recv()).await.expect("the agent sends nothing");
+            let message = timeout(PATIENCE, self.from_agent.recv()).await.expect("the agent sends nothing");
             let AgentMessage { node, message } = message.expect("the agent ended the stream");
             assert_eq!(node, "cp1");
-            let said = message.unwrap();
-            match wanted(&said) {
+            let received = message.unwrap();
+            match wanted(&received) {
                 Some(found) => return found,
-                None => self.passed.push_back(said),
+                None => self.passed.push_back(received),
             }
         }
     }
 
     async fn hello(&mut self) -> v1::Hello {
-        let hello = hear!(self, Said::Hello(hello) => hello.clone());
+        let hello = hear!(self, FromAgent::Hello(hello) => hello.clone());
         assert!(self.passed.is_empty(), "a message came before the Hello");
-        self.tell(Told::Welcome(v1::Welcome {
+        self.send(ToAgent::Welcome(v1::Welcome {
             coordinator_version: "test".to_owned(),
             ca_pem: String::new(),
         }))
@@ -137,8 +137,8 @@ impl Stream {
     /// Requests the node's facts, and returns the errors that they list. Tests also use this call
     /// to wait until the agent has processed all earlier messages.
     async fn errors(&mut self) -> Vec<String> {
-        self.tell(Told::FactsRequest(v1::FactsRequest::default())).await;
-        hear!(self, Said::Facts(facts) => facts.errors.clone())
+        self.send(ToAgent::FactsRequest(v1::FactsRequest::default())).await;
+        hear!(self, FromAgent::Facts(facts) => facts.errors.clone())
     }
 
     /// Receives fact reports from the agent until one of them answers request number `last`.
@@ -146,14 +146,14 @@ impl Stream {
     async fn answered(&mut self, last: u64) -> Vec<u64> {
         let mut answered = Vec::new();
         while answered.last() != Some(&last) {
-            answered.push(hear!(self, Said::Facts(facts) => facts.answers));
+            answered.push(hear!(self, FromAgent::Facts(facts) => facts.answers));
         }
         answered
     }
 
     async fn ask(&mut self, id: u64, kind: Option<Kind>) -> Outcome {
-        self.tell(Told::Question(v1::Question { id, asked: Some(v1::Asked { kind }) })).await;
-        hear!(self, Said::Answer(v1::Answer { id: of, outcome: Some(outcome) }) if *of == id => outcome.clone())
+        self.send(ToAgent::Question(v1::Question { id, asked: Some(v1::Asked { kind }) })).await;
+        hear!(self, FromAgent::Answer(v1::Answer { id: of, outcome: Some(outcome) }) if *of == id => outcome.clone())
     }
 
     /// Asks a question, and checks that the agent refuses it with an error that contains `reason`.
@@ -164,28 +164,28 @@ impl Stream {
 
     /// Grants a lease, and waits until its step has started.
     async fn start_lease(&mut self, token: u64) {
-        self.tell(long_grant(token)).await;
+        self.send(long_grant(token)).await;
         self.step(v1::StepState::Started).await;
     }
 
     async fn revoke_lease(&mut self, reason: &str) {
         let refused = v1::LeaseRefused { fencing_token: 7, reason: reason.to_owned() };
-        self.tell(Told::LeaseRefused(refused)).await;
+        self.send(ToAgent::LeaseRefused(refused)).await;
         self.errors().await;
     }
 
     async fn lease_end(&mut self) -> v1::LeaseEnd {
-        hear!(self, Said::LeaseEnd(end) => end.clone())
+        hear!(self, FromAgent::LeaseEnd(end) => end.clone())
     }
 
     async fn step(&mut self, state: v1::StepState) -> v1::StepReport {
         let step = "restore-schedulability";
-        hear!(self, Said::StepReport(report) if report.step == step && report.state() == state => report.clone())
+        hear!(self, FromAgent::StepReport(report) if report.step == step && report.state() == state => report.clone())
     }
 
     /// Waits until the agent ends the stream.
     async fn ended(&mut self) {
-        let end = async { while self.said.recv().await.is_some() {} };
+        let end = async { while self.from_agent.recv().await.is_some() {} };
         timeout(PATIENCE, end).await.expect("the agent keeps the stream open");
     }
 }
@@ -401,8 +401,8 @@ pub(super) fn grant(token: u64, ttl: Duration) -> v1::Grant {
     }
 }
 
-fn long_grant(token: u64) -> Told {
-    Told::Grant(grant(token, PATIENCE))
+fn long_grant(token: u64) -> ToAgent {
+    ToAgent::Grant(grant(token, PATIENCE))
 }
 
 /// A connected agent.
@@ -440,13 +440,13 @@ async fn new_request_to_taint_nodes_replaces_the_queued_request() {
     let (_bench, agent, mut stream, held) = leased().await;
     let order = |id, nodes: &[&str], pause_ms| {
         let nodes = nodes.iter().map(|&node| node.to_owned()).collect();
-        Told::MarkNodes(v1::MarkNodes { id, nodes, pause_ms })
+        ToAgent::MarkNodes(v1::MarkNodes { id, nodes, pause_ms })
     };
-    stream.tell(order(1, &["cp1"], 50)).await;
-    stream.tell(order(2, &["cp1", "w9"], 0)).await;
-    stream.tell(order(3, &[], 0)).await;
-    let first = hear!(stream, Said::NodesMarked(marked) => marked.clone());
-    let last = hear!(stream, Said::NodesMarked(marked) => marked.clone());
+    stream.send(order(1, &["cp1"], 50)).await;
+    stream.send(order(2, &["cp1", "w9"], 0)).await;
+    stream.send(order(3, &[], 0)).await;
+    let first = hear!(stream, FromAgent::NodesMarked(marked) => marked.clone());
+    let last = hear!(stream, FromAgent::NodesMarked(marked) => marked.clone());
     assert_eq!((first.id, first.added, first.failure.as_str()), (1, vec!["cp1".to_owned()], ""));
     assert_eq!((last.id, last.removed, last.failure.as_str()), (3, vec!["cp1".to_owned()], ""));
     drop(held);
@@ -475,8 +475,8 @@ async fn agent_keeps_reporting_the_end_of_a_lease_until_the_coordinator_records_
     let (mut third, hello) = bench.connected().await;
     assert_eq!(hello.held.unwrap().ended, Some(end.clone()), "the end was lost in a restart");
     assert!(bench.journal("journal").exists());
-    third.tell(Told::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token: 7 })).await;
-    third.tell(long_grant(7)).await;
+    third.send(ToAgent::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token: 7 })).await;
+    third.send(long_grant(7)).await;
     assert_eq!(third.lease_end().await, end, "a lease that had ended ran again");
     assert!(bench.is_closed());
     agent.stop().await;
@@ -485,7 +485,7 @@ async fn agent_keeps_reporting_the_end_of_a_lease_until_the_coordinator_records_
 #[tokio::test]
 async fn agent_resends_its_step_reports_after_it_reconnects_or_restarts() {
     let (mut bench, mut agent, mut stream) = connected().await;
-    stream.tell(long_grant(7)).await;
+    stream.send(long_grant(7)).await;
     let ended_ms = stream.step(v1::StepState::Succeeded).await.at_ms;
     stream.lease_end().await;
     drop(stream);
@@ -497,8 +497,8 @@ async fn agent_resends_its_step_reports_after_it_reconnects_or_restarts() {
             agent = bench.start().await;
         }
         let (mut stream, _) = bench.connected().await;
-        let first = hear!(stream, Said::StepReport(report) => report.state());
-        let last = hear!(stream, Said::StepReport(report) => report.clone());
+        let first = hear!(stream, FromAgent::StepReport(report) => report.state());
+        let last = hear!(stream, FromAgent::StepReport(report) => report.clone());
         assert_eq!((first, last.state()), (v1::StepState::Started, v1::StepState::Succeeded));
         assert!(last.attempt == 1 && last.at_ms <= ended_ms && ended_ms <= last.sent_at_ms, "{last:?}");
         open.push(stream);
@@ -512,7 +512,7 @@ async fn restarted_agent_resumes_work_only_after_its_lease_is_granted_again() {
     let lease = hello.held.unwrap();
     assert_eq!((lease.fencing_token, lease.ended), (7, None));
     assert!(!bench.node.done.load(Ordering::SeqCst), "the agent continued without a grant");
-    stream.tell(long_grant(7)).await;
+    stream.send(long_grant(7)).await;
     assert_eq!(stream.lease_end().await.failure, "");
     agent.stop().await;
 }
@@ -522,14 +522,14 @@ async fn agent_renews_its_lease_while_a_step_runs() {
     let (bench, agent, mut stream) = connected().await;
     let held = bench.hold().await;
     let ttl = Duration::from_secs(2);
-    stream.tell(Told::Grant(grant(7, ttl))).await;
+    stream.send(ToAgent::Grant(grant(7, ttl))).await;
     let started = RealClock.monotonic();
     // Keep renewing the lease until twice its TTL has passed. Without the renewals, the lease would
     // expire during this time.
     while RealClock.monotonic() < started + 2 * ttl {
-        assert_eq!(hear!(stream, Said::RenewLease(renew) => renew.fencing_token), 7);
+        assert_eq!(hear!(stream, FromAgent::RenewLease(renew) => renew.fencing_token), 7);
         let ttl_ms = u32::try_from(ttl.as_millis()).unwrap();
-        stream.tell(Told::LeaseRenewed(v1::LeaseRenewed { fencing_token: 7, ttl_ms })).await;
+        stream.send(ToAgent::LeaseRenewed(v1::LeaseRenewed { fencing_token: 7, ttl_ms })).await;
     }
     drop(held);
     assert_eq!(stream.lease_end().await.failure, "");
@@ -540,7 +540,7 @@ async fn agent_renews_its_lease_while_a_step_runs() {
 async fn agent_with_an_expired_lease_changes_nothing_until_it_gets_the_lease_again() {
     let (mut bench, agent, mut stream) = connected().await;
     let held = bench.hold().await;
-    stream.tell(Told::Grant(grant(7, Duration::from_secs(2)))).await;
+    stream.send(ToAgent::Grant(grant(7, Duration::from_secs(2)))).await;
     stream.step(v1::StepState::Started).await;
     RealClock.sleep(Duration::from_millis(2100)).await;
     drop(held);
@@ -548,7 +548,7 @@ async fn agent_with_an_expired_lease_changes_nothing_until_it_gets_the_lease_aga
     assert_eq!(*bench.node.permitted.lock().unwrap(), [false]);
     let (mut stream, hello) = bench.connected().await;
     assert_eq!(hello.held.unwrap().ended, None);
-    stream.tell(long_grant(7)).await;
+    stream.send(long_grant(7)).await;
     assert_eq!(stream.lease_end().await.failure, "");
     assert_eq!(*bench.node.permitted.lock().unwrap(), [false, true]);
     agent.stop().await;
@@ -592,15 +592,15 @@ async fn revoked_lease_ends_only_after_its_running_command_exits() {
     // commands would then run at once.
     let (plan_id, plan_hash) = ("p-ba9876543210".to_owned(), "ba9876543210".to_owned());
     let other_plan = v1::Grant { plan_id, plan_hash, ..grant(8, PATIENCE) };
-    stream.tell(Told::Grant(other_plan)).await;
+    stream.send(ToAgent::Grant(other_plan)).await;
     stream.errors().await;
-    let is_of_lease_7 = |said: &Said| match said {
-        Said::StepReport(report) => report.fencing_token == 7,
-        said => !matches!(said, Said::LeaseEnd(_)),
+    let is_of_lease_7 = |received: &FromAgent| match received {
+        FromAgent::StepReport(report) => report.fencing_token == 7,
+        received => !matches!(received, FromAgent::LeaseEnd(_)),
     };
     assert!(stream.passed.iter().all(is_of_lease_7), "lease 8 has started, or lease 7 has ended");
     assert!(!bench.is_closed() && !bench.node.done.load(Ordering::SeqCst));
-    let line = hear!(stream, Said::OutputLine(output) => output.line.clone());
+    let line = hear!(stream, FromAgent::OutputLine(output) => output.line.clone());
     assert!(line.contains("run `systemctl stop liftlock-kubeadm.service`"), "{line}");
     drop(kubeadm);
     let revoked = stream.lease_end().await;
@@ -616,7 +616,7 @@ async fn revoked_lease_ends_only_after_its_running_command_exits() {
 async fn new_lease_does_not_start_while_a_command_of_the_previous_lease_is_running() {
     let (bench, agent, mut stream, _, _held) = restarted().await;
     let kubeadm = Arc::clone(&bench.node.command).lock_owned().await;
-    stream.tell(long_grant(8)).await;
+    stream.send(long_grant(8)).await;
     stream.errors().await;
     assert!(!bench.node.done.load(Ordering::SeqCst), "two commands could run at the same time");
     drop(kubeadm);
@@ -629,7 +629,7 @@ async fn new_lease_does_not_start_while_a_command_of_the_previous_lease_is_runni
 async fn step_report_says_when_the_event_happened_and_when_the_report_was_sent() {
     let (_bench, agent, mut stream) = connected().await;
     let before = RealClock.unix_ms();
-    stream.tell(long_grant(7)).await;
+    stream.send(long_grant(7)).await;
     let report = stream.step(v1::StepState::Succeeded).await;
     assert!([before, report.at_ms, report.sent_at_ms].is_sorted(), "{report:?}");
     agent.stop().await;
@@ -638,7 +638,7 @@ async fn step_report_says_when_the_event_happened_and_when_the_report_was_sent()
 #[tokio::test]
 async fn new_lease_waits_for_the_previous_step_to_stop() {
     let (bench, agent, mut stream, held) = leased().await;
-    stream.tell(long_grant(8)).await;
+    stream.send(long_grant(8)).await;
     stream.errors().await;
     assert!(bench.node.permitted.lock().unwrap().is_empty(), "two engines ran at the same time");
     drop(held);
@@ -655,9 +655,9 @@ async fn new_lease_waits_for_the_previous_step_to_stop() {
 #[tokio::test]
 async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
     let (_bench, agent, mut stream) = connected().await;
-    stream.tell(long_grant(7)).await;
+    stream.send(long_grant(7)).await;
     stream.lease_end().await;
-    stream.tell(long_grant(6)).await;
+    stream.send(long_grant(6)).await;
     let end = stream.lease_end().await;
     assert_eq!(end.fencing_token, 6);
     assert!(end.failure.contains("already seen the newer lease 7"), "{}", end.failure);
@@ -674,7 +674,7 @@ async fn node_without_a_journal_can_be_rolled_back_only_if_it_is_unchanged() {
     for (token, to, is_unchanged) in [(7, "v1.20.2", true), (8, "v1.19.7", false)] {
         let steps = vec![Step::InstallKubeadm { version: to.parse().unwrap() }.into()];
         let purpose = v1::Purpose::RollBack.into();
-        stream.tell(Told::Grant(v1::Grant { steps, purpose, ..grant(token, PATIENCE) })).await;
+        stream.send(ToAgent::Grant(v1::Grant { steps, purpose, ..grant(token, PATIENCE) })).await;
         let end = stream.lease_end().await;
         assert_eq!((end.fencing_token, end.failure.is_empty()), (token, is_unchanged), "{}", end.failure);
     }
@@ -690,7 +690,7 @@ async fn old_lease_is_refused_even_if_the_fencing_token_file_is_damaged() {
     LocalDisk.replace(&bench.state_dir().join("fence"), b"7 damaged").unwrap();
     let agent = bench.start().await;
     let (mut stream, _) = bench.connected().await;
-    stream.tell(long_grant(6)).await;
+    stream.send(long_grant(6)).await;
     let end = stream.lease_end().await;
     assert!(end.failure.contains("already seen the newer lease 7"), "{}", end.failure);
     agent.stop().await;
@@ -701,15 +701,15 @@ async fn agent_closes_the_stream_and_reconnects_after_an_invalid_message() {
     let (mut bench, agent, mut stream) = connected().await;
     let nonsense = [
         None,
-        Some(Told::Prepare(v1::Prepare {
+        Some(ToAgent::Prepare(v1::Prepare {
             approval: None,
             plan_id: "../../etc".to_owned(),
             steps: Vec::new(),
         })),
-        Some(Told::Grant(v1::Grant::default())),
+        Some(ToAgent::Grant(v1::Grant::default())),
     ];
     for message in nonsense {
-        stream.tell.send(Ok(CoordinatorMessage { message })).await.unwrap();
+        stream.to_agent.send(Ok(CoordinatorMessage { message })).await.unwrap();
         stream.ended().await;
         (stream, _) = bench.connected().await;
     }
@@ -725,7 +725,7 @@ async fn agent_with_a_damaged_journal_reports_the_damage_and_refuses_every_lease
     let (mut stream, hello) = bench.connected().await;
     assert_eq!(hello.held, None);
     assert!(stream.errors().await.iter().any(|error| error.contains("is damaged at byte 0")));
-    stream.tell(long_grant(7)).await;
+    stream.send(long_grant(7)).await;
     let end = stream.lease_end().await;
     assert!(end.failure.contains("is damaged at byte 0"), "{}", end.failure);
     assert!(!bench.node.done.load(Ordering::SeqCst));
@@ -746,8 +746,8 @@ async fn damaged_journal_is_no_longer_reported_after_it_was_moved_away() {
     agent.stop().await;
 }
 
-fn facts_request(number: u64, pause_ms: u32) -> Told {
-    Told::FactsRequest(v1::FactsRequest { refresh_packages: false, pause_ms, number })
+fn facts_request(number: u64, pause_ms: u32) -> ToAgent {
+    ToAgent::FactsRequest(v1::FactsRequest { refresh_packages: false, pause_ms, number })
 }
 
 // Invariant: PATH-1
@@ -755,7 +755,7 @@ fn facts_request(number: u64, pause_ms: u32) -> Told {
 async fn facts_are_collected_again_if_a_request_arrives_during_collection() {
     let (_bench, agent, mut stream) = connected().await;
     for (number, pause_ms) in [(1, 50), (2, 0), (3, 0)] {
-        stream.tell(facts_request(number, pause_ms)).await;
+        stream.send(facts_request(number, pause_ms)).await;
     }
     assert_eq!(stream.answered(3).await, [1, 3]);
     agent.stop().await;
@@ -765,8 +765,8 @@ async fn facts_are_collected_again_if_a_request_arrives_during_collection() {
 #[tokio::test]
 async fn agent_does_not_answer_a_new_request_with_facts_from_an_old_session() {
     let (mut bench, agent, mut stream) = connected().await;
-    stream.tell(facts_request(1_000_001, 1000)).await;
-    stream.tell(facts_request(1_000_002, 0)).await;
+    stream.send(facts_request(1_000_001, 1000)).await;
+    stream.send(facts_request(1_000_002, 0)).await;
     // Ask a question and wait for its answer. The answer proves that the agent has received both
     // earlier requests for facts.
     stream.ask(1, None).await;
@@ -774,7 +774,7 @@ async fn agent_does_not_answer_a_new_request_with_facts_from_an_old_session() {
     let (mut stream, _) = bench.connected().await;
     // Simulate a coordinator whose clock was set back, so that its request numbers are lower than
     // in the previous session.
-    stream.tell(facts_request(1, 0)).await;
+    stream.send(facts_request(1, 0)).await;
     assert_eq!(stream.answered(1).await, [0, 1]);
     agent.stop().await;
 }
@@ -783,10 +783,10 @@ async fn agent_does_not_answer_a_new_request_with_facts_from_an_old_session() {
 async fn agent_reports_which_preparation_step_failed() {
     let (_bench, agent, mut stream) = connected().await;
     let steps = vec![Step::RefreshPackages {}.into()];
-    stream.tell(Told::Prepare(v1::Prepare { approval: None, plan_id: PLAN.to_owned(), steps })).await;
-    let failure = hear!(stream, Said::PrepareReport(report) => report.failure.clone());
+    stream.send(ToAgent::Prepare(v1::Prepare { approval: None, plan_id: PLAN.to_owned(), steps })).await;
+    let failure = hear!(stream, FromAgent::PrepareReport(report) => report.failure.clone());
     assert_eq!(failure, "step refresh-packages: the disk is too full");
-    assert_eq!(hear!(stream, Said::OutputLine(line) => line.line.clone()), "fetched");
+    assert_eq!(hear!(stream, FromAgent::OutputLine(line) => line.line.clone()), "fetched");
     agent.stop().await;
 }
 
@@ -795,9 +795,9 @@ async fn certificate_is_renewed_halfway_through_its_validity() {
     let mut bench = Bench::new();
     let agent = bench.start_certified(HOUR, HOUR / 2).await;
     let (mut stream, _) = bench.connected().await;
-    hear!(stream, Said::RenewCertificateCsrDer(_) => ());
+    hear!(stream, FromAgent::RenewCertificateCsrDer(_) => ());
     let renewed = certificate(&bench.key, 0, 2 * HOUR);
-    stream.tell(Told::CertificatePem(renewed.clone())).await;
+    stream.send(ToAgent::CertificatePem(renewed.clone())).await;
     stream.errors().await;
     let stored = LocalDisk.read(&bench.state_dir().join("identity/cert.pem")).unwrap().unwrap();
     assert_eq!(String::from_utf8(stored).unwrap(), renewed);
@@ -817,7 +817,7 @@ async fn backups_can_be_listed_but_not_pruned_during_a_lease() {
     assert_eq!(stream.lease_end().await.failure, "");
     // The node holds the lease until the coordinator has recorded that the lease has ended.
     stream.is_refused(3, prune(), "holds lease 7").await;
-    stream.tell(Told::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token: 7 })).await;
+    stream.send(ToAgent::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token: 7 })).await;
     assert!(matches!(stream.ask(4, prune()).await, Outcome::Reply(_)));
     agent.stop().await;
 }

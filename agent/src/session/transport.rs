@@ -20,13 +20,13 @@ pub type Heard = BoxStream<'static, Result<CoordinatorMessage, Status>>;
 /// Opens streams to the coordinator.
 #[async_trait]
 pub trait Transport: Issuer {
-    /// Opens a stream to the coordinator. Every message that arrives on the channel `said` is sent
-    /// on this stream.
+    /// Opens a stream to the coordinator. Every message that arrives on the channel `outgoing` is
+    /// sent on this stream.
     async fn open(
         &self,
         coordinator: &CoordinatorUrl,
         identity: &Identity,
-        said: mpsc::Receiver<AgentMessage>,
+        outgoing: mpsc::Receiver<AgentMessage>,
     ) -> Result<Heard, TransportError>;
     /// A random number between 0 and the largest `u32`. The backoff uses it as jitter, so that
     /// agents do not all reconnect at the same time.
@@ -52,13 +52,13 @@ impl Transport for TlsTransport {
         &self,
         coordinator: &CoordinatorUrl,
         identity: &Identity,
-        said: mpsc::Receiver<AgentMessage>,
+        outgoing: mpsc::Receiver<AgentMessage>,
     ) -> Result<Heard, TransportError> {
         let endpoint = identity.endpoint(coordinator);
         let endpoint = endpoint.map_err(|error| TransportError::Unreachable(causes(&error)))?;
         let channel = dial(&endpoint).await.map_err(|error| TransportError::Unreachable(causes(&error)))?;
         let mut client = AgentServiceClient::new(channel);
-        let stream = client.session(ReceiverStream::new(said)).await.map_err(TransportError::Refused)?;
+        let stream = client.session(ReceiverStream::new(outgoing)).await.map_err(TransportError::Refused)?;
         Ok(stream.into_inner().boxed())
     }
 

@@ -17,13 +17,13 @@ where
 {
     let clock = &cx.host.clock;
     let deadline = clock.monotonic() + cx.host.api_timeout;
-    let mut said = false;
+    let mut retry_logged = false;
     loop {
         match ask().await {
             Err(error @ HostError::Api { transient: true, .. }) if clock.monotonic() < deadline => {
-                if !said {
+                if !retry_logged {
                     cx.reporter.line(cx.step, &format!("{error}; retrying"));
-                    said = true;
+                    retry_logged = true;
                 }
                 clock.sleep(ASK_EVERY).await;
             }

@@ -138,7 +138,7 @@ async fn keep_edits(cx: &Context, role: Role, folder: &Folder) -> HostResult<(Ve
     let edits = found.unwrap_or_default();
     for file in &edits.files {
         for edit in &file.edits {
-            cx.reporter.remark(cx.step, &format!("{}: {}", file.path, edits::words(edit)));
+            cx.reporter.remark(cx.step, &format!("{}: {}", file.path, edits::describe(edit)));
         }
     }
     if edits.patches.is_empty() {

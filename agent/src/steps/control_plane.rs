@@ -79,7 +79,7 @@ pub(super) async fn wait_until_kubeadm_can_run(cx: &Context, backup: &Backup) ->
 async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
     let clock = &cx.host.clock;
     let deadline = clock.monotonic() + READY_WITHIN;
-    let mut said = Vec::new();
+    let mut last_logged = Vec::new();
     cx.timed(TimeSpent::Wait, async {
         loop {
             let nodes = patiently(cx, || cx.host.kube.nodes()).await?;
@@ -93,12 +93,12 @@ async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
                 let what = "every control plane to be Ready".to_owned();
                 return Err(HostError::Timeout { what, limit: READY_WITHIN, seen });
             }
-            if unready != said {
+            if unready != last_logged {
                 cx.reporter.line(
                     cx.step,
                     &format!("waiting for these control planes to be Ready: {}", unready.join(", ")),
                 );
-                said = unready;
+                last_logged = unready;
             }
             clock.sleep(ASK_EVERY).await;
         }

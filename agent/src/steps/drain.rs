@@ -286,12 +286,12 @@ async fn evict(cx: &Context, pods: Vec<PodState>) -> Result<Vec<Blocked>, StepFa
 struct Waiting {
     deadline: Duration,
     next_pause: Duration,
-    said: Option<(Duration, Vec<String>)>,
+    last_logged: Option<(Duration, Vec<String>)>,
 }
 
 impl Waiting {
     fn new(now: Duration, timeout: Duration) -> Self {
-        Self { deadline: now + timeout, next_pause: FIRST_PAUSE, said: None }
+        Self { deadline: now + timeout, next_pause: FIRST_PAUSE, last_logged: None }
     }
 
     fn remaining(&self, now: Duration) -> Duration {
@@ -308,14 +308,14 @@ impl Waiting {
     /// logs immediately if an eviction is blocked for a new reason.
     fn say(&mut self, cx: &Context, now: Duration, left: &[String], blocked: &[Blocked]) {
         let what: Vec<String> = blocked.iter().map(|blocked| blocked.why.clone()).collect();
-        if let Some((at, said)) = &self.said
+        if let Some((at, reasons)) = &self.last_logged
             && now < *at + SAY_EVERY
-            && what.iter().all(|what| said.contains(what))
+            && what.iter().all(|what| reasons.contains(what))
         {
             return;
         }
         cx.reporter.line(cx.step, &remaining(left, blocked));
-        self.said = Some((now, what));
+        self.last_logged = Some((now, what));
     }
 }
 

@@ -43,21 +43,21 @@ impl EtcdQuorumGate {
     pub(super) async fn wait(&self, cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
         let clock = &cx.host.clock;
         let deadline = clock.monotonic() + OPENS_WITHIN;
-        let mut said = String::new();
+        let mut last_logged = String::new();
         loop {
             let why = match self.look(cx, backup).await {
                 Err(failure @ StepFailure::Refused(_)) => return Err(failure),
                 Err(failure) if clock.monotonic() < deadline => failure.to_string(),
                 ended => return ended,
             };
-            if why != said {
+            if why != last_logged {
                 cx.reporter.line(
                     cx.step,
                     &format!(
                         "waiting up to 5 min until this node's etcd member can be stopped safely: {why}"
                     ),
                 );
-                said = why;
+                last_logged = why;
             }
             clock.sleep(ASK_EVERY).await;
         }
@@ -203,8 +203,8 @@ pub(super) mod tests {
         (1..=n).map(member).collect()
     }
 
-    fn judge(members: &[EtcdMember], alarms: &[String], consent: bool) -> Result<(), StepFailure> {
-        EtcdQuorumGate { allow_api_outage: consent }.judge(members, alarms, "etcdctl --endpoints=URL")
+    fn judge(members: &[EtcdMember], alarms: &[String], allow_api_outage: bool) -> Result<(), StepFailure> {
+        EtcdQuorumGate { allow_api_outage }.judge(members, alarms, "etcdctl --endpoints=URL")
     }
 
     /// An etcd cluster with one or two members loses its quorum if one member stops. For such a

@@ -62,7 +62,7 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
     }
     for file in &edited {
         for edit in &file.edits {
-            let text = format!("{} has changed since the backup: {}", file.path, edits::words(edit));
+            let text = format!("{} has changed since the backup: {}", file.path, edits::describe(edit));
             cx.reporter.remark(cx.step, &text);
         }
     }

@@ -91,7 +91,10 @@ impl RunHooks {
         let time = Duration::from_secs(hook.timeout_seconds.into());
         let bounds = Bounds::from(Limits { time, silence: time });
         let argv = argv::hook(&self.variables(cx, hook), &command);
-        Ok(cx.run(&hook.name, &argv, &bounds).await.map_err(|error| in_its_own_words(error, &command))?)
+        Ok(cx
+            .run(&hook.name, &argv, &bounds)
+            .await
+            .map_err(|error| with_configured_command(error, &command))?)
     }
 
     fn variables(&self, cx: &Context, hook: &NodeHook) -> [(&'static str, String); 6] {
@@ -108,7 +111,7 @@ impl RunHooks {
 
 /// Replaces the command line in `error` with the hook's configured `command`. This hides the
 /// environment variables that the agent adds.
-fn in_its_own_words(mut error: HostError, command: &Argv) -> HostError {
+fn with_configured_command(mut error: HostError, command: &Argv) -> HostError {
     if let HostError::Command { argv, .. }
     | HostError::CommandKilled { argv, .. }
     | HostError::CommandLimit { argv, .. } = &mut error

@@ -163,10 +163,10 @@ pub(super) async fn etcd_is_local(cx: &Context, backup: Option<&Backup>) -> Host
     }
     // If no API server answers, it is unknown whether etcd is local. Return false in that case.
     let config_map = cx.host.kube.config_map("kubeadm-config").await.ok().flatten();
-    Ok(config_map.is_some_and(|yaml| config_map_says_local_etcd(&yaml)))
+    Ok(config_map.is_some_and(|yaml| config_map_has_local_etcd(&yaml)))
 }
 
-fn config_map_says_local_etcd(yaml: &str) -> bool {
+fn config_map_has_local_etcd(yaml: &str) -> bool {
     let cluster: Value = kubeadm_config::parse(yaml).unwrap_or_default();
     cluster.pointer("/etcd/local").is_some_and(|local| !local.is_null())
 }
@@ -357,16 +357,16 @@ where
 {
     let clock = &cx.host.clock;
     let deadline = clock.monotonic() + limit;
-    let mut said = Vec::new();
+    let mut last_logged = Vec::new();
     cx.timed(TimeSpent::Wait, async {
         loop {
             let findings = check().await?;
             if findings.is_empty() {
                 return Ok(());
             }
-            if findings != said {
+            if findings != last_logged {
                 cx.reporter.line(cx.step, &format!("waiting for static pods: {}", findings.join("; ")));
-                said.clone_from(&findings);
+                last_logged.clone_from(&findings);
             }
             if clock.monotonic() >= deadline {
                 return Err(HostError::Timeout { what, limit, seen: findings.join("; ") });
@@ -452,8 +452,8 @@ mod tests {
                 "data:\n  ClusterConfiguration: |\n    kind: ClusterConfiguration\n    etcd:\n      {etcd}\n"
             )
         };
-        assert!(config_map_says_local_etcd(&config_map("local:\n        dataDir: /var/lib/etcd")));
-        assert!(!config_map_says_local_etcd(&config_map("external:\n        endpoints: []")));
-        assert!(!config_map_says_local_etcd("nonsense"));
+        assert!(config_map_has_local_etcd(&config_map("local:\n        dataDir: /var/lib/etcd")));
+        assert!(!config_map_has_local_etcd(&config_map("external:\n        endpoints: []")));
+        assert!(!config_map_has_local_etcd("nonsense"));
     }
 }

@@ -169,7 +169,7 @@ impl NodeTwin {
         self.machine(|machine| machine.units.remove(name))?;
         match failure {
             None => Ok(()),
-            Some(Failure::Said(failure)) => Err(failed(failure)),
+            Some(Failure::Message(failure)) => Err(failed(failure)),
             Some(Failure::Killed) => Err(HostError::CommandKilled {
                 argv: argv.clone(),
                 signal: "signal 9 (SIGKILL)".to_owned(),
@@ -203,7 +203,7 @@ impl NodeTwin {
                     if self.wait(STATIC_POD_LIMIT, come).await.is_none() =>
                 {
                     let why = format!("static Pod hash for component {component} did not change after 5m0s");
-                    fails(Failure::Said(why));
+                    fails(Failure::Message(why));
                     continue;
                 }
                 Op::Common(Action::AwaitDns) if self.wait(silence, come).await.is_none() => {
@@ -215,7 +215,7 @@ impl NodeTwin {
                 match self.strike(&change) {
                     None => {}
                     Some(Fault::Fails) => {
-                        fails(Failure::Said(format!("{change}: no space left on device")));
+                        fails(Failure::Message(format!("{change}: no space left on device")));
                         continue;
                     }
                     Some(Fault::ChildDies) => {
@@ -260,7 +260,7 @@ pub(super) fn finish(world: &mut World, node: &str) {
             while op.waits_for(world, node) && world.now() < deadline && world.advance() {}
             if op.waits_for(world, node) {
                 let why = "static Pod hash did not change after 5m0s".to_owned();
-                fail(world, node, &name, Failure::Said(why));
+                fail(world, node, &name, Failure::Message(why));
             } else {
                 op.apply(world, node, &name);
             }
@@ -285,7 +285,7 @@ fn script(world: &mut World, node: &str, argv: &Argv) -> Result<Vec<Op>, String>
             let version = version.ok_or_else(|| format!("open {archive}: no such file"))?;
             Ok(vec![Op::ImportImages(version)])
         }
-        ["/usr/bin/env", "-i", words @ ..] => hook_program::script(words),
+        ["/usr/bin/env", "-i", env_args @ ..] => hook_program::script(env_args),
         [redeploy::COMMAND] => Ok(redeploy::script(world.replacing)),
         other => Err(format!("no such command: {other:?}")),
     }

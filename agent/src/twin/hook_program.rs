@@ -26,10 +26,10 @@ pub fn configuration(names: &[&str]) -> Hooks {
     Hooks { file: "/etc/liftlock/agent.toml".into(), commands: toml::from_str(&text).unwrap_or_default() }
 }
 
-/// Returns the operations that a simulated hook performs. `words` are the arguments of `env -i`:
+/// Returns the operations that a simulated hook performs. `args` are the arguments of `env -i`:
 /// the environment variables, then the program and its argument.
-pub(super) fn script(words: &[&str]) -> Result<Vec<Op>, String> {
-    let mut command = words.iter().skip_while(|word| word.contains('='));
+pub(super) fn script(args: &[&str]) -> Result<Vec<Op>, String> {
+    let mut command = args.iter().skip_while(|arg| arg.contains('='));
     match (command.next(), command.next()) {
         (Some(&PROGRAM), Some(&FAILS)) => Err("no".to_owned()),
         (Some(&PROGRAM), _) => Ok(vec![

@@ -37,19 +37,19 @@ impl NodeTwin {
         seen.ok_or_else(|| refusal(what, API, "not found", false))
     }
 
-    async fn tell<T>(&self, what: &str, change: impl FnOnce(&mut World) -> Option<T>) -> HostResult<T> {
+    async fn api_write<T>(&self, what: &str, change: impl FnOnce(&mut World) -> Option<T>) -> HostResult<T> {
         self.ask(what, |_| Some(()))?;
         let changed = self.change(what, || away(what), change).await?;
         changed.ok_or_else(|| away(what))
     }
 
-    async fn tell_node(
+    async fn api_write_node(
         &self,
         what: &str,
         name: &str,
         change: impl FnOnce(&mut NodeObject),
     ) -> HostResult<()> {
-        self.tell(what, |world| world.cluster.nodes.get_mut(name).map(change)).await
+        self.api_write(what, |world| world.cluster.nodes.get_mut(name).map(change)).await
     }
 }
 
@@ -108,7 +108,7 @@ impl Kube for NodeTwin {
     }
 
     async fn cordon(&self, _: &Permit, plan: &PlanId) -> HostResult<()> {
-        self.tell_node("cordon", &self.name, |node| {
+        self.api_write_node("cordon", &self.name, |node| {
             node.unschedulable = true;
             node.cordoned_by = Some(plan.to_string());
         })
@@ -116,7 +116,7 @@ impl Kube for NodeTwin {
     }
 
     async fn uncordon(&self, _: &Permit) -> HostResult<()> {
-        self.tell_node("uncordon", &self.name, |node| {
+        self.api_write_node("uncordon", &self.name, |node| {
             node.unschedulable = false;
             node.cordoned_by = None;
         })
@@ -126,8 +126,10 @@ impl Kube for NodeTwin {
     }
 
     async fn name_cri_socket(&self, _: &Permit, socket: &str) -> HostResult<()> {
-        self.tell_node("name the CRI socket", &self.name, |node| node.cri_socket = Some(socket.to_owned()))
-            .await
+        self.api_write_node("name the CRI socket", &self.name, |node| {
+            node.cri_socket = Some(socket.to_owned())
+        })
+        .await
     }
 
     async fn pods(&self) -> HostResult<Vec<PodState>> {
@@ -167,7 +169,7 @@ impl Kube for NodeTwin {
     }
 
     async fn report_running(&self, _: &Permit, pod: &MirrorPod) -> HostResult<()> {
-        self.tell(&format!("set kube-system/{} to Running", pod.name), |world| {
+        self.api_write(&format!("set kube-system/{} to Running", pod.name), |world| {
             let containers = world.machine_mut(&self.name)?.containers.values_mut();
             for container in containers.filter(|container| container.pod_uid() == pod.static_uid) {
                 container.pending_until = Duration::ZERO;
@@ -183,7 +185,7 @@ impl Kube for NodeTwin {
         if let Some(message) = self.world(|world| world.cluster.blocked(&pod.uid)) {
             return Ok(Eviction::Blocked { message });
         }
-        self.tell(&what, |world| {
+        self.api_write(&what, |world| {
             world.end_pod(&pod.uid);
             Some(Eviction::Accepted)
         })
@@ -191,7 +193,7 @@ impl Kube for NodeTwin {
     }
 
     async fn delete_pod(&self, _: &Permit, pod: &PodState, _: Option<Duration>) -> HostResult<()> {
-        self.tell(&format!("delete {}/{}", pod.namespace, pod.name), |world| {
+        self.api_write(&format!("delete {}/{}", pod.namespace, pod.name), |world| {
             if pod.mirror {
                 world.look_at_static_pod(&self.name, &pod.name);
             } else {
@@ -227,7 +229,7 @@ impl Kube for NodeTwin {
         if self.etcd_pin().await?.replaced_by.as_deref() == tag {
             return Ok(());
         }
-        self.tell(&format!("name etcd {tag:?} in kubeadm-config"), |world| {
+        self.api_write(&format!("name etcd {tag:?} in kubeadm-config"), |world| {
             world.cluster.etcd_pin.replaced_by = tag.map(str::to_owned);
             Some(())
         })
@@ -333,7 +335,7 @@ impl Kube for NodeTwin {
     }
 
     async fn delete_node(&self, _: &Permit, node: &NodeName) -> HostResult<()> {
-        self.tell("delete a Node", |world| {
+        self.api_write("delete a Node", |world| {
             world.cluster.nodes.remove(node.as_str());
             world.cluster.pods.retain(|_, pod| pod.node.as_deref() != Some(node.as_str()));
             Some(())
@@ -355,7 +357,7 @@ impl Kube for NodeTwin {
         for name in differing {
             let is = wanted(&name);
             let what = format!("mark {name} as not upgraded: {is}");
-            self.tell_node(&what, &name, |node| node.not_raised = is).await?;
+            self.api_write_node(&what, &name, |node| node.not_raised = is).await?;
             (if is { &mut marked.added } else { &mut marked.removed }).push(name);
         }
         Ok(marked)

@@ -149,7 +149,7 @@ pub(super) fn apply(world: &mut World, node: &str, unit: &str, action: &Action) 
     let now = world.now();
     let cluster = &mut world.cluster;
     match action {
-        Action::Fail(words) => return fail(world, node, unit, Failure::Said(words.clone())),
+        Action::Fail(message) => return fail(world, node, unit, Failure::Message(message.clone())),
         Action::UploadConfiguration(release) => cluster.version = release.0,
         Action::ApplyAddon(addon, release) => cluster.apply_addon(addon, *release),
         Action::ForgetCriSocket => {
@@ -262,9 +262,9 @@ mod tests {
     const TO: KubernetesVersion = KubernetesVersion::new(1, 20, 2);
 
     #[derive(Default)]
-    struct Said(Mutex<Vec<String>>);
+    struct Output(Mutex<Vec<String>>);
 
-    impl Lines for Said {
+    impl Lines for Output {
         fn line(&self, line: &str) {
             self.0.lock().unwrap().push(timeless(line));
         }
@@ -287,21 +287,21 @@ mod tests {
     /// Runs a command of the simulated kubeadm. Checks that the command's output lines also appear
     /// in `transcript`, in the same order. `transcript` is the recorded output of the real kubeadm.
     fn as_recorded(twin: &Twin, node: &str, argv: &Argv, transcript: &str) -> Vec<String> {
-        let (host, said) = (twin.host(node), Said::default());
+        let (host, output) = (twin.host(node), Output::default());
         let permit = Lease::new(FencingToken(1), Duration::MAX).permit(host.clock.as_ref()).unwrap();
         let bounds = Limits { time: Duration::MAX, silence: Duration::MAX }.into();
-        let run = host.commands.run(&permit, "kubeadm", argv, &bounds, &said);
+        let run = host.commands.run(&permit, "kubeadm", argv, &bounds, &output);
         twin.drive(run).done().unwrap().unwrap();
-        let said = said.0.into_inner().unwrap();
-        assert!(said.len() >= 3, "{said:?}");
+        let output = output.0.into_inner().unwrap();
+        assert!(output.len() >= 3, "{output:?}");
         let mut recorded = transcript.lines().map(timeless);
-        for line in &said {
+        for line in &output {
             assert!(
                 recorded.any(|recorded| recorded == *line),
                 "missing in the transcript, or in another order: {line}"
             );
         }
-        said
+        output
     }
 
     /// Simulates the cluster in which the real kubeadm's output was recorded. All nodes except w2

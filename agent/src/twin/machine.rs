@@ -89,7 +89,7 @@ pub(super) struct Unit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
     /// The command ended with this message.
-    Said(String),
+    Message(String),
     /// The command was killed.
     Killed,
     /// The command was stopped because it printed nothing for too long.

@@ -70,7 +70,7 @@ impl RpmCommands for Dnf {
     }
 
     fn with_excludes(&self, mut argv: Argv) -> Argv {
-        argv.retain(|word| word != NO_EXCLUDES);
+        argv.retain(|arg| arg != NO_EXCLUDES);
         argv
     }
 }

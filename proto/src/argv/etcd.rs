@@ -92,10 +92,10 @@ pub fn etcd_restore(program: &str, snapshot: &str, member: &RestoredMember<'_>) 
     argv
 }
 
-/// Returns an `etcdctl` command with the arguments `words`. The command connects to the local etcd
-/// member at `client_url`, and uses kubeadm's certificates in the folder `certificates`. Liftlock
-/// prints this command and does not run it.
-pub fn etcdctl_local(client_url: &str, certificates: &str, words: &[&str]) -> Argv {
+/// Returns an `etcdctl` command with the arguments `arguments`. The command connects to the local
+/// etcd member at `client_url`, and uses kubeadm's certificates in the folder `certificates`.
+/// Liftlock prints this command and does not run it.
+pub fn etcdctl_local(client_url: &str, certificates: &str, arguments: &[&str]) -> Argv {
     let mut argv = argv(&[
         "etcdctl",
         &format!("--endpoints={client_url}"),
@@ -103,6 +103,6 @@ pub fn etcdctl_local(client_url: &str, certificates: &str, words: &[&str]) -> Ar
         &format!("--cert={certificates}/etcd/healthcheck-client.crt"),
         &format!("--key={certificates}/etcd/healthcheck-client.key"),
     ]);
-    argv.extend(words.iter().map(|&word| word.to_owned()));
+    argv.extend(arguments.iter().map(|&argument| argument.to_owned()));
     argv
 }

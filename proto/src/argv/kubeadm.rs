@@ -170,7 +170,7 @@ pub fn with_patches(mut kubeadm: Argv, folder: Option<&str>) -> Argv {
 /// A command that runs only a single phase is returned unchanged, because it applies no add-ons and
 /// does not accept `--skip-phases`.
 pub fn without_addons(mut kubeadm: Argv, version: KubernetesVersion, addons: &[&str]) -> Argv {
-    if version.minor >= PHASES && !kubeadm.iter().any(|word| word == "phase") {
+    if version.minor >= PHASES && !kubeadm.iter().any(|arg| arg == "phase") {
         kubeadm.extend(addons.iter().map(|addon| format!("--skip-phases=addon/{addon}")));
     }
     kubeadm

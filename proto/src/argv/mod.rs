@@ -146,7 +146,7 @@ mod tests {
     fn agent_upgrade_does_not_override_apt_holds_or_dnf_excludes() {
         let by_apt = apt_upgrade("liftlock-agent", "0.2.0-1");
         assert_eq!(by_apt.last().map(String::as_str), Some("liftlock-agent=0.2.0-1"));
-        assert!(!by_apt.iter().any(|word| word.contains("held")), "{by_apt:?}");
+        assert!(!by_apt.iter().any(|arg| arg.contains("held")), "{by_apt:?}");
         let by_dnf = Dnf.with_excludes(Dnf.exact("liftlock-agent", "0.2.0-1", false));
         assert_eq!(by_dnf, ["dnf", "install", "--assumeyes", "liftlock-agent-0.2.0-1"]);
     }

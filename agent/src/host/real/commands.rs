@@ -115,8 +115,8 @@ impl Commands for RealCommands {
         );
         let scratch = Scratch::new(self.state_dir.join("invite"))?;
         let argv = argv::kubeadm_upload_certs(scratch.write("kubeadm.yaml", &configuration)?.as_str());
-        let said = self.programs.output(&argv, UPLOAD).await.map_err(without_keys)?;
-        let key = said.lines().map(str::trim).find(|line| is_key(line));
+        let output = self.programs.output(&argv, UPLOAD).await.map_err(without_keys)?;
+        let key = output.lines().map(str::trim).find(|line| is_key(line));
         key.map(Into::into).ok_or_else(|| HostError::Malformed {
             what: format!("the output of `{}`", argv.join(" ")),
             why: "it contains no certificate key".to_owned(),

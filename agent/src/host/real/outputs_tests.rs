@@ -68,9 +68,9 @@ async fn stored_output_has_no_secrets_and_only_root_can_read_it() {
     node.begin("install-kubeadm", 7, false).finish("exit status 1", false).unwrap();
     node.begin("install-kubeadm", 8, false).finish("exit status 0", true).unwrap();
     let records = node.records().await;
-    let told: Vec<_> = records.iter().map(|record| (record.name(), record.attempt)).collect();
+    let attempts: Vec<_> = records.iter().map(|record| (record.name(), record.attempt)).collect();
     let name = |number| format!("p-0123456789ab.install-kubeadm.{number}");
-    assert_eq!(told, [(name(1), 1), (name(2), 2)]);
+    assert_eq!(attempts, [(name(1), 1), (name(2), 2)]);
     assert!(records[0].end.as_ref().is_some_and(|end| !end.well && end.how == "exit status 1"));
     assert_eq!(node.text(&records[0]).await, "CGROUPS_BLKIO: missing\n\n--token ***\nno end\n");
     let folder = outputs::folder(&node.place.layout);

@@ -148,8 +148,8 @@ mod tests {
         Programs::new(&layout, crate::real_host::PATH.map(Utf8PathBuf::from).to_vec())
     }
 
-    fn argv(words: &[&str]) -> Argv {
-        words.iter().map(|&word| word.to_owned()).collect()
+    fn argv(args: &[&str]) -> Argv {
+        args.iter().map(|&arg| arg.to_owned()).collect()
     }
 
     #[tokio::test]

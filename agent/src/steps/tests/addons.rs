@@ -6,7 +6,7 @@ use liftlock_proto::v1::AddonChangeKind;
 use serde_json::{Value, json};
 
 use super::every_step::same;
-use super::harness::{End, Leased, TO, says, shape};
+use super::harness::{End, Leased, TO, assert_contains_all, shape};
 use crate::addons::preview::preview;
 use crate::addons::record::Record;
 use crate::addons::set::{Set, Trusted};
@@ -151,7 +151,7 @@ fn addon_overwrites_fields_of_another_field_manager_only_if_allowed() {
     put(&leased, DNS, Some("kubectl"), theirs);
     let conflict = "conflict with \"kubectl\": .spec.image";
     let why = leased.fail("apply-addons");
-    says(&why, &["all.yaml", "Deployment kube-system/dns", conflict, "take-over"]);
+    assert_contains_all(&why, &["all.yaml", "Deployment kube-system/dns", conflict, "take-over"]);
     assert_eq!(get(&leased, DNS).unwrap()["spec"]["image"], "dns:1");
     let addons = Addons { take_over: true, ..Addons::default() };
     leased.twin.world().addons = std::sync::Arc::new(addons);
@@ -172,9 +172,12 @@ fn addon_files_that_changed_after_planning_are_refused() {
     let mut leased = ready();
     let file = format!("{FOLDER}/all.yaml");
     leased.meddle(|machine| machine.disk.put(&file, format!("{MANIFESTS}# more\n"), 0o644));
-    says(&leased.fail("apply-addons"), &["changed since the plan was made", "no add-on was applied"]);
+    assert_contains_all(
+        &leased.fail("apply-addons"),
+        &["changed since the plan was made", "no add-on was applied"],
+    );
     leased.meddle(|machine| machine.disk.put(&file, MANIFESTS, 0o666));
-    says(&leased.fail("apply-addons"), &["is writable by users other than root"]);
+    assert_contains_all(&leased.fail("apply-addons"), &["is writable by users other than root"]);
     assert_eq!((get(&leased, NEW), get(&leased, OLD).is_some()), (None, true));
 }
 
@@ -189,7 +192,7 @@ fn custom_resource_definition_is_applied_before_its_objects() {
     assert_eq!(apply(&mut leased), End::Done);
     assert!(get(&leased, "/apis/example.com/v1/namespaces/shop/widgets/w").is_some());
     plan(&mut leased, "apiVersion: example.com/v2\nkind: Widget\nmetadata: {name: w}\n");
-    says(&leased.fail("apply-addons"), &["the kind Widget in apiVersion example.com/v2"]);
+    assert_contains_all(&leased.fail("apply-addons"), &["the kind Widget in apiVersion example.com/v2"]);
 }
 
 #[test]
@@ -207,15 +210,15 @@ fn addon_preview_lists_the_changes_without_applying_them() {
     let leased = ready();
     let (changes, digest) = (leased.changes(), set(&leased).unwrap().digest);
     let (host, addons) = (leased.twin.host("cp1"), leased.twin.resources("cp1").addons);
-    let told = leased.twin.drive(preview(&host, &addons, TO, &digest)).done().unwrap().unwrap().unwrap();
-    let told: Vec<(AddonChangeKind, String, Vec<String>)> =
-        told.changes.into_iter().map(|one| (one.kind(), one.object, one.fields)).collect();
+    let previewed = leased.twin.drive(preview(&host, &addons, TO, &digest)).done().unwrap().unwrap().unwrap();
+    let previewed: Vec<(AddonChangeKind, String, Vec<String>)> =
+        previewed.changes.into_iter().map(|one| (one.kind(), one.object, one.fields)).collect();
     let expected = [
         (AddonChangeKind::Created, "ConfigMap kube-system/new", vec![]),
         (AddonChangeKind::Changed, "Deployment kube-system/dns", vec!["spec.image".to_owned()]),
         (AddonChangeKind::Pruned, "ConfigMap kube-system/old", vec![]),
     ];
-    assert_eq!(told, expected.map(|(kind, object, fields)| (kind, object.to_owned(), fields)));
+    assert_eq!(previewed, expected.map(|(kind, object, fields)| (kind, object.to_owned(), fields)));
     assert_eq!(leased.changes(), changes);
     let other = leased.twin.drive(preview(&host, &addons, TO, "other")).done().unwrap().unwrap().unwrap_err();
     assert!(other.contains("make a new plan"), "{other}");

@@ -7,7 +7,7 @@ use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 
-use super::harness::{End, FROM, Leased, drain_step, drain_with, says, shape};
+use super::harness::{End, FROM, Leased, assert_contains_all, drain_step, drain_with, shape};
 use crate::engine::context::TimeSpent;
 use crate::engine::step::Observed;
 use crate::host::PodState;
@@ -65,7 +65,7 @@ fn drain_fails_and_names_the_pods_that_must_not_be_evicted() {
         ("cache", |pod| pod.empty_dir = true),
     ]);
     let End::Failed(why) = leased.carry(&with_policy(false, false)) else { panic!() };
-    says(&why, &["default/bare-w1", "default/cache-w1"]);
+    assert_contains_all(&why, &["default/bare-w1", "default/cache-w1"]);
     assert!(!why.contains("default/app-w1"), "{why}");
     assert_eq!(leased.changes(), [""; 0], "the node was cordoned, or a pod was evicted");
 
@@ -85,7 +85,7 @@ fn drain_waits_until_controller_manager_and_scheduler_have_leaders() {
             machine.stuck.insert(component.to_owned());
             machine.containers.remove(component);
         });
-        says(&leased.fail("drain"), &[&format!("a {component} to lead")]);
+        assert_contains_all(&leased.fail("drain"), &[&format!("a {component} to lead")]);
         leased.reported("drain: waiting up to 6 min");
         assert_eq!(leased.count("evict"), 0, "{:?}", leased.changes());
         leased.meddle(|machine| machine.stuck.clear());
@@ -202,7 +202,7 @@ fn blocked_drain_times_out_and_names_the_disruption_budget() {
     let why = leased.fail("drain");
     let took = leased.since(started);
     assert!(took >= Duration::from_mins(10) && took < Duration::from_secs(610), "{took:?}");
-    says(&why, &["app-budget", "default/app-w1"]);
+    assert_contains_all(&why, &["app-budget", "default/app-w1"]);
     assert!(!why.contains("other"), "{why}");
     let lines = leased.log.lines().len();
     assert!(lines <= 42, "there must be fewer log lines than retries: {lines}");
@@ -221,8 +221,8 @@ fn forced_drain_deletes_blocked_pods_after_the_time_limit() {
     let changes = leased.changes();
     let deleted: Vec<&String> = changes.iter().filter(|change| change.starts_with("delete")).collect();
     assert!(deleted.len() == 1 && deleted[0].contains("default/app-w1"), "{changes:?}");
-    let told = leased.log.lines().iter().filter(|line| line.contains("onBlocked: force")).count();
-    assert_eq!(told, 1, "{:?}", leased.log.lines());
+    let mentions = leased.log.lines().iter().filter(|line| line.contains("onBlocked: force")).count();
+    assert_eq!(mentions, 1, "{:?}", leased.log.lines());
 }
 
 // Invariant: DRAIN-1

@@ -306,8 +306,8 @@ fn steps_report_what_they_spend_their_time_on() {
     let all = leased.since(started);
     let [child, wait, snapshot] =
         [TimeSpent::Child, TimeSpent::Wait, TimeSpent::Snapshot].map(|on| leased.log.spent(on));
-    let told = child + wait + snapshot;
+    let reported = child + wait + snapshot;
     assert!(child >= Duration::from_secs(2), "kubeadm");
     assert!(wait >= Duration::from_secs(5), "until Ready");
-    assert!(all < told + Duration::from_secs(1), "only {told:?} of {all:?} were reported");
+    assert!(all < reported + Duration::from_secs(1), "only {reported:?} of {all:?} were reported");
 }

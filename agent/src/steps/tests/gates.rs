@@ -7,7 +7,7 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::harness::{End, FROM, Leased, TO, one_of_each, says, shape, steps_of};
+use super::harness::{End, FROM, Leased, TO, assert_contains_all, one_of_each, shape, steps_of};
 use crate::host::Replicas;
 use crate::twin::{Shape, Twin};
 
@@ -98,7 +98,7 @@ fn kubeadm_is_not_started_without_enough_disk_space_for_its_etcd_backup() {
     leased.meddle(|machine| {
         machine.disk.put(format!("/etc/kubernetes/tmp/{copy}/etcd/db"), [0; 4096], 0o600);
     });
-    says(&leased.fail("kubeadm-upgrade-apply"), &["10 MiB are free", copy]);
+    assert_contains_all(&leased.fail("kubeadm-upgrade-apply"), &["10 MiB are free", copy]);
     assert_eq!(leased.count("kubeadm upgrade"), 0);
 }
 
@@ -191,12 +191,12 @@ fn error_about_missing_packages_names_the_command_to_run_next() {
     let mut leased = Leased::switching(&Twin::new(shape(1, 1)), "w1", Role::Worker);
     leased.carry_until("switch-repository");
     leased.twin.world().offered = vec![FROM];
-    says(&leased.fail("switch-repository"), &["do not offer", "`liftlock retry w1`"]);
+    assert_contains_all(&leased.fail("switch-repository"), &["do not offer", "`liftlock retry w1`"]);
     leased.twin.world().offered = vec![FROM, TO];
     leased.carry_until("kubeadm-upgrade-node");
     leased.twin.world().offered = vec![TO];
     let End::Failed(why) = leased.undo(&leased.step("install-kubeadm")) else { panic!() };
-    says(&why, &["do not offer", "`liftlock retry w1`"]);
+    assert_contains_all(&why, &["do not offer", "`liftlock retry w1`"]);
 }
 
 // Invariant: PKG-10

@@ -70,7 +70,7 @@ impl Reporter for Log {
 
 /// Asserts that a message contains all these parts.
 #[track_caller]
-pub(super) fn says(message: &str, parts: &[&str]) {
+pub(super) fn assert_contains_all(message: &str, parts: &[&str]) {
     for part in parts {
         assert!(message.contains(part), "{part:?} is missing: {message}");
     }
@@ -173,7 +173,7 @@ impl Leased {
     /// Asserts that a step has reported a line with this text.
     #[track_caller]
     pub(super) fn reported(&self, part: &str) {
-        says(&self.log.lines().join("\n"), &[part]);
+        assert_contains_all(&self.log.lines().join("\n"), &[part]);
     }
 
     /// The content of a file. `None` if it does not exist.

@@ -6,7 +6,7 @@ use liftlock_proto::hooks::{NodeHook, NodeMoment};
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 
-use super::harness::{End, FROM, Leased, TO, says, shape};
+use super::harness::{End, FROM, Leased, TO, assert_contains_all, shape};
 use crate::twin::hook_program::{PROGRAM, configuration};
 use crate::twin::{Fault, Meanwhile, Twin};
 
@@ -52,8 +52,8 @@ fn hook_environment_contains_only_the_variables_that_liftlock_sets() {
     let changes = leased.changes();
     let call = changes.iter().find(|change| change.contains("/usr/bin/env")).unwrap();
     let variables = ["LIFTLOCK_MOMENT=before-node", "LIFTLOCK_NODE=w1", "LIFTLOCK_TO_VERSION=v1.31.2"];
-    says(call, &["env -i PATH=/usr/local/sbin:", PROGRAM]);
-    says(call, &variables);
+    assert_contains_all(call, &["env -i PATH=/usr/local/sbin:", PROGRAM]);
+    assert_contains_all(call, &variables);
 }
 
 // Invariant: HOOK-1
@@ -95,8 +95,8 @@ fn unconfigured_or_unsafe_hook_is_refused() {
     let mut leased = worker(&[OUT]);
     leased.meddle(|machine| machine.disk.put(PROGRAM, "#!", 0o777));
     let why = leased.fail("run-hooks-before");
-    says(&why, &["is writable by users other than root", "`liftlock retry w1`"]);
+    assert_contains_all(&why, &["is writable by users other than root", "`liftlock retry w1`"]);
     leased.twin.world().hooks = Arc::default();
     let why = leased.fail("run-hooks-before");
-    says(&why, &["no longer in this node's configuration", "[hooks.lb-out]"]);
+    assert_contains_all(&why, &["no longer in this node's configuration", "[hooks.lb-out]"]);
 }

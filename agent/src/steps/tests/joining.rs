@@ -4,7 +4,7 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 
 use super::every_step::{continue_after_faults, run_twice, run_without_lease, same};
-use super::harness::{End, FROM, Leased, drain_step, says, shape};
+use super::harness::{End, FROM, Leased, assert_contains_all, drain_step, shape};
 use crate::engine::step::Observed;
 use crate::twin::Twin;
 
@@ -146,12 +146,15 @@ fn join_credentials_are_neither_logged_nor_kept() {
     assert_eq!(leased.carry(&leased.step("kubeadm-join")), End::Done);
     let secret = crate::twin::secrets(&leased.twin);
     assert_eq!(secret.len(), 2, "a token and a certificate key");
-    let said = format!("{:?} {:?} {:?}", leased.log.lines(), leased.captured, leased.changes());
+    let recorded = format!("{:?} {:?} {:?}", leased.log.lines(), leased.captured, leased.changes());
     let world = leased.twin.world();
     let files = world.machine("n1").unwrap().disk.files();
     let files: Vec<_> = files.map(|(_, file)| String::from_utf8_lossy(&file.content)).collect();
     for secret in secret {
-        assert!(!said.contains(&secret), "a line, the captured state or a command contains it: {said}");
+        assert!(
+            !recorded.contains(&secret),
+            "a line, the captured state or a command contains it: {recorded}"
+        );
         assert!(!files.iter().any(|file| file.contains(&secret)), "a file still contains the secret");
     }
 }
@@ -197,7 +200,7 @@ fn machine_that_already_has_etcd_data_cannot_join_as_a_control_plane() {
     let data = install_another_etcd(&twin);
     let mut leased = lease(&twin, "n1", joining(Role::ControlPlane));
     leased.carry_until("kubeadm-join");
-    says(&leased.fail("kubeadm-join"), &["n1 cannot become a control plane", "/var/lib/etcd"]);
+    assert_contains_all(&leased.fail("kubeadm-join"), &["n1 cannot become a control plane", "/var/lib/etcd"]);
     assert_eq!(leased.read(data).as_deref(), Some("of another etcd"));
 }
 
@@ -209,7 +212,7 @@ fn etcd_never_gets_two_members_with_the_same_name() {
     let mut leased = lease(&twin, "n1", joining(Role::ControlPlane));
     leased.carry_until("kubeadm-join");
     let why = leased.fail("kubeadm-join");
-    says(
+    assert_contains_all(
         &why,
         &["etcd already has a member n1", "exec etcd-cp1 -- etcdctl --endpoints=", " member remove 4`"],
     );

@@ -8,7 +8,7 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::v1::RewrittenFile;
 
 use super::every_step::retry_after_faults;
-use super::harness::{End, Leased, says, shape};
+use super::harness::{End, Leased, assert_contains_all, shape};
 use crate::backup::Backup;
 use crate::backup::digest::FileDigest;
 use crate::host::lease::Lease;
@@ -40,7 +40,10 @@ fn upgrade_keeps_a_manifest_edit_made_after_the_backup() {
     lease_knowing_the_manifest(&mut leased, 8);
     leased.edit_manifest("kube-scheduler", COMMAND, &format!("{COMMAND}    - --profiling=false\n"));
     assert_eq!(leased.carry(&leased.step("kubeadm-upgrade-apply")), End::Done);
-    says(&leased.read(SCHEDULER).unwrap(), &["--profiling=false", "--leader-elect=true", ":v1.31.2"]);
+    assert_contains_all(
+        &leased.read(SCHEDULER).unwrap(),
+        &["--profiling=false", "--leader-elect=true", ":v1.31.2"],
+    );
     leased.reported("changed since the backup: --profiling=false is kept");
 }
 
@@ -64,7 +67,10 @@ fn no_kubeadm_patch_is_made_for_a_manifest_edit_that_was_reverted() {
     let edited = format!("{COMMAND}    - --profiling=false\n");
     leased.edit_manifest("kube-scheduler", COMMAND, &edited);
     let folder = patches().unwrap();
-    says(&leased.read(folder.join("kube-scheduler-late+json.json")).unwrap(), &["--profiling=false"]);
+    assert_contains_all(
+        &leased.read(folder.join("kube-scheduler-late+json.json")).unwrap(),
+        &["--profiling=false"],
+    );
     leased.edit_manifest("kube-scheduler", &edited, COMMAND);
     assert_eq!(patches(), None);
 }
@@ -78,10 +84,10 @@ fn upgrade_halts_instead_of_overwriting_a_manifest_that_was_edited_during_the_le
     lease_knowing_the_manifest(&mut leased, 8);
     leased.edit_manifest("kube-scheduler", "    - --leader-elect=true\n", "");
     let why = leased.fail("kubeadm-upgrade-apply");
-    says(&why, &["on cp1", "--leader-elect (removed) in", SCHEDULER, "`liftlock retry cp1`"]);
+    assert_contains_all(&why, &["on cp1", "--leader-elect (removed) in", SCHEDULER, "`liftlock retry cp1`"]);
     assert_eq!(leased.count("kubeadm upgrade apply"), 0);
 
     lease_knowing_the_manifest(&mut leased, 9);
     assert_eq!(leased.carry(&leased.step("kubeadm-upgrade-apply")), End::Done);
-    says(&leased.read(SCHEDULER).unwrap(), &["--leader-elect=true"]);
+    assert_contains_all(&leased.read(SCHEDULER).unwrap(), &["--leader-elect=true"]);
 }

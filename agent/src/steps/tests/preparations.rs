@@ -3,7 +3,7 @@
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 
-use super::harness::{Leased, TO, says, shape};
+use super::harness::{Leased, TO, assert_contains_all, shape};
 use crate::host::Space;
 use crate::twin::Twin;
 
@@ -38,7 +38,7 @@ fn error_says_which_images_could_not_be_pulled() {
     let leased = control_plane();
     let missing = ["registry.k8s.io/kube-apiserver:v1.31.2", "registry.k8s.io/etcd:3.5.15-0"];
     leased.meddle(|machine| machine.unpullable.extend(missing.map(str::to_owned)));
-    says(&refused(&leased, &pull(Role::ControlPlane)), &missing);
+    assert_contains_all(&refused(&leased, &pull(Role::ControlPlane)), &missing);
     let others = leased.count("pull registry.k8s.io/kube-scheduler:v1.31.2");
     assert_eq!(others, 1, "the other images must be pulled");
 }
@@ -52,7 +52,10 @@ fn error_for_a_full_disk_states_the_needed_space_and_the_free_space() {
     leased.mount("/var", 300 * MIB);
     let why = refused(&leased, &step);
     // The 544 MiB are 256 MiB for packages, 256 MiB for etcd and 32 MiB for the agent's state.
-    says(&why, &["544 MiB are needed", "300 MiB are free", "/var/lib/etcd", "/var/cache/apt/archives"]);
+    assert_contains_all(
+        &why,
+        &["544 MiB are needed", "300 MiB are free", "/var/lib/etcd", "/var/cache/apt/archives"],
+    );
     // A worker needs no space for etcd.
     leased.prepare(&Step::MeasureSpace { role: Role::Worker }).unwrap();
 }
@@ -96,7 +99,7 @@ fn disk_space_estimate_includes_etcd_data_wherever_it_is_stored() {
         // - 64 MiB for copies of protected files
         // - 64 MiB for etcd's log during the trial restore of the snapshot
         let backups = format!("{} MiB for /etc/kubernetes/tmp", 160 + 8 * copies);
-        says(&why, &[&backups, "256 MiB for /srv/etcd"]);
+        assert_contains_all(&why, &[&backups, "256 MiB for /srv/etcd"]);
     }
 }
 
@@ -109,7 +112,7 @@ fn external_etcd_needs_no_backup_space_even_if_it_runs_on_the_node() {
     let why = refused(&leased, &Step::MeasureSpace { role: Role::ControlPlane });
     // The 96 MiB are 32 MiB for manifests and other small files, and 64 MiB for copies of protected
     // files.
-    says(&why, &["96 MiB for /etc/kubernetes/tmp"]);
+    assert_contains_all(&why, &["96 MiB for /etc/kubernetes/tmp"]);
 }
 
 /// On a control plane, the backups and the static pod manifests must be on the same file system. A
@@ -118,7 +121,7 @@ fn external_etcd_needs_no_backup_space_even_if_it_runs_on_the_node() {
 fn backups_must_be_on_the_same_file_system_as_the_static_pod_manifests() {
     let leased = control_plane();
     leased.mount("/etc/kubernetes/tmp", 1 << 40);
-    says(&refused(&leased, &Step::MeasureSpace { role: Role::ControlPlane }), &["EXDEV"]);
+    assert_contains_all(&refused(&leased, &Step::MeasureSpace { role: Role::ControlPlane }), &["EXDEV"]);
     leased.prepare(&Step::MeasureSpace { role: Role::Worker }).unwrap();
 }
 
@@ -140,7 +143,7 @@ fn oversized_image_archive_is_refused() {
     });
     leased.mount("/var/lib/containerd", 11 * MIB);
     let why = refused(&leased, &pull(Role::ControlPlane));
-    says(&why, &["images-v1.31.2.tar", "12 MiB for /var/lib/containerd", "11 MiB are free"]);
+    assert_contains_all(&why, &["images-v1.31.2.tar", "12 MiB for /var/lib/containerd", "11 MiB are free"]);
     assert_eq!(leased.changes(), [""; 0]);
     leased.mount("/var/lib/containerd", 12 * MIB);
     leased.prepare(&pull(Role::ControlPlane)).unwrap();
@@ -155,7 +158,10 @@ fn images_are_pulled_only_if_they_fit_on_the_disk() {
     // another 96 MiB when it is unpacked. So the pull needs 6 × 128 MiB = 768 MiB.
     room(767 * MIB);
     let why = refused(&leased, &pull(Role::ControlPlane));
-    says(&why, &["kube-apiserver:v1.31.2", "768 MiB for /var/lib/containerd", "767 MiB are free"]);
+    assert_contains_all(
+        &why,
+        &["kube-apiserver:v1.31.2", "768 MiB for /var/lib/containerd", "767 MiB are free"],
+    );
     assert_eq!(leased.changes(), [""; 0]);
     room(768 * MIB);
     leased.prepare(&pull(Role::ControlPlane)).unwrap();
@@ -167,7 +173,7 @@ fn images_are_pulled_only_if_they_fit_on_the_disk() {
     // earlier version, the agent assumes 64 MiB.
     leased.meddle(|machine| machine.images.retain(|image| !image.contains("etcd")));
     room(255 * MIB);
-    says(&refused(&leased, &pull(Role::ControlPlane)), &["256 MiB for /var/lib/containerd"]);
+    assert_contains_all(&refused(&leased, &pull(Role::ControlPlane)), &["256 MiB for /var/lib/containerd"]);
 }
 
 // Invariant: PKG-6
@@ -177,12 +183,18 @@ fn full_disk_is_detected_before_and_during_the_package_download() {
     let fetch = Step::FetchPackages { version: TO };
     leased.mount("/var", 255 * MIB);
     let before = refused(&leased, &fetch);
-    says(&before, &["256 MiB for /var/cache/apt/archives", "255 MiB are free", "nothing was installed"]);
+    assert_contains_all(
+        &before,
+        &["256 MiB for /var/cache/apt/archives", "255 MiB are free", "nothing was installed"],
+    );
     // There is enough space at first, but another program fills the disk during the download.
     leased.mount("/var", 256 * MIB);
     let left = Space { free: 3 * MIB, total: 1 << 30, device: 3 };
     leased.meddle(|machine| machine.left_by_download = Some(left));
-    says(&refused(&leased, &fetch), &["256 MiB for /var/cache/apt/archives", "3 MiB are free"]);
+    assert_contains_all(
+        &refused(&leased, &fetch),
+        &["256 MiB for /var/cache/apt/archives", "3 MiB are free"],
+    );
     leased.mount("/var", 256 * MIB);
     leased.prepare(&fetch).unwrap();
     assert_eq!(leased.changes(), [""; 0]);
@@ -206,5 +218,5 @@ fn offline_node_imports_images_from_archives_instead_of_pulling_them() {
         machine.unpullable.insert("registry.k8s.io/etcd:3.5.15-0".to_owned());
     });
     let why = refused(&lacking, &pull(Role::ControlPlane));
-    says(&why, &["registry.k8s.io/etcd:3.5.15-0", "v1.31.2.tar"]);
+    assert_contains_all(&why, &["registry.k8s.io/etcd:3.5.15-0", "v1.31.2.tar"]);
 }

@@ -5,7 +5,7 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 
 use super::every_step::same;
-use super::harness::{End, Leased, says, shape};
+use super::harness::{End, Leased, assert_contains_all, shape};
 use crate::engine::step::Observed;
 use crate::protect::copies::TREE_LIMIT;
 use crate::twin::Twin;
@@ -69,8 +69,12 @@ fn changed_protected_file_is_restored() {
     });
     assert_eq!(found, ["{}", "{\"name\": \"other\"}", "another authority"]);
     leased.reported(&format!("restored {CNI} (content, mode)"));
-    let told = leased.log.lines().into_iter().find(|line| line.contains("their earlier state was restored"));
-    says(&told.unwrap(), &[backup.as_str(), "/found-", "copy them back", CNI, "00-stray.conf (new)", CA]);
+    let report =
+        leased.log.lines().into_iter().find(|line| line.contains("their earlier state was restored"));
+    assert_contains_all(
+        &report.unwrap(),
+        &[backup.as_str(), "/found-", "copy them back", CNI, "00-stray.conf (new)", CA],
+    );
 }
 
 // Invariant: PROTECT-1
@@ -83,15 +87,15 @@ fn changes_unrelated_to_the_upgrade_are_reported_but_not_undone() {
     let before = leased.picture();
     assert_eq!(verify(&mut leased), End::Done);
     same(&leased, &before, "protected paths");
-    let told: Vec<String> = leased
+    let reports: Vec<String> = leased
         .log
         .lines()
         .into_iter()
         .filter(|line| line.contains("the agent keeps these changes"))
         .collect();
-    let [told] = told.as_slice() else { panic!("{told:#?}") };
-    says(told, &["/root/.ssh/authorized_keys (content", "/etc/machine-id (gone"]);
-    assert!(!told.contains("/data"), "files in use must not be reported: {told}");
+    let [report] = reports.as_slice() else { panic!("{reports:#?}") };
+    assert_contains_all(report, &["/root/.ssh/authorized_keys (content", "/etc/machine-id (gone"]);
+    assert!(!report.contains("/data"), "files in use must not be reported: {report}");
 }
 
 // Invariant: PROTECT-1
@@ -104,7 +108,7 @@ fn verification_fails_if_a_protected_file_cannot_be_restored() {
     put(&leased, "/etc/default/shop/new", "", 0o640);
     put(&leased, CNI, "{}", 0o644);
     let why = leased.fail("verify-protected-paths");
-    says(
+    assert_contains_all(
         &why,
         &["/etc/default/shop/small (content; ", "/etc/default/shop/new (new; ", "`liftlock retry w1`"],
     );
@@ -114,7 +118,7 @@ fn verification_fails_if_a_protected_file_cannot_be_restored() {
     put(&leased, RULES, "except /etc/default/shop/small\nexcept /etc/default/shop/new\n", 0o644);
     assert_eq!(verify(&mut leased), End::Done);
     put(&leased, "/etc/default/shop/large", "less", 0o600);
-    says(&leased.fail("verify-protected-paths"), &["/etc/default/shop/large"]);
+    assert_contains_all(&leased.fail("verify-protected-paths"), &["/etc/default/shop/large"]);
     put(&leased, RULES, "live /etc/default/shop\n", 0o644);
     assert_eq!(verify(&mut leased), End::Done);
 }
@@ -145,9 +149,12 @@ fn protected_log_may_grow_and_rotate_but_not_be_rewritten() {
     put(&leased, log, "new\n", 0o600);
     assert_eq!(verify(&mut leased), End::Done);
     remove(&leased, &format!("{log}.1"));
-    says(&leased.fail("verify-protected-paths"), &[&format!("{log} (earlier content of the log changed")]);
+    assert_contains_all(
+        &leased.fail("verify-protected-paths"),
+        &[&format!("{log} (earlier content of the log changed")],
+    );
     remove(&leased, log);
-    says(&leased.fail("verify-protected-paths"), &[&format!("{log} (gone")]);
+    assert_contains_all(&leased.fail("verify-protected-paths"), &[&format!("{log} (gone")]);
 }
 
 #[test]
@@ -166,20 +173,20 @@ fn invalid_protection_rule_stops_the_upgrade_before_any_change() {
     let mut leased = worker();
     put(&leased, RULES, "# ours\nsrv/shop\n", 0o644);
     let why = leased.prepare(&Step::MeasureSpace { role: Role::Worker }).unwrap_err().to_string();
-    says(&why, &[&format!("{RULES}:2: \"srv/shop\" is not an absolute path")]);
+    assert_contains_all(&why, &[&format!("{RULES}:2: \"srv/shop\" is not an absolute path")]);
     leased.carry_until("seal-protected-paths");
-    says(&leased.fail("seal-protected-paths"), &[&format!("{RULES}:2: ")]);
+    assert_contains_all(&leased.fail("seal-protected-paths"), &[&format!("{RULES}:2: ")]);
 }
 
 #[test]
 fn verification_fails_if_the_saved_state_of_protected_paths_is_missing_or_damaged() {
     let mut leased = worker();
     assert_eq!(leased.carry(&leased.step("back-up-node")), End::Done);
-    says(&leased.fail("verify-protected-paths"), &["has no record of the protected paths"]);
+    assert_contains_all(&leased.fail("verify-protected-paths"), &["has no record of the protected paths"]);
     assert_eq!(leased.carry(&Step::SealProtectedPaths {}), End::Done);
     let manifest = leased.backups().remove(0).join("protected.json");
     put(&leased, manifest.as_str(), "{}", 0o600);
-    says(&leased.fail("verify-protected-paths"), &[manifest.as_str()]);
+    assert_contains_all(&leased.fail("verify-protected-paths"), &[manifest.as_str()]);
 }
 
 /// The copies of the protected files have mode 0600, and the backup's index.json lists them.
@@ -191,7 +198,7 @@ fn copies_of_protected_files_have_mode_0600_and_appear_in_the_backup_index() {
     for name in ["protected.json", "protected.pack"] {
         let mode = leased.meddle(|machine| machine.disk.file(&backup.join(name)).unwrap().mode);
         assert_eq!(mode, 0o600, "{name}");
-        says(&index, &[&format!("\"{name}\"")]);
+        assert_contains_all(&index, &[&format!("\"{name}\"")]);
     }
     let copied = leased.read(backup.join("protected.pack")).unwrap().len();
     assert!(copied < 1000, "the shop's large file must not be copied: {copied}");

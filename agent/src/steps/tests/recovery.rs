@@ -6,7 +6,7 @@ use camino::Utf8Path;
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 
-use super::harness::{End, FROM, Leased, one_of_each, says, shape};
+use super::harness::{End, FROM, Leased, assert_contains_all, one_of_each, shape};
 use crate::backup::Backup;
 use crate::engine::step::{Observed, StepFailure};
 use crate::host::HostResult;
@@ -71,7 +71,7 @@ fn unready_control_plane_blocks_the_kubeadm_upgrade() {
     leased.carry_until("kubeadm-upgrade-apply");
     leased.twin.world().cluster.nodes.get_mut("cp3").unwrap().ready = false;
     let why = leased.fail("kubeadm-upgrade-apply");
-    says(&why, &["every control plane to be Ready", "not Ready: cp3"]);
+    assert_contains_all(&why, &["every control plane to be Ready", "not Ready: cp3"]);
     assert_eq!(leased.count("kubeadm upgrade apply"), 0);
 }
 
@@ -102,7 +102,10 @@ fn error_names_the_missing_mirror_pod_if_the_kubelet_does_not_create_it() {
     leased.carry_until("kubeadm-upgrade-apply");
     lose_mirror_pods(&leased, Duration::from_hours(1));
     let why = leased.fail("kubeadm-upgrade-apply");
-    says(&why, &["the kubelet of cp1 to create the mirror pods", "the mirror pod etcd-cp1 is missing"]);
+    assert_contains_all(
+        &why,
+        &["the kubelet of cp1 to create the mirror pods", "the mirror pod etcd-cp1 is missing"],
+    );
     assert_eq!(leased.count("kubeadm upgrade apply"), 0);
 }
 
@@ -258,10 +261,10 @@ fn kubeadm_upgrade_apply_gets_the_force_flag_only_after_an_interrupted_attempt()
 
 #[test]
 fn damaged_etcd_snapshot_is_refused_and_removed() {
-    for (fault, said) in [(SnapshotFault::Flipped, "SHA-256"), (SnapshotFault::CutOff, "1024 bytes")] {
+    for (fault, expected) in [(SnapshotFault::Flipped, "SHA-256"), (SnapshotFault::CutOff, "1024 bytes")] {
         let mut leased = first();
         leased.twin.world().snapshot_fault = Some(fault);
-        assert!(leased.fail("etcd-snapshot").contains(said), "{fault:?}");
+        assert!(leased.fail("etcd-snapshot").contains(expected), "{fault:?}");
         let world = leased.twin.world();
         let disk = &world.machine("cp1").unwrap().disk;
         assert!(!disk.files().any(|(path, _)| path.ends_with("etcd-snapshot.db")), "{fault:?}");
@@ -271,13 +274,13 @@ fn damaged_etcd_snapshot_is_refused_and_removed() {
 // Invariant: BACKUP-5
 #[test]
 fn unrestorable_etcd_snapshot_stops_the_upgrade_before_any_change() {
-    for (fault, said) in [
+    for (fault, expected) in [
         (SnapshotFault::CorruptAtSource, "no bucket \"key\""),
         (SnapshotFault::Behind, "has revision 41, but etcd was already at revision 42"),
     ] {
         let mut leased = first();
         leased.twin.world().snapshot_fault = Some(fault);
-        says(&leased.fail("etcd-snapshot"), &[said, "Nothing on cp1 was changed"]);
+        assert_contains_all(&leased.fail("etcd-snapshot"), &[expected, "Nothing on cp1 was changed"]);
         let snapshot = leased.step("etcd-snapshot");
         assert_eq!(leased.check(&snapshot).unwrap(), Observed::Partial, "{fault:?}");
         // As soon as etcd is healthy, the step takes a new snapshot.
@@ -374,7 +377,7 @@ fn damaged_backup_causes_an_error_that_names_the_damaged_file() {
         let damaged = leased.read(&path).unwrap().replacen('1', "2", 1);
         leased.meddle(|machine| machine.disk.put(path, damaged, 0o600));
         let named = if file == "index.json" { "the index of the backup" } else { file };
-        says(&leased.fail("back-up-node"), &[named]);
+        assert_contains_all(&leased.fail("back-up-node"), &[named]);
     }
 }
 
@@ -406,7 +409,10 @@ fn lose_backup(leased: &Leased) {
 #[track_caller]
 fn lacks_backup(leased: &Leased, step: &Step) {
     let End::Failed(why) = leased.undo(step) else { panic!("{} was undone", step.name()) };
-    says(&why, &["no complete backup from before the upgrade", "`liftlock retry ", "`liftlock abort`"]);
+    assert_contains_all(
+        &why,
+        &["no complete backup from before the upgrade", "`liftlock retry ", "`liftlock abort`"],
+    );
 }
 
 // Invariant: BACK-2

@@ -7,7 +7,7 @@ use liftlock_proto::name::FencingToken;
 use liftlock_proto::plan::Role;
 
 use super::every_step::{FAULTS, same};
-use super::harness::{End, Leased, TO, says, shape};
+use super::harness::{End, Leased, TO, assert_contains_all, shape};
 use crate::engine::step::{Observed, StepFailure};
 use crate::host::Space;
 use crate::redeploy::import::{ImportError, Imported, import};
@@ -173,7 +173,7 @@ fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
         "{why}"
     );
     assert_eq!(leased.count("start `/usr/local"), 1);
-    says(&leased.fail("redeploy"), &["the command has succeeded"]);
+    assert_contains_all(&leased.fail("redeploy"), &["the command has succeeded"]);
     assert_eq!(leased.count("start `/usr/local"), 1);
     assert!(kubelet_runs(&leased));
     leased.twin.world().replacing = Replacing::Works;
@@ -199,7 +199,7 @@ fn host_can_be_rolled_back_only_until_its_operating_system_is_replaced() {
         let (at, end) = leased.unwind_from(leased.steps.len() - 1).unwrap_err();
         let End::Failed(why) = end else { panic!("{kind}: {end:?}") };
         assert_eq!(at, redeploy, "{kind}");
-        says(&why, &["its whole operating system was replaced", "`liftlock retry"]);
+        assert_contains_all(&why, &["its whole operating system was replaced", "`liftlock retry"]);
     }
 }
 
@@ -207,7 +207,7 @@ fn host_can_be_rolled_back_only_until_its_operating_system_is_replaced() {
 /// Covers both invalid settings and settings that differ from the plan.
 #[test]
 fn redeploy_is_refused_if_its_settings_are_wrong() {
-    for (change, word) in [
+    for (change, expected) in [
         ((|it| it.command.push("--now".to_owned())) as fn(&mut Replacement), "--now"),
         (
             |it| it.store = "/mnt/elsewhere".into(),
@@ -222,7 +222,7 @@ fn redeploy_is_refused_if_its_settings_are_wrong() {
     ] {
         let mut leased = worker();
         configure(&leased, change);
-        says(&fails(&mut leased), &[word, "nothing was replaced"]);
+        assert_contains_all(&fails(&mut leased), &[expected, "nothing was replaced"]);
         assert!(kubelet_runs(&leased));
         assert_eq!(leased.count("stop the kubelet"), 0);
     }
@@ -293,7 +293,7 @@ fn files_are_restored_only_once_after_a_redeploy() {
     for token in [7, 8] {
         leased.lease_again(token);
         let Ok(Imported::Nothing(why)) = bring_back(&leased, "w1") else { panic!("lease {token}") };
-        says(&why, &["has already had lease"]);
+        assert_contains_all(&why, &["has already had lease"]);
         assert_eq!(leased.read(CNI).as_deref(), Some("changed since"));
     }
     leased.meddle(|machine| machine.disk.put("/var/lib/liftlock/fence", "6 00000000\n", 0o600));
@@ -374,7 +374,7 @@ fn redeploy_fails_if_it_installs_the_wrong_kubelet_version() {
     });
     let failed = leased.run(&leased.step("redeploy")).done().unwrap();
     let Err(StepFailure::Refused(why)) = failed else { panic!("{failed:?}") };
-    says(&why, &["kubelet is v1.30.4"]);
+    assert_contains_all(&why, &["kubelet is v1.30.4"]);
     leased.meddle(|machine| machine.packages.get_mut("kubelet").unwrap().version = old);
     leased.carry_all();
 }

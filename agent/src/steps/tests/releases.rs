@@ -179,8 +179,8 @@ fn node_without_a_cri_socket_annotation_is_upgraded() {
         }
         let host = twin.host("cp1");
         let why = twin.drive(diff::find(&host, minor(from))).done().unwrap().unwrap_err().to_string();
-        let says = "`kubectl annotate node cp1 kubeadm.alpha.kubernetes.io/cri-socket=unix:///run/containerd/containerd.sock`";
-        assert!(why.contains(says), "{why}");
+        let expected = "`kubectl annotate node cp1 kubeadm.alpha.kubernetes.io/cri-socket=unix:///run/containerd/containerd.sock`";
+        assert!(why.contains(expected), "{why}");
         leased(&twin, "cp1", Role::FirstControlPlane, minor(to)).carry_all();
         leased(&twin, "w1", Role::Worker, minor(to)).carry_all();
     }

@@ -64,16 +64,16 @@ pub struct Cluster {
 
 /// The actions of a `kubeadm upgrade` command.
 pub fn upgrade(arguments: &[&str], state: &State) -> Vec<Action> {
-    let (options, words): (Vec<&str>, Vec<&str>) =
+    let (options, positional): (Vec<&str>, Vec<&str>) =
         arguments.iter().partition(|argument| argument.starts_with('-'));
     let mut run = Run { state, options, actions: Vec::new() };
-    let done = match words.as_slice() {
+    let done = match positional.as_slice() {
         ["upgrade", "apply", target] => run.apply(target),
         ["upgrade", "node"] => run.node(),
         ["upgrade", "node", "phase", "control-plane"] => {
             state.cluster_release().and_then(|release| run.static_pods(release))
         }
-        _ => Err(format!("unknown command \"{}\" for \"kubeadm\"", words.join(" "))),
+        _ => Err(format!("unknown command \"{}\" for \"kubeadm\"", positional.join(" "))),
     };
     run.actions.extend(done.err().map(Action::Fail));
     run.actions
