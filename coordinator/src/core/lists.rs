@@ -85,20 +85,21 @@ mod tests {
         let about =
             |node: &str, why: &str| (Some(name(node)), format!("{node} is ill, see {node}: {why}"), 0);
         let cluster = || (None, "etcd is ill".to_owned(), 0);
-        let told = joined([
+        let merged = joined([
             about("w1", "no disk"),
             cluster(),
             about("w10", "no disk"),
             about("w2", "fire"),
             cluster(),
         ]);
-        let told: Vec<String> = told.iter().map(|one| format!("{}{}", one.message, one.others())).collect();
+        let messages: Vec<String> =
+            merged.iter().map(|one| format!("{}{}", one.message, one.others())).collect();
         let expected = [
             "w1 is ill, see w1: no disk; the same on w10",
             "etcd is ill",
             "w2 is ill, see w2: fire",
             "etcd is ill",
         ];
-        assert_eq!(told, expected);
+        assert_eq!(messages, expected);
     }
 }

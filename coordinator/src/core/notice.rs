@@ -138,7 +138,7 @@ mod tests {
 
     /// Calls `known.news` for each item of `moments`, and returns the notification topics from each
     /// call. An item is a pair: a time in minutes, and the rollout's state at that time.
-    fn told(known: &mut Known, moments: &[(u64, State)]) -> Vec<Vec<Topic>> {
+    fn topics_at(known: &mut Known, moments: &[(u64, State)]) -> Vec<Vec<Topic>> {
         let news =
             |(minute, state): &(u64, State)| known.news(&rollout(1, *state), PATIENCE, minute * MINUTE);
         moments.iter().map(news).collect()
@@ -162,10 +162,10 @@ mod tests {
             (33, State::Ended { at_ms: 33 * MINUTE }),
             (34, State::Ended { at_ms: 33 * MINUTE }),
         ];
-        let told = told(&mut Known::default(), &moments);
+        let topics = topics_at(&mut Known::default(), &moments);
         let expected: [&[Topic]; 12] =
             [&[Start], &[], &[Blocked], &[], &[], &[Halt], &[], &[], &[Halt], &[Decision], &[End], &[]];
-        assert_eq!(told, expected);
+        assert_eq!(topics, expected);
     }
 
     /// The rollout starts and ends between two checks for new notifications.

@@ -281,7 +281,7 @@ impl Situation {
             .iter()
             .flat_map(|known| known.peer_urls.iter().map(move |url| format!("{}={url}", known.name)));
         let initial_cluster: Vec<String> = others.chain([format!("{node}={}", member.peer_urls)]).collect();
-        let mut start = tell(&initial_cluster.join(","));
+        let mut start = write_initial_cluster(&initial_cluster.join(","));
         start.push(back("etcd.yaml"));
         stages.push(stage("start etcd", member, start));
         // Send the health check to the new member itself. A check through another member would skip
@@ -294,10 +294,10 @@ impl Situation {
 }
 
 impl Member {
-    /// The command that runs `etcdctl` on the member's node and connects to this member. `words`
+    /// The command that runs `etcdctl` on the member's node and connects to this member. `args`
     /// are the arguments of `etcdctl`.
-    fn etcdctl(&self, words: &[&str]) -> Argv {
-        self.tools.etcdctl(&self.data_dir, argv::etcdctl_local(&self.client_url, &self.certificates, words))
+    fn etcdctl(&self, args: &[&str]) -> Argv {
+        self.tools.etcdctl(&self.data_dir, argv::etcdctl_local(&self.client_url, &self.certificates, args))
     }
 }
 
@@ -309,12 +309,12 @@ fn by_the_operator(title: &str, instructions: Vec<Instruction>) -> Stage {
     Stage { title: title.to_owned(), node: None, instructions }
 }
 
-fn run(words: &[&str]) -> Instruction {
-    Instruction::Run(command(words))
+fn run(args: &[&str]) -> Instruction {
+    Instruction::Run(command(args))
 }
 
-fn command(words: &[&str]) -> Argv {
-    words.iter().map(|&word| word.to_owned()).collect()
+fn command(args: &[&str]) -> Argv {
+    args.iter().map(|&arg| arg.to_owned()).collect()
 }
 
 /// The commands that move the manifests to another folder, so that the kubelet stops the pods.
@@ -342,7 +342,7 @@ fn aside(member: &Member) -> Vec<Instruction> {
 
 /// The commands that write the member list into etcd's manifest, as `kubeadm join` does. [`stop`]
 /// has moved the manifest to another folder, so the commands edit it there.
-fn tell(initial_cluster: &str) -> Vec<Instruction> {
+fn write_initial_cluster(initial_cluster: &str) -> Vec<Instruction> {
     let manifest = format!("{ASIDE}/etcd.yaml");
     let flags = format!(
         r"s|^( *- )--initial-cluster=.*|\1--initial-cluster={initial_cluster}\n\1--initial-cluster-state=existing|"

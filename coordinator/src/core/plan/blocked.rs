@@ -24,16 +24,16 @@ pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>
         return OnBlocked::Pause;
     }
     let named = policy.workers.nodes.iter().find(|named| named.name == node.name.as_str());
-    let annotated = || annotation(node).and_then(|word| word.parse().ok());
+    let annotated = || annotation(node).and_then(|value| value.parse().ok());
     named.map(|named| named.on_blocked).or_else(annotated).or(pool).unwrap_or(policy.on_blocked)
 }
 
-/// Returns `steps` with the drain step's `on_blocked` set to `word`. This field says what the agent
-/// does if the drain is blocked.
-pub fn decided(mut steps: Vec<Step>, word: OnBlocked) -> Vec<Step> {
+/// Returns `steps` with the drain step's `on_blocked` set to `setting`. This field says what the
+/// agent does if the drain is blocked.
+pub fn decided(mut steps: Vec<Step>, setting: OnBlocked) -> Vec<Step> {
     for step in &mut steps {
         if let Step::Drain { on_blocked, .. } = step {
-            *on_blocked = word;
+            *on_blocked = setting;
         }
     }
     steps
@@ -42,11 +42,11 @@ pub fn decided(mut steps: Vec<Step>, word: OnBlocked) -> Vec<Step> {
 /// Returns what the agent does if this node's drain is blocked. The setting comes from the node's
 /// drain step.
 pub fn decided_for(node: &PlannedNode) -> OnBlocked {
-    let word = node.steps.iter().find_map(|step| match step {
+    let setting = node.steps.iter().find_map(|step| match step {
         Step::Drain { on_blocked, .. } => Some(*on_blocked),
         _ => None,
     });
-    word.unwrap_or_default()
+    setting.unwrap_or_default()
 }
 
 /// Checks the `onBlocked` settings. Returns a refusal for each of these problems:

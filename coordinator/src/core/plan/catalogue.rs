@@ -180,13 +180,13 @@ impl Catalogue {
             match EtcdMinor::after(chosen) {
                 Some(minor) if minor.wants.is_of_the_minor_of(chosen) && chosen >= minor.wants => Ok(chosen),
                 Some(minor) => {
-                    let said = format!(
+                    let message = format!(
                         "before the upgrade to etcd {}, every member must run {} or a later release of the \
                          same minor: set `release` to such a version",
                         minor.name(),
                         minor.wants
                     );
-                    Err(flaw(text, release.span(), &said))
+                    Err(flaw(text, release.span(), &message))
                 }
                 None => Err(flaw(
                     text,
@@ -203,11 +203,11 @@ impl Catalogue {
         });
         let known_bad = file.known_bad.into_iter().map(|KnownBad { version, why }| {
             if why.get_ref().trim().is_empty() {
-                let said = format!(
+                let message = format!(
                     "`why` is empty: write why {} is bad. Liftlock shows this text when it refuses a plan",
                     version.get_ref().0
                 );
-                return Err(flaw(text, why.span(), &said));
+                return Err(flaw(text, why.span(), &message));
             }
             Ok((version, Entry::KnownBad { why: why.into_inner() }))
         });
@@ -216,8 +216,8 @@ impl Catalogue {
             let (typed, entry) = entry?;
             let TypedVersion(version) = *typed.get_ref();
             if entries.insert(version, entry).is_some() {
-                let said = format!("{version} is listed twice: remove one of the entries");
-                return Err(flaw(text, typed.span(), &said));
+                let message = format!("{version} is listed twice: remove one of the entries");
+                return Err(flaw(text, typed.span(), &message));
             }
         }
         Ok(Self { entries: (!chooses_etcd_alone).then_some(entries), etcd })

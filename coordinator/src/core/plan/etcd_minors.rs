@@ -118,8 +118,8 @@ pub fn due(
     target: KubernetesVersion,
     catalogue: &Catalogue,
 ) -> Option<EtcdRelease> {
-    let begun = cluster.findings.etcd_pin.as_ref().ok().and_then(|pin| pin.replaced_by);
-    begun.or_else(|| too_early(cluster, target).map(|(minor, _)| catalogue.etcd_before(minor)))
+    let incomplete = cluster.findings.etcd_pin.as_ref().ok().and_then(|pin| pin.replaced_by);
+    incomplete.or_else(|| too_early(cluster, target).map(|(minor, _)| catalogue.etcd_before(minor)))
 }
 
 /// Returns an error message if kubeadm-config pins an etcd release that is too old for kubeadm at

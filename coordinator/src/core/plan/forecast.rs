@@ -257,7 +257,7 @@ pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
     }
     let mut simulation = Simulation::of(workloads);
     let mut findings: Vec<Finding> = Vec::new();
-    let mut told = HashSet::new();
+    let mut reported = HashSet::new();
     for (number, plan) in path.plans().enumerate() {
         let met = match Membership::of(plan) {
             // No node is drained when only etcd is upgraded.
@@ -269,7 +269,7 @@ pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
             // Report downtime once for each workload, not for each node, because the simulation
             // only guesses on which nodes the pods run.
             let at = (!matches!(what, What::Downtime(_))).then_some(name);
-            if told.insert((std::mem::discriminant(&what), workload.clone(), at)) {
+            if reported.insert((std::mem::discriminant(&what), workload.clone(), at)) {
                 let (node, to_version) = (name.clone(), plan.to_version);
                 findings.push(Finding { node, to_version, workload, pods, what });
             }

@@ -107,7 +107,7 @@ pub fn make_path(
         return plan.map(|first| Path { first, onward: Vec::new() });
     }
     let (mut plans, mut refusals) = (Vec::new(), Vec::new());
-    let (mut told, mut nothing) = (BTreeSet::new(), Vec::new());
+    let (mut seen, mut nothing) = (BTreeSet::new(), Vec::new());
     let replaces = strategy::replaces_workers(policy);
     let anybody = replaces || strategy::replaces_control_planes(policy);
     for approach in approaches(report, target, policy, catalogue) {
@@ -132,9 +132,12 @@ pub fn make_path(
                 nothing = found;
             }
             Err(found) => {
-                let news = found.into_iter().filter(|refusal| told.insert(refusal.message.clone()));
-                let told = |refusal: Refusal| Refusal { message: approach.says(refusal.message), ..refusal };
-                refusals.extend(news.map(told));
+                let news = found.into_iter().filter(|refusal| seen.insert(refusal.message.clone()));
+                let with_stop = |refusal: Refusal| Refusal {
+                    message: approach.prefix_with_stop(refusal.message),
+                    ..refusal
+                };
+                refusals.extend(news.map(with_stop));
             }
         }
     }
@@ -223,7 +226,7 @@ pub fn gates_on_the_way(
     let has_impossible_stop = approaches.iter().any(|approach| approach.missing.is_some());
     let on_the_way = |gate: &'static Gate| {
         let (mut worst, mut messages) = (Verdict::Passed, Vec::new());
-        let mut told = BTreeSet::new();
+        let mut seen = BTreeSet::new();
         for (approach, situation, causes) in &mut situations {
             // If a stop is impossible, the path ends before the target version. The gate
             // `unknown-minor` does not depend on the stops. So it is the only gate that can still
@@ -238,8 +241,8 @@ pub fn gates_on_the_way(
             }
             let (verdict, found) = gate.verdict(situation, policy, causes);
             worst = worst.max(verdict);
-            let news = found.into_iter().filter(|message| told.insert(message.clone()));
-            messages.extend(news.map(|message| approach.says(message)));
+            let news = found.into_iter().filter(|message| seen.insert(message.clone()));
+            messages.extend(news.map(|message| approach.prefix_with_stop(message)));
         }
         let refused = refusals.iter().filter(|refusal| refusal.rule == gate.name);
         let refused: Vec<String> = refused.map(|refusal| refusal.message.clone()).collect();
@@ -314,7 +317,7 @@ impl Approach<'_> {
     }
 
     /// Adds the number and version of this stop to a message, unless this is the first stop.
-    fn says(&self, message: String) -> String {
+    fn prefix_with_stop(&self, message: String) -> String {
         match self.number {
             1 => message,
             number => format!("at stop {number} of {} ({}): {message}", self.of, self.version),

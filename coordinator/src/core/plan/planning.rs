@@ -88,8 +88,8 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
     let nodes = in_order(situation, &arrangement).into_iter().filter(|(node, _)| situation.raises(node));
     let planned = nodes.map(|(node, role)| {
         let replacement = replacement(node).ok().filter(|_| policy.redeploy);
-        let word = blocked::on_blocked(policy, arrangement.on_blocked(node.name), node);
-        let steps = blocked::decided(under_lease(role, target, policy, replacement), word);
+        let on_blocked = blocked::on_blocked(policy, arrangement.on_blocked(node.name), node);
+        let steps = blocked::decided(under_lease(role, target, policy, replacement), on_blocked);
         let steps = if gates::has_external_etcd(cluster) { without_etcd(steps) } else { steps };
         let planned = planned_node(node.name, node.agent(), role, target, prepare(role, target), steps);
         PlannedNode { place: arrangement.place(node.name), ..planned }
@@ -256,14 +256,14 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
 /// Returns a refusal for each invalid name in `policy.accepted`. Only the names of gates that an
 /// operator may accept are valid.
 pub fn refuse_unknown_gates(policy: &Policy) -> impl Iterator<Item = Refusal> {
-    let consents: Vec<&str> = gates::acceptable_names().collect();
-    let is_known = |name: &str| consents.iter().any(|gate| gate.eq_ignore_ascii_case(name));
+    let acceptable: Vec<&str> = gates::acceptable_names().collect();
+    let is_known = |name: &str| acceptable.iter().any(|gate| gate.eq_ignore_ascii_case(name));
     let unknown: Vec<&String> = policy.accepted.iter().filter(|name| !is_known(name)).collect();
     unknown.into_iter().map(move |name| {
         refusal!(
             "unknown-consent",
             "\"{name}\" is not a gate that can be accepted: {}",
-            gates::suggestion(name, &consents)
+            gates::suggestion(name, &acceptable)
         )
     })
 }

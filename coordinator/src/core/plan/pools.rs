@@ -255,11 +255,12 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
         return Vec::new();
     }
     let candidates = || situation.nodes().filter(|node| !node.control_plane());
-    let untold = candidates().filter(|node| node.object().is_some_and(|object| object.labels.is_none()));
-    if let Some(untold) = listed_if_any(untold.map(|node| node.name)) {
+    let labels_unknown =
+        candidates().filter(|node| node.object().is_some_and(|object| object.labels.is_none()));
+    if let Some(names) = listed_if_any(labels_unknown.map(|node| node.name)) {
         return vec![refusal!(
             "labels-unknown",
-            "workers cannot be assigned to pools, because the labels of {untold} are too large for a \
+            "workers cannot be assigned to pools, because the labels of {names} are too large for a \
              control plane's agent to report: plan without pools"
         )];
     }

@@ -132,10 +132,10 @@ fn checked_key(text: &str) -> Result<String, String> {
     let (prefix, name) = key.split_once('/').map_or((None, key), |(prefix, name)| (Some(prefix), name));
     let is_prefix = |prefix: &str| {
         prefix.len() <= LONGEST_PREFIX
-            && prefix.split('.').all(is_word)
+            && prefix.split('.').all(is_label_name)
             && !prefix.contains(|letter: char| letter == '_' || letter.is_ascii_uppercase())
     };
-    if prefix.is_none_or(is_prefix) && is_word(name) {
+    if prefix.is_none_or(is_prefix) && is_label_name(name) {
         Ok(key.to_owned())
     } else {
         Err(format!("\"{key}\" is not a valid label key"))
@@ -145,7 +145,7 @@ fn checked_key(text: &str) -> Result<String, String> {
 /// Checks the value of a label. An empty value is valid.
 fn value(text: &str) -> Result<String, String> {
     let value = text.trim();
-    if value.is_empty() || is_word(value) {
+    if value.is_empty() || is_label_name(value) {
         Ok(value.to_owned())
     } else {
         Err(format!("\"{value}\" is not a valid label value"))
@@ -154,7 +154,7 @@ fn value(text: &str) -> Result<String, String> {
 
 /// Whether the text has at most 63 characters, all of them letters, digits, dashes, underscores or
 /// dots. The first and the last character must be a letter or digit.
-fn is_word(text: &str) -> bool {
+fn is_label_name(text: &str) -> bool {
     let ends = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
     text.len() <= LONGEST
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))

@@ -211,9 +211,9 @@ mod tests {
             ("in workers.with", Policy { workers: with, ..replaces(&["n1"]) }),
             ("redeploy", Policy { redeploy: true, ..replaces(&["n1"]) }),
         ];
-        for (said, policy) in wrong {
+        for (expected, policy) in wrong {
             let found = rules(&policy);
-            assert!(found.len() == 1 && found[0].contains(said), "{said}: {found:?}");
+            assert!(found.len() == 1 && found[0].contains(expected), "{expected}: {found:?}");
         }
     }
 }

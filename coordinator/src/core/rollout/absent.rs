@@ -41,9 +41,11 @@ impl Rollout {
         if matches!(self.phase(), Phase::Preparing | Phase::Running) {
             let pending =
                 self.nodes().filter(|(planned, state)| **state == NodeState::Pending && absent(planned));
-            if let Some(why) =
-                said(pending.map(|(planned, _)| planned), ["must prepare for the rollout"; 2], &is_revoked)
-            {
+            if let Some(why) = not_connected_message(
+                pending.map(|(planned, _)| planned),
+                ["must prepare for the rollout"; 2],
+                &is_revoked,
+            ) {
                 return Some(why);
             }
         }
@@ -51,7 +53,11 @@ impl Rollout {
         if due.iter().any(|(planned, _)| !absent(planned)) {
             return None;
         }
-        said(due.into_iter().map(|(planned, _)| planned), ["is next", "are next"], &is_revoked)
+        not_connected_message(
+            due.into_iter().map(|(planned, _)| planned),
+            ["is next", "are next"],
+            &is_revoked,
+        )
     }
 
     /// Whether a rollback is stuck: its next node cannot be rolled back. An operator may abort a
@@ -105,7 +111,7 @@ pub fn enrol_again(node: &str) -> String {
 ///
 /// The arguments `one` and `several` are the singular and plural forms of a phrase that says why
 /// the rollout needs the nodes. An example is `is next` and `are next`.
-fn said<'a>(
+fn not_connected_message<'a>(
     nodes: impl Iterator<Item = &'a PlannedNode>,
     [one, several]: [&str; 2],
     is_revoked: &impl Fn(&NodeName) -> bool,

@@ -142,9 +142,9 @@ impl fmt::Display for Alert {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let label = |name: &str| self.labels.get(name).map(|value| shown(value));
         f.write_str(&label("alertname").unwrap_or_else(|| "an alert without a name".to_owned()))?;
-        let told = ["severity", "namespace", "node", "instance"];
-        let told = told.iter().filter_map(|name| Some(format!("{name} {}", label(name)?)));
-        listed_if_any(told).map_or(Ok(()), |told| write!(f, " ({told})"))
+        let names = ["severity", "namespace", "node", "instance"];
+        let details = names.iter().filter_map(|name| Some(format!("{name} {}", label(name)?)));
+        listed_if_any(details).map_or(Ok(()), |details| write!(f, " ({details})"))
     }
 }
 

@@ -413,8 +413,8 @@ impl Rollout {
     /// [`Moment`] that has already passed, so the hook runs only at later moments. `before` is the
     /// rollout without the operator's change.
     pub(super) fn settle_what_was_passed(&mut self, before: &Self) {
-        let begun = before.nodes().filter(|(_, state)| state.is_started());
-        let mut passed: Vec<Moment> = begun.flat_map(|(planned, _)| started_moments(planned)).collect();
+        let started = before.nodes().filter(|(_, state)| state.is_started());
+        let mut passed: Vec<Moment> = started.flat_map(|(planned, _)| started_moments(planned)).collect();
         passed.extend(before.ended_moments());
         passed.retain(|moment| before.next_of(moment.clone()).is_none());
         for moment in passed {

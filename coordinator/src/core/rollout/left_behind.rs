@@ -253,7 +253,7 @@ mod tests {
         ])
     }
 
-    fn all_said(rollout: &Rollout, parts: &[&str]) {
+    fn assert_one_message_with(rollout: &Rollout, parts: &[&str]) {
         let left = rollout.left_behind(CERTIFICATES);
         assert_eq!(left.len(), 1, "{left:?}");
         for part in parts {
@@ -269,7 +269,7 @@ mod tests {
         let failed = replaces_cp2(failed_at(&joins, "kubeadm-join"), prepared(), prepared());
         let list = format!("`{} member list`", etcdctl("cp1", CERTIFICATES));
         assert!(failed.left_behind("/srv/pki")[0].contains("--cacert=/srv/pki/etcd/ca.crt"));
-        all_said(
+        assert_one_message_with(
             &failed,
             &[
                 "etcd may have a member cp4 that counts for the quorum",
@@ -279,7 +279,7 @@ mod tests {
                 "`kubectl delete node cp4`",
             ],
         );
-        all_said(
+        assert_one_message_with(
             &replaces_cp2(raised(), prepared(), prepared()),
             &["etcd has one member more than before", "cp4"],
         );
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn operator_is_told_how_to_finish_removing_a_node_after_an_abort() {
         let left = replaces_cp2(raised(), raised(), NodeState::Prepared);
-        all_said(
+        assert_one_message_with(
             &left,
             &[
                 "cp2 left the cluster",
@@ -302,8 +302,8 @@ mod tests {
         );
         let leaves = leave(Role::ControlPlane, &Policy::default());
         let half = replaces_cp2(raised(), failed_at(&leaves, "kubeadm-reset"), NodeState::Prepared);
-        let said = half.left_behind(CERTIFICATES);
-        assert!(said.iter().any(|one| one.starts_with("cp2 has started to leave")), "{said:?}");
+        let messages = half.left_behind(CERTIFICATES);
+        assert!(messages.iter().any(|one| one.starts_with("cp2 has started to leave")), "{messages:?}");
         assert_eq!(replaces_cp2(raised(), raised(), raised()).left_behind(CERTIFICATES), [] as [&str; 0]);
     }
 
@@ -315,7 +315,7 @@ mod tests {
         let mut rollout =
             aborted(vec![("w1", Role::Worker, steps(), waits), ("w2", Role::Worker, steps(), raised())]);
         rollout.quarantined = [(name("w1"), "a budget".to_owned())].into();
-        all_said(
+        assert_one_message_with(
             &rollout,
             &[
                 "w1 could not be drained and was not rolled back yet",
@@ -326,11 +326,17 @@ mod tests {
         rollout.intent = Intent::Run;
         assert_eq!(rollout.left_behind(CERTIFICATES), [] as [&str; 0], "the rollout rolls it back");
         let failed = aborted(vec![("w1", Role::Worker, steps(), failed_at(&steps(), "drain"))]);
-        all_said(&failed, &["w1 was only partly upgraded: it may be cordoned", "`kubectl uncordon w1`"]);
+        assert_one_message_with(
+            &failed,
+            &["w1 was only partly upgraded: it may be cordoned", "`kubectl uncordon w1`"],
+        );
         let both = || failed_at(&steps(), "drain");
         let both =
             aborted(vec![("w1", Role::Worker, steps(), both()), ("w2", Role::Worker, steps(), both())]);
-        all_said(&both, &["w1, w2 were only partly upgraded: they may be", "`kubectl uncordon w1 w2`"]);
+        assert_one_message_with(
+            &both,
+            &["w1, w2 were only partly upgraded: they may be", "`kubectl uncordon w1 w2`"],
+        );
         let untouched = aborted(vec![("w1", Role::Worker, steps(), NodeState::Prepared)]);
         assert_eq!(untouched.left_behind(CERTIFICATES), [] as [&str; 0]);
     }

@@ -165,11 +165,11 @@ impl Stop {
             listed_if_any(then.difference(&there)).map(|names| format!("it no longer includes {names}"));
         let from = (self.from_version != now.from_version)
             .then(|| format!("it starts from {} instead of {}", now.from_version, self.from_version));
-        let told: Vec<String> = [added, removed, from].into_iter().flatten().collect();
-        Some(if told.is_empty() {
+        let differences: Vec<String> = [added, removed, from].into_iter().flatten().collect();
+        Some(if differences.is_empty() {
             "its nodes are in a different order or have other steps, or its add-ons have changed".to_owned()
         } else {
-            told.join("; ")
+            differences.join("; ")
         })
     }
 
@@ -187,8 +187,8 @@ impl Stop {
 
 impl Passing {
     fn of(node: &PlannedNode) -> Self {
-        let said = serde_json::to_vec(node).unwrap_or_default();
-        let mut seal = format!("{:x}", Sha256::digest(said));
+        let json = serde_json::to_vec(node).unwrap_or_default();
+        let mut seal = format!("{:x}", Sha256::digest(json));
         seal.truncate(SEAL);
         Self { name: node.name.clone(), role: node.role, part: node.part(), seal }
     }

@@ -104,10 +104,10 @@ impl Rollout {
             }
         }
         let nodes = self.nodes().filter(|(planned, _)| node.is_none_or(|node| planned.name == *node));
-        let begun = nodes.filter_map(|(planned, state)| Some((planned, state.reached(planned)?)));
-        let begun: Vec<(&PlannedNode, usize)> = begun.collect();
+        let started = nodes.filter_map(|(planned, state)| Some((planned, state.reached(planned)?)));
+        let started: Vec<(&PlannedNode, usize)> = started.collect();
         if let Some((planned, _)) =
-            begun.iter().find(|(planned, at)| etcd_has_moved_on(&self.plan, planned, *at))
+            started.iter().find(|(planned, at)| etcd_has_moved_on(&self.plan, planned, *at))
         {
             return refused(format!(
                 "{} already runs another minor version of etcd, and the earlier version cannot read the \
@@ -117,7 +117,7 @@ impl Rollout {
                 self.with_command()
             ));
         }
-        if let Some((planned, _)) = begun.iter().find(|(planned, at)| is_replaced(planned, *at)) {
+        if let Some((planned, _)) = started.iter().find(|(planned, at)| is_replaced(planned, *at)) {
             return refused(format!(
                 "the operating system of {} was replaced as a whole, and the earlier system no longer \
                  exists: continue the upgrade{}, or reinstall the earlier system by hand",

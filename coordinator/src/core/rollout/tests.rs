@@ -383,11 +383,11 @@ fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
 #[test]
 fn invalid_rollback_is_refused_with_a_reason() {
     let failed = failed_in_the_middle();
-    for (event, word) in
+    for (event, expected) in
         [(rollback("n0"), "n1 comes later in the plan"), (rollback("n2"), "nothing was changed")]
     {
         let refused = failed.after(&event).unwrap_err().to_string();
-        assert!(refused.contains(word), "{refused}");
+        assert!(refused.contains(expected), "{refused}");
     }
     let held = after(&ready(2), &[granted("n0", 1)]);
     let refused = held.after(&ROLL_BACK_ALL).unwrap_err().to_string();
@@ -400,12 +400,12 @@ fn invalid_rollback_is_refused_with_a_reason() {
 #[test]
 fn rollback_error_does_not_suggest_pausing_an_already_paused_rollout() {
     let held = after(&ready(2), &[granted("n0", 1)]);
-    for (event, words) in [
+    for (event, expected) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),
         (Event::Paused, "holds lease 1: wait until the lease ends"),
     ] {
         let refused = after(&held, &[event]).after(&rollback("n0")).unwrap_err().to_string();
-        assert!(refused.contains(words) && !refused.contains("liftlock pause"), "{refused}");
+        assert!(refused.contains(expected) && !refused.contains("liftlock pause"), "{refused}");
     }
 }
 
@@ -413,13 +413,13 @@ fn rollback_error_does_not_suggest_pausing_an_already_paused_rollout() {
 fn second_rollback_of_the_same_node_is_refused() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let back = after(&ordered, &[granted_back("n1", 3), ended("n1", 3, None)]);
-    for (rollout, event, words) in [
+    for (rollout, event, expected) in [
         (&ordered, rollback("n0"), "node n0 cannot be rolled back: its rollback was ordered already"),
         (&ordered, ROLL_BACK_ALL, "the cluster cannot be rolled back: its rollback was ordered already"),
         (&back, rollback("n1"), "its changes are undone already"),
     ] {
         let refused = rollout.after(&event).unwrap_err().to_string();
-        assert!(refused.contains(words), "{refused}");
+        assert!(refused.contains(expected), "{refused}");
     }
 }
 
@@ -462,11 +462,14 @@ fn at_the_stop() -> Rollout {
 
 #[test]
 fn rollout_to_an_intermediate_version_ends_when_the_next_rollout_begins() {
-    let begun = after(&at_the_stop(), &[Event::NextStopStarted { at_ms: 12 }]);
-    assert_eq!((begun.phase(), begun.ended_at_ms), (Phase::Raised, Some(12)));
-    assert!(matches!(begun.after(&Event::NextStopStarted { at_ms: 13 }), Err(TransitionError::Final { .. })));
+    let continued = after(&at_the_stop(), &[Event::NextStopStarted { at_ms: 12 }]);
+    assert_eq!((continued.phase(), continued.ended_at_ms), (Phase::Raised, Some(12)));
+    assert!(matches!(
+        continued.after(&Event::NextStopStarted { at_ms: 13 }),
+        Err(TransitionError::Final { .. })
+    ));
     assert_eq!(
-        (begun.path.stops(), begun.path.following().stop, begun.path.following().onward.len()),
+        (continued.path.stops(), continued.path.following().stop, continued.path.following().onward.len()),
         (2, 2, 0)
     );
 }

@@ -35,7 +35,7 @@ pub(super) fn replaced<'a>(
 ) -> Vec<(&'a NodeName, Met)> {
     let mut going: BTreeSet<&NodeName> = path.plans().skip(number).flat_map(goers).collect();
     let mut all = Vec::new();
-    let mut tell = |node: &'a NodeName, met: Vec<Met>| all.extend(met.into_iter().map(|met| (node, met)));
+    let mut record = |node: &'a NodeName, met: Vec<Met>| all.extend(met.into_iter().map(|met| (node, met)));
     for planned in &plan.nodes {
         let name = &planned.name;
         match planned.part() {
@@ -47,14 +47,14 @@ pub(super) fn replaced<'a>(
             }
             Part::Empty | Part::Leave => {
                 simulation.avoid(&going);
-                let word = blocked::decided_for(planned);
-                tell(name, simulation.empty_for_good(name, word, &plan.policy));
+                let on_blocked = blocked::decided_for(planned);
+                record(name, simulation.empty_for_good(name, on_blocked, &plan.policy));
                 if planned.part() == Part::Leave {
-                    tell(name, simulation.remove(name));
+                    record(name, simulation.remove(name));
                 }
                 going.remove(name);
             }
-            Part::End => ended_by(planned).for_each(|node| tell(node, simulation.remove(node))),
+            Part::End => ended_by(planned).for_each(|node| record(node, simulation.remove(node))),
             Part::Raise | Part::UpgradeEtcd => {}
         }
     }

@@ -145,9 +145,12 @@ impl<'a> Simulation<'a> {
         nodes: impl Iterator<Item = (&'n NodeName, OnBlocked)>,
         policy: &Policy,
     ) -> Vec<(&'n NodeName, Vec<Met>)> {
-        let cordoned = nodes.filter_map(|(node, word)| Some((node, word, self.cordon(node)?)));
+        let cordoned = nodes.filter_map(|(node, on_blocked)| Some((node, on_blocked, self.cordon(node)?)));
         let cordoned: Vec<(&NodeName, OnBlocked, bool)> = cordoned.collect();
-        let met = cordoned.iter().map(|(node, word, _)| (*node, self.empty(node, *word, policy))).collect();
+        let met = cordoned
+            .iter()
+            .map(|(node, on_blocked, _)| (*node, self.empty(node, *on_blocked, policy)))
+            .collect();
         for (node, _, open) in cordoned {
             if let Some(site) = self.sites.get_mut(node) {
                 site.open = open;
@@ -237,7 +240,7 @@ impl<'a> Simulation<'a> {
         let mut met = Vec::new();
         for group in left.iter().filter_map(|&id| self.group(id)) {
             if let Some(why) = forbidden(group, policy) {
-                tell(&mut met, group, What::Refused(why));
+                record_problem(&mut met, group, What::Refused(why));
             }
         }
         if !met.is_empty() {
@@ -250,19 +253,19 @@ impl<'a> Simulation<'a> {
             if going.is_empty() {
                 break;
             }
-            self.tell_downtime(&mut met, &going, &before);
+            self.record_downtime(&mut met, &going, &before);
             self.start_all_again(&mut met, going);
         }
         for group in left.iter().filter_map(|&id| self.group(id)) {
             let budgets = group.budgets.iter().filter_map(|&at| self.budgets.get(at)).cloned().collect();
-            tell(&mut met, group, What::Blocked { on_blocked, budgets });
+            record_problem(&mut met, group, What::Blocked { on_blocked, budgets });
         }
         if on_blocked == OnBlocked::Force {
             let before = self.ready_before(&left);
             for id in &left {
                 self.overrule(*id);
             }
-            self.tell_downtime(&mut met, &left, &before);
+            self.record_downtime(&mut met, &left, &before);
             self.start_all_again(&mut met, left);
         }
         met
@@ -272,7 +275,7 @@ impl<'a> Simulation<'a> {
         for id in gone {
             if let Some((group, lack)) = self.start_again(id) {
                 let (cpu_m, memory_bytes) = (group.cpu_m, group.memory_bytes);
-                tell(met, group, What::NoRoom { cpu_m, memory_bytes, lack, comes_back: true });
+                record_problem(met, group, What::NoRoom { cpu_m, memory_bytes, lack, comes_back: true });
             }
         }
     }
@@ -416,17 +419,17 @@ impl<'a> Simulation<'a> {
     /// Reports each workload that has no ready pod left, with the cause. `gone` lists the pods that
     /// were evicted together. `before` holds each workload's number of ready pods before the
     /// eviction (see [`Self::ready_before`]).
-    fn tell_downtime(&self, met: &mut Vec<Met>, gone: &[usize], before: &BTreeMap<&str, u32>) {
+    fn record_downtime(&self, met: &mut Vec<Met>, gone: &[usize], before: &BTreeMap<&str, u32>) {
         for group in gone.iter().filter_map(|&id| self.group(id)) {
             if !group.controlled {
-                tell(met, group, What::Downtime(Cause::NoController));
+                record_problem(met, group, What::Downtime(Cause::NoController));
             } else if group.workload.starts_with("Job ") {
                 // An evicted pod of a Job loses its progress, so every such eviction is reported.
-                tell(met, group, What::Downtime(Cause::Interrupted));
+                record_problem(met, group, What::Downtime(Cause::Interrupted));
             } else if group.ready && self.ready_of(&group.workload) == 0 {
                 let had_one = before.get(group.workload.as_str()) == Some(&1);
                 let cause = if had_one { Cause::OneReplica } else { Cause::AllOnOneNode };
-                tell(met, group, What::Downtime(cause));
+                record_problem(met, group, What::Downtime(cause));
             }
         }
     }
@@ -446,7 +449,7 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
 
 /// Records that the problem `what` affects one more pod of `group`. The list `met` holds one pod
 /// count for each workload and kind of problem.
-fn tell(met: &mut Vec<Met>, group: &PodGroup, what: What) {
+fn record_problem(met: &mut Vec<Met>, group: &PodGroup, what: What) {
     let same = |(workload, _, known): &&mut Met| {
         *workload == group.workload && discriminant(known) == discriminant(&what)
     };

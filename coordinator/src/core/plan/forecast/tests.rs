@@ -81,20 +81,20 @@ fn disruption_budget_that_allows_no_evictions_blocks_every_drain() {
     let workloads = on_two_workers(vec![budget(2, 2)], vec![pods]);
     let blocked = What::Blocked { on_blocked: OnBlocked::Pause, budgets: vec![budget(2, 2)] };
     assert_eq!(findings(&workloads), [(node("w1"), 1, blocked.clone()), (node("w2"), 1, blocked)]);
-    let said = forecast(&path(&["w2"]), &workloads).findings[0].to_string();
+    let message = forecast(&path(&["w2"]), &workloads).findings[0].to_string();
     for part in ["drain of w2", "default/shop", "minAvailable: 2", "0 can be evicted, 2 are healthy"] {
-        assert!(said.contains(part), "{part}: {said}");
+        assert!(message.contains(part), "{part}: {message}");
     }
 }
 
-/// Adds a drain step to w1, the first node in `path`. The step's `onBlocked` setting is `word`.
-fn with_a_word(mut path: Path, word: OnBlocked) -> Path {
+/// Adds a drain step to w1, the first node in `path`. The step gets the setting `on_blocked`.
+fn with_drain_step(mut path: Path, on_blocked: OnBlocked) -> Path {
     let drain = Step::Drain {
         timeout_seconds: 600,
         delete_unmanaged_pods: false,
         delete_empty_dir_data: false,
         allow_only_schedulable_node: false,
-        on_blocked: word,
+        on_blocked,
     };
     path.first.nodes[0].steps = vec![drain, Step::InstallKubeadm { version: TO }];
     path
@@ -105,13 +105,13 @@ fn with_a_word(mut path: Path, word: OnBlocked) -> Path {
 fn forecast_shows_what_happens_after_a_blocked_drain() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(vec![budget(2, 2)], vec![pods]);
-    let met = |word| forecast(&with_a_word(path(&["w1", "w2"]), word), &workloads).findings;
-    let halts = |word| met(word).iter().map(|finding| finding.what.halts()).collect::<Vec<_>>();
+    let met = |on_blocked| forecast(&with_drain_step(path(&["w1", "w2"]), on_blocked), &workloads).findings;
+    let halts = |on_blocked| met(on_blocked).iter().map(|finding| finding.what.halts()).collect::<Vec<_>>();
     assert_eq!(halts(OnBlocked::Pause), [true, true]);
     assert_eq!(halts(OnBlocked::Skip), [false, true], "w2 has no setting of its own");
     assert_eq!(halts(OnBlocked::Force), [false, true], "the pod of w1 now runs on w2 and is protected there");
     assert_eq!(met(OnBlocked::Force)[1].pods, 2);
-    for (word, part) in [
+    for (on_blocked, part) in [
         (
             OnBlocked::Pause,
             "0 can be evicted, 2 are healthy, 2 must stay healthy); 1 pod of Deployment default/shop cannot \
@@ -123,8 +123,8 @@ fn forecast_shows_what_happens_after_a_blocked_drain() {
         ),
         (OnBlocked::Force, "After the time limit, it is deleted despite the budget"),
     ] {
-        let said = met(word)[0].to_string();
-        assert!(said.contains(part), "{said}");
+        let message = met(on_blocked)[0].to_string();
+        assert!(message.contains(part), "{message}");
     }
 }
 
@@ -139,7 +139,7 @@ fn forcibly_deleted_pod_also_needs_room_on_another_node() {
         What::Downtime(Cause::OneReplica),
         no_room(500, lack),
     ];
-    let path = with_a_word(path(&["w1", "w2"]), OnBlocked::Force);
+    let path = with_drain_step(path(&["w1", "w2"]), OnBlocked::Force);
     assert_eq!(met(&path, &workloads), expected.map(|what| (node("w1"), 1, what)));
 }
 
@@ -191,8 +191,8 @@ fn pod_covered_by_two_disruption_budgets_always_blocks_the_drain() {
     let workloads = on_two_workers(vec![budget(2, 0), other], vec![pods]);
     let found = forecast(&path(&["w1"]), &workloads).findings;
     assert_eq!(found.len(), 1);
-    let said = found[0].to_string();
-    assert!(said.contains("default/shop and default/all"), "{said}");
+    let message = found[0].to_string();
+    assert!(message.contains("default/shop and default/all"), "{message}");
 }
 
 #[test]
@@ -218,8 +218,8 @@ fn forecast_reports_each_drain_that_interrupts_a_job() {
     let interrupted = || What::Downtime(Cause::Interrupted);
     assert_eq!(found, [(node("w1"), 1, interrupted()), (node("w2"), 1, interrupted())]);
     let pods = PodGroup { workload: "Job default/report".to_owned(), ..shop(&["w1", "w1"]) };
-    let said = forecast(&path(&["w1"]), &on_two_workers(Vec::new(), vec![pods])).findings[0].to_string();
-    assert!(said.starts_with("2 pods of Job default/report will be interrupted"), "{said}");
+    let message = forecast(&path(&["w1"]), &on_two_workers(Vec::new(), vec![pods])).findings[0].to_string();
+    assert!(message.starts_with("2 pods of Job default/report will be interrupted"), "{message}");
 }
 
 #[test]
@@ -237,9 +237,9 @@ fn pod_with_a_local_volume_stays_pending_until_its_node_is_back() {
     // next pod is evicted.
     let expected = ["w1", "w2", "w3"].map(|name| (node(name), 1, no_room(0, Lack::Bound)));
     assert_eq!(met(&path, &workloads), expected);
-    let said = forecast(&path, &workloads).findings[0].to_string();
-    assert!(said.contains("a local volume"), "{said}");
-    assert!(said.ends_with("they stay pending until the node is back"), "{said}");
+    let message = forecast(&path, &workloads).findings[0].to_string();
+    assert!(message.contains("a local volume"), "{message}");
+    assert!(message.ends_with("they stay pending until the node is back"), "{message}");
 }
 
 #[test]
@@ -433,7 +433,8 @@ proptest! {
         (rooms, pods) in prop::collection::vec((0..9000_u64, 0..9000_u64, 0..9_u32, any::<bool>()), 1..6)
             .prop_flat_map(|rooms| { let nodes = rooms.len(); (Just(rooms), any_pods(nodes, 3)) }),
         counts in prop::collection::vec((0..5_u32, 0..5_u32), 3),
-        delete in any::<bool>(), at_once in 1..4usize, word in prop::sample::select(OnBlocked::ALL.to_vec()),
+        delete in any::<bool>(), at_once in 1..4usize,
+        on_blocked in prop::sample::select(OnBlocked::ALL.to_vec()),
     ) {
         let room = |(number, (cpu_m, memory_bytes, pods, schedulable)): (usize, _)| {
             (node(&format!("w{number}")), Room { cpu_m, memory_bytes, pods, schedulable, ..Room::default() })
@@ -447,8 +448,9 @@ proptest! {
         let (all, before) = (count(&simulation), simulation.overcommitted());
         let names: Vec<&NodeName> = workloads.nodes.keys().collect();
         for batch in names.chunks(at_once) {
-            for (name, unmet) in simulation.drain(batch.iter().map(|name| (*name, word)), &policy) {
-                let waits = unmet.iter().any(|(_, _, what)| what.is_always_shown()) && word != OnBlocked::Force
+            for (name, unmet) in simulation.drain(batch.iter().map(|name| (*name, on_blocked)), &policy) {
+                let waits = unmet.iter().any(|(_, _, what)| what.is_always_shown())
+                    && on_blocked != OnBlocked::Force
                     || unmet.iter().any(|(_, _, what)| matches!(what, What::Refused(_)));
                 let left = simulation.pods.iter().filter(|pod| pod.place == Place::On(name)).count();
                 prop_assert!(waits || left == 0 || workloads.nodes[name].schedulable, "{name} is not empty");
@@ -458,7 +460,7 @@ proptest! {
         prop_assert!(simulation.overcommitted() <= before);
         for (after, before) in simulation.budgets.iter().zip(&workloads.budgets) {
             prop_assert!(
-                word == OnBlocked::Force || after.healthy >= before.healthy.min(before.needed),
+                on_blocked == OnBlocked::Force || after.healthy >= before.healthy.min(before.needed),
                 "{after:?} was {before:?}"
             );
             prop_assert!(

@@ -63,14 +63,14 @@ fn differ(situation: &Situation<'_>) -> Vec<Finding> {
     if by_digest.len() < 2 {
         return Vec::new();
     }
-    let told = by_digest.into_iter().map(|(digest, nodes)| {
+    let descriptions = by_digest.into_iter().map(|(digest, nodes)| {
         let digest = digest.map(|digest| format!("{}…", digest.get(..12).unwrap_or(digest)));
         format!("{} on {}", digest.as_deref().unwrap_or("none"), listed(nodes))
     });
     vec![Finding::closed(format!(
         "the add-ons for {name} differ between the control planes (SHA-256: {}): make the add-on files \
          and the section [addons] of agent.toml the same on every control plane",
-        told.collect::<Vec<_>>().join("; ")
+        descriptions.collect::<Vec<_>>().join("; ")
     ))]
 }
 
@@ -128,7 +128,7 @@ mod tests {
             let report = with(&[&[("cp1", "v1.31", "a"), ("cp2", "v1.31", "a")], on_cp3].concat());
             make_plan(&report, version(31), &Policy::default()).unwrap_err()
         };
-        for (on_cp3, rule, word) in [
+        for (on_cp3, rule, expected) in [
             (
                 &[("cp3", "v1.31", "b")][..],
                 "addons-differ",
@@ -139,7 +139,7 @@ mod tests {
         ] {
             let refusals = refusals(on_cp3);
             assert_eq!((refusals.len(), refusals[0].rule), (1, rule), "{refusals:?}");
-            assert!(refusals[0].message.contains(word), "{refusals:?}");
+            assert!(refusals[0].message.contains(expected), "{refusals:?}");
         }
     }
 }

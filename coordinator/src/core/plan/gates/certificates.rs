@@ -27,10 +27,10 @@ pub(super) static EXPIRING: Gate = Gate {
     when: When::Before,
     look: Look::Nodes(|_, node| {
         node.check("when the certificates expire", &node.agent()?.findings.expiring, |expiring| {
-            let told = expiring.iter().map(|one| format!("{} ({}: {})", one.path, one.ends, one.why));
-            let told = listed_if_any(told)?;
+            let certificates = expiring.iter().map(|one| format!("{} ({}: {})", one.path, one.ends, one.why));
+            let list = listed_if_any(certificates)?;
             Some(format!(
-                "certificates on {} expire within 30 days, and the upgrade does not renew them: {told}; \
+                "certificates on {} expire within 30 days, and the upgrade does not renew them: {list}; \
                  renew them first",
                 node.name
             ))

@@ -317,7 +317,7 @@ impl Gate {
         let findings =
             joined(findings.map(|Finding { node, message, unread, fatal }| (node, message, (unread, fatal))));
         let refusal = |found: Joined<(Option<String>, bool)>| {
-            let mut message = self.told(&found, causes) + &found.others();
+            let mut message = self.describe(&found, causes) + &found.others();
             let (unread, fatal) = found.kind;
             let allowed = match self.acceptable {
                 Acceptable::Never => false,
@@ -342,11 +342,11 @@ impl Gate {
 
     /// Whether an operator must repair an unreadable file before this gate can be checked.
     fn awaits_repair(&self, finding: &Finding, causes: &Causes) -> bool {
-        let told = finding.unread.as_ref().and_then(|cause| causes.get(cause));
-        told.is_some_and(|gate| *gate == UNREADABLE_FILE && *gate != self.name)
+        let explained_by = finding.unread.as_ref().and_then(|cause| causes.get(cause));
+        explained_by.is_some_and(|gate| *gate == UNREADABLE_FILE && *gate != self.name)
     }
 
-    fn told(&self, found: &Joined<(Option<String>, bool)>, causes: &Causes) -> String {
+    fn describe(&self, found: &Joined<(Option<String>, bool)>, causes: &Causes) -> String {
         let Some(cause) = &found.kind.0 else { return found.message.clone() };
         match causes.get(cause).filter(|gate| **gate != self.name) {
             Some(gate) => {

@@ -185,9 +185,9 @@ pub(super) static API: Gate = Gate {
         let (from, to) = (situation.cluster()?.kubeadm_config_version.minor, situation.target.minor);
         let server = &node.agent().filter(|_| node.control_plane())?.findings.api_server;
         node.check("which API versions clients request", server, |server| {
-            let gone = server.deprecated.iter().filter_map(|RequestedApi { api, removed_in: told }| {
-                let told = Some(*told).filter(|&minor| minor > 0);
-                let minor = told.or_else(|| removed_in(situation, Removed::Api, api))?;
+            let gone = server.deprecated.iter().filter_map(|RequestedApi { api, removed_in: reported }| {
+                let reported = Some(*reported).filter(|&minor| minor > 0);
+                let minor = reported.or_else(|| removed_in(situation, Removed::Api, api))?;
                 (from < minor && minor <= to).then(|| format!("{api} (removed in 1.{minor})"))
             });
             Some(format!(

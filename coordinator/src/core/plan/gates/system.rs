@@ -66,10 +66,10 @@ pub(super) static PODS: Gate = Gate {
     look: Look::Once(|_, cluster| {
         let workloads = &cluster.findings.unready_workloads;
         Finding::of("whether the pods of kube-system are ready", workloads, |unready| {
-            let told = |Workload { name, pods: Replicas { wanted, ready } }: &Workload| {
+            let describe = |Workload { name, pods: Replicas { wanted, ready } }: &Workload| {
                 format!("{name} ({ready} of {wanted} ready)")
             };
-            let unready = listed_if_any(unready.iter().map(told))?;
+            let unready = listed_if_any(unready.iter().map(describe))?;
             Some(format!(
                 "pods of kube-system are not ready: {unready}; repair them first; `kubectl -n kube-system \
                  get pods -o wide` lists them"

@@ -27,17 +27,17 @@ fn assert_passes(report: &ClusterReport) {
     assert_eq!(refused(report, &Policy::default()), []);
 }
 
-/// Checks that only this gate refuses the upgrade, and that the refusal contains all of these
-/// words. `acceptable` is whether an operator can accept the refusal.
+/// Checks that only this gate refuses the upgrade, and that the refusal contains all of
+/// `parts`. `acceptable` is whether an operator can accept the refusal.
 #[track_caller]
-fn assert_refused(report: &ClusterReport, gate: &str, words: &[&str], acceptable: bool) {
+fn assert_refused(report: &ClusterReport, gate: &str, parts: &[&str], acceptable: bool) {
     let refusals = refused(report, &Policy::default());
     let [Refusal { rule, message, .. }] = refusals.as_slice() else {
         panic!("not refused by {gate} alone: {refusals:#?}")
     };
     assert_eq!(*rule, gate, "{message}");
-    for word in words {
-        assert!(message.contains(word), "{word} is not in: {message}");
+    for part in parts {
+        assert!(message.contains(part), "{part} is not in: {message}");
     }
     assert_eq!(message.contains(&format!("--accept {gate}")), acceptable, "{message}");
     assert_eq!(refused(report, &accepting(&[gate])).is_empty(), acceptable, "{message}");
@@ -46,19 +46,19 @@ fn assert_refused(report: &ClusterReport, gate: &str, words: &[&str], acceptable
 /// Applies `change` to a healthy cluster at 1.`minor`. Then checks that `gate` is the only gate
 /// that refuses the upgrade, and that an operator cannot override the refusal with `--accept`.
 #[track_caller]
-fn refuses(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport)) {
+fn refuses(minor: u16, gate: &str, parts: &[&str], change: fn(&mut ClusterReport)) {
     let mut report = cluster_at(minor);
     change(&mut report);
-    assert_refused(&report, gate, words, false);
+    assert_refused(&report, gate, parts, false);
 }
 
 /// Applies `change` to a healthy cluster at 1.`minor`. Then checks that `gate` is the only gate
 /// that refuses the upgrade, and that an operator can override the refusal with `--accept`.
 #[track_caller]
-fn must_be_accepted(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport)) {
+fn must_be_accepted(minor: u16, gate: &str, parts: &[&str], change: fn(&mut ClusterReport)) {
     let mut report = cluster_at(minor);
     change(&mut report);
-    assert_refused(&report, gate, words, true);
+    assert_refused(&report, gate, parts, true);
 }
 
 /// Checks the gates for upgrading a node with this role to the next minor version. Returns the name
@@ -177,7 +177,7 @@ fn gate_is_closed_if_it_cannot_be_checked() {
 }
 
 /// Plans an upgrade to the next minor version, and returns each refusal as `gate: message`.
-fn told(report: &ClusterReport, policy: &Policy) -> Vec<String> {
+fn refusal_messages(report: &ClusterReport, policy: &Policy) -> Vec<String> {
     refused(report, policy).iter().map(|one| format!("{}: {}", one.rule, one.message)).collect()
 }
 
@@ -195,12 +195,12 @@ fn error_that_affects_several_gates_is_reported_once() {
         format!("removed-feature-gate: {see} removed-feature-gate"),
         format!("drift: {see} drift"),
     ];
-    let found = told(&report, &Policy::default());
+    let found = refusal_messages(&report, &Policy::default());
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     assert!(found.iter().zip(&expected).all(|(found, expected)| found.starts_with(expected)), "{found:#?}");
     // Two gates are closed because of the same error. The operator accepts the first gate, so its
     // refusal is not shown. The refusal of the second gate must then explain the error.
-    let found = told(&report, &accepting(&["removed-kubelet-flag"]));
+    let found = refusal_messages(&report, &accepting(&["removed-kubelet-flag"]));
     assert!(
         found[0].contains(WHY) && found[1].contains("the gate removed-feature-gate shows why"),
         "{found:#?}"
@@ -229,8 +229,8 @@ fn unreadable_file_is_reported_once_and_the_refusal_cannot_be_overridden() {
 
 #[test]
 fn plan_is_refused_if_a_backup_would_not_fit_on_disk() {
-    let words = ["w1", "only 3 MiB are free", "`liftlock backups prune w1 --keep 1`"];
-    refuses(30, "disk-space", &words, |report| {
+    let parts = ["w1", "only 3 MiB are free", "`liftlock backups prune w1 --keep 1`"];
+    refuses(30, "disk-space", &parts, |report| {
         let message = "800 MiB are needed on one file system, but only 3 MiB are free".to_owned();
         report.agent_mut("w1").obstacles = Ok(vec![Obstacle { rule: "disk-space", message }]);
     });
@@ -240,7 +240,7 @@ fn plan_is_refused_if_a_backup_would_not_fit_on_disk() {
 fn invalid_manifest_is_explained_only_once_even_if_it_affects_several_gates() {
     let mut report = cluster_at(30);
     report.agent_mut("cp2").findings.api_server = Err("kube-apiserver.yaml is no pod".to_owned());
-    let found = told(&report, &Policy::default());
+    let found = refusal_messages(&report, &Policy::default());
     assert!(found[0].starts_with("api-server-unready: ") && found[0].contains("is no pod"), "{found:#?}");
     let others = found[1..].iter().map(|found| found.split_once("; ").unwrap().0).collect::<Vec<_>>();
     let see = "this gate cannot be checked on cp2: the gate api-server-unready shows why";
@@ -283,8 +283,8 @@ fn removed_kubelet_flag_blocks_the_upgrade_even_if_its_gate_is_accepted() {
 
 #[test]
 fn refusal_names_the_node_and_its_problem() {
-    let words = ["w1", "they offer nothing", "the dnf of this node: it is version 5"];
-    refuses(30, "version-not-offered", &words, |report| {
+    let parts = ["w1", "they offer nothing", "the dnf of this node: it is version 5"];
+    refuses(30, "version-not-offered", &parts, |report| {
         let agent = report.agent_mut("w1");
         agent.offered.clear();
         agent.errors = vec!["the dnf of this node: it is version 5".to_owned()];
@@ -292,8 +292,8 @@ fn refusal_names_the_node_and_its_problem() {
     refuses(30, "api-server-unready", &["cp2", "[-]etcd failed"], |report| {
         report.api_server_mut("cp2").unready = "[-]etcd failed".to_owned();
     });
-    let words = ["w1", "pki/ca.crt", "2026-12-24", "renews no CA"];
-    must_be_accepted(30, "certificate-expiring", &words, |report| {
+    let parts = ["w1", "pki/ca.crt", "2026-12-24", "renews no CA"];
+    must_be_accepted(30, "certificate-expiring", &parts, |report| {
         report.agent_mut("w1").findings.expiring = Ok(vec![ExpiringCertificate {
             path: "/etc/kubernetes/pki/ca.crt".to_owned(),
             ends: "2026-12-24".to_owned(),
@@ -440,8 +440,8 @@ fn gate_is_closed_if_all_control_planes_are_in_one_zone() {
 #[test]
 fn unsupported_kubelet_flag_blocks_the_upgrade_unless_kubeadm_removes_the_flag() {
     const KUBEADMS_FILE: &str = "/var/lib/kubelet/kubeadm-flags.env";
-    let words = ["w1", "--network-plugin in /etc/default/kubelet", "1.24"];
-    refuses(23, "removed-kubelet-flag", &words, |report| {
+    let parts = ["w1", "--network-plugin in /etc/default/kubelet", "1.24"];
+    refuses(23, "removed-kubelet-flag", &parts, |report| {
         report.kubelet_mut("w1").flags =
             vec![flag("--network-plugin", "/etc/default/kubelet"), flag("--v", "/etc/default/kubelet")];
     });
@@ -469,14 +469,14 @@ fn unsupported_kubelet_flag_blocks_the_upgrade_unless_kubeadm_removes_the_flag()
 
 #[test]
 fn upgrade_to_1_37_is_refused_if_the_cluster_uses_a_removed_kubelet_flag_or_api() {
-    let words = ["--containerd in ", "--boot-id-file in ", "--storage-driver-db in ", "1.37"];
-    refuses(36, "removed-kubelet-flag", &words, |report| {
+    let parts = ["--containerd in ", "--boot-id-file in ", "--storage-driver-db in ", "1.37"];
+    refuses(36, "removed-kubelet-flag", &parts, |report| {
         report.run_etcd("3.6.11");
         let names = ["--containerd", "--boot-id-file", "--storage-driver-db"];
         report.kubelet_mut("w1").flags = names.map(|name| flag(name, "/etc/default/kubelet")).into();
     });
-    let words = ["scheduling.k8s.io/v1alpha2/workloads (removed in 1.37)"];
-    must_be_accepted(36, "removed-api", &words, |report| {
+    let parts = ["scheduling.k8s.io/v1alpha2/workloads (removed in 1.37)"];
+    must_be_accepted(36, "removed-api", &parts, |report| {
         report.run_etcd("3.6.11");
         let api = "scheduling.k8s.io/v1alpha2/workloads".to_owned();
         report.api_server_mut("cp1").deprecated = vec![RequestedApi { api, removed_in: 0 }];
@@ -519,8 +519,8 @@ fn error_for_an_invalid_api_server_flag_shows_the_allowed_values() {
             ("kube-scheduler", "--port", "10251"),
         ],
     );
-    let words = ["--insecure-port=8080 of kube-apiserver", "1.20", "only 0"];
-    assert_refused(&report, "removed-argument", &words, false);
+    let parts = ["--insecure-port=8080 of kube-apiserver", "1.20", "only 0"];
+    assert_refused(&report, "removed-argument", &parts, false);
     assert!(!refused(&report, &Policy::default())[0].message.contains("--port="));
 }
 
@@ -533,8 +533,8 @@ fn operator_can_accept_the_use_of_a_removed_api_version() {
         asked("autoscaling/v2beta2/horizontalpodautoscalers", 26),
         asked("policy/v1beta1/poddisruptionbudgets", 0),
     ];
-    let words = ["cp2", "batch/v1beta1/cronjobs", "policy/v1beta1/poddisruptionbudgets"];
-    assert_refused(&report, "removed-api", &words, true);
+    let parts = ["cp2", "batch/v1beta1/cronjobs", "policy/v1beta1/poddisruptionbudgets"];
+    assert_refused(&report, "removed-api", &parts, true);
     assert!(!refused(&report, &Policy::default())[0].message.contains("v2beta2"), "1.25 serves it");
 }
 
@@ -558,8 +558,8 @@ fn upgrade_to_1_31_is_refused_if_a_control_plane_kubelet_connects_via_a_load_bal
         report.agent_mut(node).findings.kubelet_api_server = Ok("https://lb:6443".to_owned());
         report
     };
-    let words = ["cp2", "https://lb:6443", "https://cp2:6443", "127316"];
-    assert_refused(&behind(30, "cp2"), "kubelet-ahead", &words, true);
+    let parts = ["cp2", "https://lb:6443", "https://cp2:6443", "127316"];
+    assert_refused(&behind(30, "cp2"), "kubelet-ahead", &parts, true);
     assert_passes(&behind(29, "cp2"));
     // A worker's kubelet may connect through the load balancer. This is safe, because all API
     // servers are upgraded before the workers.
@@ -575,8 +575,8 @@ fn unknown_minor_version_is_refused_unless_the_operator_accepts_it() {
     assert_passes(&cluster_at(18));
     let refusals = refused(&cluster_at(37), &Policy::default());
     let partly = refusals.iter().find(|refusal| refusal.rule == "unknown-minor").unwrap();
-    for word in ["v1.38", "v1.38.0-beta.0", "CHANGELOG-1.38.md", "cgroupDriver", "--accept unknown-minor"] {
-        assert!(partly.message.contains(word), "{word} is not in: {}", partly.message);
+    for part in ["v1.38", "v1.38.0-beta.0", "CHANGELOG-1.38.md", "cgroupDriver", "--accept unknown-minor"] {
+        assert!(partly.message.contains(part), "{part} is not in: {}", partly.message);
     }
 }
 
@@ -600,16 +600,16 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
     report.agent_mut("cp2").findings.edits = Some(Ok(edits));
     assert_passes(&report);
     report.agent_mut("cp2").findings.edits = Some(Ok(vec![edit(Fate::Lost, "Node,RBAC")]));
-    let words = ["cp2", "--authorization-mode=Node,Webhook,RBAC", "would become Node,RBAC", "kubeadm-config"];
-    assert_refused(&report, "drift", &words, true);
+    let parts = ["cp2", "--authorization-mode=Node,Webhook,RBAC", "would become Node,RBAC", "kubeadm-config"];
+    assert_refused(&report, "drift", &parts, true);
     report.agent_mut("cp2").findings.edits = None;
     assert_refused(&report, "drift", &["cp2", "an upgrade overwrites the manifests"], true);
 }
 
 #[test]
 fn kube_proxy_edit_causes_one_refusal_even_if_three_control_planes_report_it() {
-    let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
-    must_be_accepted(30, "drift", &words, |report| {
+    let parts = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
+    must_be_accepted(30, "drift", &parts, |report| {
         let file = "DaemonSet kube-system/kube-proxy";
         for name in ["cp1", "cp2", "cp3"] {
             let edit = edit(file, "env[HTTPS_PROXY]", "http://proxy:3128", Fate::Lost, "");
@@ -628,8 +628,8 @@ fn gate_ignores_a_flag_that_the_upgrade_will_overwrite() {
         report.clone()
     };
     assert_passes(&set(Fate::Replaced));
-    let words = ["a manifest", "SecurityContextDeny of kube-apiserver"];
-    assert_refused(&set(Fate::Kept), "removed-admission-plugin", &words, false);
+    let parts = ["a manifest", "SecurityContextDeny of kube-apiserver"];
+    assert_refused(&set(Fate::Kept), "removed-admission-plugin", &parts, false);
 }
 
 #[test]
@@ -678,7 +678,7 @@ fn upgrade_is_refused_if_a_required_webhook_runs_on_only_one_node() {
         findings(&mut report).admission = Some(Ok(Admission { lone_webhooks, ..Admission::default() }));
         report
     };
-    let words = ["guard.example", "guard/guard", "on w1", "namespaceSelector"];
-    assert_refused(&on("w1"), "lone-webhook", &words, true);
+    let parts = ["guard.example", "guard/guard", "on w1", "namespaceSelector"];
+    assert_refused(&on("w1"), "lone-webhook", &parts, true);
     assert_passes(&on("elsewhere"));
 }

@@ -45,14 +45,14 @@ fn hook_error_says_which_field_contains_the_hook() {
     let refused =
         make_plan(&with(&[("in", None), ("mute", Some("the program is missing"))]), version(20), &policy())
             .unwrap_err();
-    let said: Vec<String> = refused.iter().map(|one| format!("{}: {}", one.rule, one.message)).collect();
+    let messages: Vec<String> = refused.iter().map(|one| format!("{}: {}", one.rule, one.message)).collect();
     for part in [
         "unknown-hook: spec.hooks.beforeNode: \"out\" is not a hook in the configuration of cp1: that node's hooks \
          are in, mute",
         "hook-refused: spec.hooks.beforeNode: the hook mute cannot be run on cp1: the program is missing; the \
          same on cp2, cp3, w1, w2",
     ] {
-        assert!(said.iter().any(|said| said.contains(part)), "{part}: {said:?}");
+        assert!(messages.iter().any(|message| message.contains(part)), "{part}: {messages:?}");
     }
-    assert_eq!(refused.len(), 2, "one for each hook: {said:?}");
+    assert_eq!(refused.len(), 2, "one for each hook: {messages:?}");
 }

@@ -93,7 +93,7 @@ fn path_is_refused_if_an_intermediate_minor_is_unavailable() {
 #[test]
 fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
     let report = report(3, 2, minor(35, 7));
-    for (target, words) in [
+    for (target, expected) in [
         (minor(99, 0), "v1.99 removes: this version of Liftlock supports versions up to v1.37; choose v1.37"),
         (
             minor(38, 0),
@@ -104,7 +104,7 @@ fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
         let [Refusal { rule: "unknown-minor", message, acceptable: true }, ..] = &against[..] else {
             panic!("{against:?}")
         };
-        assert!(message.contains(words), "{message}");
+        assert!(message.contains(expected), "{message}");
         assert!(against.last().unwrap().message.contains("must stop at v1.37"), "{against:?}");
         assert_eq!(on_the_way(&report, target, "unknown-minor"), (Verdict::Unknown, vec![message.clone()]));
     }
@@ -411,14 +411,14 @@ fn upgrade_is_refused_if_an_intermediate_version_removes_a_feature_gate_in_use()
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };
     report.kubelet_mut("w1").feature_gates = vec![gate];
-    let told = |policy: &Policy| {
+    let is_refused_at_second_stop = |policy: &Policy| {
         let against = make_path(&report, minor(31, 2), policy, &OPEN).unwrap_err();
         assert_eq!((against.len(), against[0].rule), (1, "removed-feature-gate"), "{against:?}");
         assert!(against[0].message.contains("(removed in 1.30)"), "{against:?}");
         against[0].message.starts_with("at stop 2 of 2 (v1.31.2): ")
     };
-    assert!(!told(&Policy::default()));
-    assert!(told(&skipping()));
+    assert!(!is_refused_at_second_stop(&Policy::default()));
+    assert!(is_refused_at_second_stop(&skipping()));
 }
 
 /// The cluster's etcd is too old for the target version. [`make_path`] succeeds, because it adds a

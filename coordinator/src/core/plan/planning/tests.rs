@@ -250,7 +250,7 @@ fn redeploy_is_refused_if_a_node_has_no_redeploy_command() {
 }
 
 /// For each node, what happens if its drain is blocked.
-fn words(plan: &Plan) -> Vec<(&str, OnBlocked)> {
+fn on_blocked_settings(plan: &Plan) -> Vec<(&str, OnBlocked)> {
     plan.nodes.iter().map(|node| (node.name.as_str(), blocked::decided_for(node))).collect()
 }
 
@@ -262,8 +262,8 @@ fn for_node(name: &str, on_blocked: OnBlocked) -> NodePolicy {
 #[test]
 fn most_specific_setting_for_blocked_drains_wins() {
     let mut report = report(1, 3);
-    for (worker, word) in [("w1", "skip"), ("w2", "force")] {
-        report.object_mut(worker).on_blocked = Some(word.to_owned());
+    for (worker, annotation) in [("w1", "skip"), ("w2", "force")] {
+        report.object_mut(worker).on_blocked = Some(annotation.to_owned());
     }
     let workers = Workers { nodes: vec![for_node("w2", OnBlocked::Pause)], ..Workers::default() };
     let policy = Policy { on_blocked: OnBlocked::Force, workers, ..accepting(&[API_OUTAGE]) };
@@ -274,7 +274,7 @@ fn most_specific_setting_for_blocked_drains_wins() {
         ("w2", OnBlocked::Pause),
         ("w3", OnBlocked::Force),
     ];
-    assert_eq!(words(&plan), expected);
+    assert_eq!(on_blocked_settings(&plan), expected);
     assert!(plan.pools.is_empty(), "a setting for one worker creates no pools");
 }
 
@@ -306,7 +306,7 @@ fn pool_overrides_the_global_setting_for_blocked_drains() {
         ("w3", OnBlocked::Skip),
         ("w4", OnBlocked::Force),
     ];
-    assert_eq!(words(&plan), expected);
+    assert_eq!(on_blocked_settings(&plan), expected);
     let pools: Vec<_> = plan.pools.iter().map(|pool| (pool.name.as_str(), pool.on_blocked)).collect();
     assert_eq!(pools, [("gpu", Some(OnBlocked::Skip)), ("others", None)]);
 }

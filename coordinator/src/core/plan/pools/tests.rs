@@ -99,8 +99,8 @@ fn pool_uses_the_general_worker_settings_as_defaults() {
         ..Workers::default()
     };
     let plan = made(&report(), &policy(workers));
-    let told: Vec<_> = plan.pools.iter().map(|pool| (pool.max_unavailable, pool.canary)).collect();
-    assert_eq!(told, [(Some(1), None), (Some(2), canary)]);
+    let settings: Vec<_> = plan.pools.iter().map(|pool| (pool.max_unavailable, pool.canary)).collect();
+    assert_eq!(settings, [(Some(1), None), (Some(2), canary)]);
 }
 
 // Invariant: LEASE-7
@@ -133,7 +133,7 @@ fn invalid_pools_are_refused() {
     };
     let policy = Policy { on_failure: OnFailure::RollBackNode, ..policy(workers) };
     let refusals = refused(&report(), &policy);
-    for (rule, word) in [
+    for (rule, expected) in [
         ("max-unavailable", "\"1%\" to \"100%\""),
         ("pool-name", "\"GPU\" is not a valid name for a pool"),
         ("pool-name", "two pools are named a"),
@@ -142,8 +142,8 @@ fn invalid_pools_are_refused() {
         ("failure-budget", "set only one of the two"),
         ("pool-empty", "pool others: the selector \"x\" selects no worker"),
     ] {
-        let told = refusals.lines().any(|line| line.starts_with(rule) && line.contains(word));
-        assert!(told, "{rule}, {word}: {refusals}");
+        let found = refusals.lines().any(|line| line.starts_with(rule) && line.contains(expected));
+        assert!(found, "{rule}, {expected}: {refusals}");
     }
     let hidden = two_at_a_time(vec![pool("gpu", "kind=gpu"), pool("old", "old")]);
     let why = refused(&report(), &hidden);

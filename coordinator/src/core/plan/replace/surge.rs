@@ -249,12 +249,12 @@ fn nodes(
     };
     let situation = Situation::new(report, version);
     let going = |name: &NodeName, steps| {
-        let word = situation.nodes().find(|node| node.name == name);
-        let word = word.map(|node| blocked::on_blocked(policy, None, node)).unwrap_or_default();
+        let candidate = situation.nodes().find(|node| node.name == name);
+        let on_blocked = candidate.map(|node| blocked::on_blocked(policy, None, node)).unwrap_or_default();
         // If the drain is blocked, pause the rollout instead of skipping the node. The node must
         // leave, because its replacement has already joined the cluster.
-        let word = if word == OnBlocked::Skip { OnBlocked::Pause } else { word };
-        planned(name, role, Vec::new(), blocked::decided(steps, word))
+        let on_blocked = if on_blocked == OnBlocked::Skip { OnBlocked::Pause } else { on_blocked };
+        planned(name, role, Vec::new(), blocked::decided(steps, on_blocked))
     };
     let joins = turn
         .joins

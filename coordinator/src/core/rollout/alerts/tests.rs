@@ -72,8 +72,8 @@ fn rollout_waits_if_alerts_cannot_be_queried() {
     assert!(unknown.contains("until the coordinator can check for alerts: it does not answer"), "{unknown}");
     let all_of = |alerts: Vec<Alert>| AlertFilter::default().alarm(&Ok(alerts)).unwrap().to_string();
     let many = (0..5).map(|number| alert(&[("alertname", &format!("A{number}\n\u{1b}[31m"))])).collect();
-    let said = all_of(many);
-    assert!(said.contains("A0  [31m, A1  [31m, A2  [31m and 2 more"), "{said}");
+    let message = all_of(many);
+    assert!(message.contains("A0  [31m, A1  [31m, A2  [31m and 2 more"), "{message}");
     let long = all_of(vec![alert(&[("alertname", &"x".repeat(5000))])]);
     assert!(long.len() < 300, "{long}");
     assert!(all_of(vec![alert(&[])]).contains("an alert without a name"));

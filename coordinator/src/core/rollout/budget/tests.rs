@@ -81,9 +81,9 @@ fn next_worker_becomes_the_canary_if_a_canary_is_skipped() {
 // Invariant: WORKER-3
 #[test]
 fn workers_get_leases_one_at_a_time_by_default() {
-    let mut unsaid = pool("w", 1);
-    unsaid.max_unavailable = None;
-    let start = pooled(&["w1@w", "w2@w"], vec![unsaid], 0);
+    let mut default_budget = pool("w", 1);
+    default_budget.max_unavailable = None;
+    let start = pooled(&["w1@w", "w2@w"], vec![default_budget], 0);
     assert_eq!(due(&start), ["w1"]);
     assert!(after(&start, &[granted("w1", 1)]).after(&granted("w2", 2)).is_err());
 }

@@ -53,19 +53,19 @@ fn time_estimate_gives_the_number_of_maintenance_windows_and_the_end_time() {
     let fit = |conduct: &Conduct| fit(&path, conduct, now(), &expected(&path));
     assert_eq!(fit(&Conduct::default()), None);
     assert_eq!(fit(&saturdays("22:00", "22:30")), None);
-    let told = fit(&saturdays("22:00", "00:15")).unwrap();
+    let estimate = fit(&saturdays("22:00", "00:15")).unwrap();
     let expected = "the upgrade of the first node starts on Sat 2026-11-28 22:00 Europe/Berlin or later, and \
                     the upgrades of all nodes fit into one window: the last upgrade would end around Sun \
                     2026-11-29 00:15 Europe/Berlin";
-    assert_eq!(told, expected);
-    let told = fit(&saturdays("22:00", "23:59")).unwrap();
-    assert!(told.contains("take 2 windows") && told.contains("Sat 2026-12-05 22:45"), "{told}");
-    let told = fit(&saturdays("12:00", "12:00").also(Day::Fri)).unwrap();
+    assert_eq!(estimate, expected);
+    let estimate = fit(&saturdays("22:00", "23:59")).unwrap();
+    assert!(estimate.contains("take 2 windows") && estimate.contains("Sat 2026-12-05 22:45"), "{estimate}");
+    let estimate = fit(&saturdays("12:00", "12:00").also(Day::Fri)).unwrap();
     assert!(
-        told.starts_with(
+        estimate.starts_with(
             "the upgrade of the first node can start now, and the upgrades of all nodes fit into one"
         ),
-        "{told}"
+        "{estimate}"
     );
 }
 

@@ -46,31 +46,31 @@ fn calls_well(rollout: &Rollout, call: &Call) -> Rollout {
 
 /// Calls every hook that must succeed before this node gets its lease, and returns the calls.
 fn clear_the_way(mut rollout: Rollout, node: &str) -> (Rollout, Vec<String>) {
-    let mut said = Vec::new();
+    let mut calls = Vec::new();
     while let Some(call) = rollout.hook_in_the_way(&name(node)) {
-        said.push(call.to_string());
+        calls.push(call.to_string());
         rollout = calls_well(&rollout, &call);
     }
-    (rollout, said)
+    (rollout, calls)
 }
 
 #[test]
 fn each_hook_is_called_once_and_in_order() {
     let mut rollout = ready(one_each());
-    let mut said = Vec::new();
+    let mut all_calls = Vec::new();
     for (token, node) in [(1, "n0"), (2, "n1"), (3, "n2")] {
         let (clear, calls) = clear_the_way(rollout, node);
-        said.extend(calls);
+        all_calls.extend(calls);
         rollout = after(&clear, &[granted(node, token), ended(node, token, None)]);
     }
     assert_eq!((rollout.phase(), rollout.outcome()), (Phase::Raised, Some("raised")));
     while let Some(call) = rollout.hook_after() {
-        said.push(call.to_string());
+        all_calls.push(call.to_string());
         rollout = calls_well(&rollout, &call);
     }
-    let said: Vec<&str> = said.iter().map(|call| call.strip_prefix("the hook ").unwrap()).collect();
+    let all_calls: Vec<&str> = all_calls.iter().map(|call| call.strip_prefix("the hook ").unwrap()).collect();
     assert_eq!(
-        said,
+        all_calls,
         [
             "bp before the plan",
             "bn before n0",
@@ -108,15 +108,15 @@ fn message_shows_why_and_how_often_a_hook_failed() {
     let call = rollout.hook_in_the_way(&name("n0")).unwrap();
     assert_eq!(call.waiting(), "waits for the hook bn before n0");
     let once = after(&rollout, &[began(&call), called(&call, Some("no"))]);
-    let said = |rollout: &Rollout| rollout.hook_in_the_way(&name("n0")).unwrap().waiting();
-    assert!(said(&once).starts_with("the hook bn before n0 has failed: no;"), "{}", said(&once));
+    let message = |rollout: &Rollout| rollout.hook_in_the_way(&name("n0")).unwrap().waiting();
+    assert!(message(&once).starts_with("the hook bn before n0 has failed: no;"), "{}", message(&once));
     let again = once.after(&began(&call)).unwrap();
-    assert_eq!(said(&again), said(&once), "another call does not change the message");
+    assert_eq!(message(&again), message(&once), "another call does not change the message");
     let cut_off = again.after(&began(&call)).unwrap();
-    assert_eq!(said(&cut_off), said(&once), "neither does an interrupted call");
+    assert_eq!(message(&cut_off), message(&once), "neither does an interrupted call");
     let twice = cut_off.after(&called(&call, Some("never"))).unwrap();
-    let words = "the hook bn before n0 has failed 2 times, most recently with this error: never;";
-    assert!(said(&twice).starts_with(words), "{}", said(&twice));
+    let expected = "the hook bn before n0 has failed 2 times, most recently with this error: never;";
+    assert!(message(&twice).starts_with(expected), "{}", message(&twice));
 }
 
 #[test]
@@ -194,9 +194,9 @@ fn hook_added_during_a_rollout_is_not_called_retroactively() {
     assert_eq!(none.hook_in_the_way(&name("n1")), None, "no node waits for a removed hook");
     let conduct = Conduct { hooks: one_each(), ..Conduct::default() };
     let later = none.after(&Event::Edited { conduct }).unwrap();
-    let (_, said) = clear_the_way(later, "n1");
+    let (_, calls) = clear_the_way(later, "n1");
     assert_eq!(
-        said,
+        calls,
         ["the hook bq before pool others", "the hook bn before n1"],
         "no hook is called for a moment that has passed"
     );

@@ -114,12 +114,12 @@ fn rollback_removes_a_newly_joined_machine_from_the_cluster() {
     assert_eq!(way_back(back(&failed).unwrap()), ["w1", "n2", "n1", "cp1"]);
     let (plan, joined) = (&failed.plan, &failed.plan.nodes[0]);
     let names = |steps: Vec<Step>| steps.iter().map(Step::name).collect::<Vec<_>>();
-    let (steps, told) = under_lease(plan, joined, Purpose::RollBack);
-    assert_eq!((names(steps), told), (vec!["drain", "kubeadm-reset"], Purpose::Raise));
+    let (steps, purpose) = under_lease(plan, joined, Purpose::RollBack);
+    assert_eq!((names(steps), purpose), (vec!["drain", "kubeadm-reset"], Purpose::Raise));
     let (steps, _) = under_lease(plan, &plan.nodes[4], Purpose::RollBack);
     assert_eq!(steps, [Step::DeleteNode { node: name("n1"), also: vec![name("n2")] }]);
-    let (_, told) = under_lease(plan, &plan.nodes[2], Purpose::RollBack);
-    assert_eq!(told, Purpose::RollBack, "its agent uncordons it");
+    let (_, purpose) = under_lease(plan, &plan.nodes[2], Purpose::RollBack);
+    assert_eq!(purpose, Purpose::RollBack, "its agent uncordons it");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn rollback_uncordons_the_old_nodes_before_the_new_machines_leave() {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Word {
+enum Action {
     Lease(Option<u32>),
     Retry(usize),
     RollBack(Option<usize>),
@@ -182,13 +182,13 @@ enum Word {
     Resume,
 }
 
-fn word() -> impl Strategy<Value = Word> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        4 => prop::option::weighted(0.3, 0_u32..5).prop_map(Word::Lease),
-        2 => (0_usize..5).prop_map(Word::Retry),
-        1 => prop::option::of(0_usize..5).prop_map(Word::RollBack),
-        1 => Just(Word::Pause),
-        1 => Just(Word::Resume),
+        4 => prop::option::weighted(0.3, 0_u32..5).prop_map(Action::Lease),
+        2 => (0_usize..5).prop_map(Action::Retry),
+        1 => prop::option::of(0_usize..5).prop_map(Action::RollBack),
+        1 => Just(Action::Pause),
+        1 => Just(Action::Resume),
     ]
 }
 
@@ -199,22 +199,23 @@ proptest! {
     #[test]
     fn node_object_is_never_deleted_before_kubeadm_reset(
         green in any::<bool>(),
-        words in prop::collection::vec(word(), 0..40),
+        actions in prop::collection::vec(action(), 0..40),
     ) {
         let mut rollout = if green { blue_green() } else { surge() };
         // `nodes` are the Nodes in the cluster, `running` are those with a working kubelet.
         let mut nodes: BTreeSet<String> = ["w1", "w2"].map(str::to_owned).into();
         let mut running = nodes.clone();
-        for word in words {
+        for action in actions {
             let at = |index: usize| rollout.plan.nodes.get(index).map(|planned| planned.name.clone());
-            match word {
-                Word::Lease(failure) => {
+            match action {
+                Action::Lease(failure) => {
                     let Some((node, purpose)) = due(&rollout).into_iter().next() else { continue };
                     let (planned, _) = rollout.node(&name(&node)).unwrap();
                     let (steps, _) = under_lease(&rollout.plan, planned, purpose);
-                    let begun = failure.map_or(steps.len(), |at| usize::try_from(at).unwrap() + 1).min(steps.len());
+                    let steps_started =
+                        failure.map_or(steps.len(), |at| usize::try_from(at).unwrap() + 1).min(steps.len());
                     let undoes = purpose == Purpose::RollBack && steps == planned.steps;
-                    for step in steps.iter().take(begun).filter(|_| !undoes) {
+                    for step in steps.iter().take(steps_started).filter(|_| !undoes) {
                         match step {
                             Step::KubeadmJoin { .. } => {
                                 nodes.insert(node.clone());
@@ -233,21 +234,21 @@ proptest! {
                             _ => {}
                         }
                     }
-                    let index = u32::try_from(begun.saturating_sub(1)).unwrap();
+                    let index = u32::try_from(steps_started.saturating_sub(1)).unwrap();
                     rollout = lease(&rollout, failure.map(|_| "no"), index);
                 }
-                Word::Retry(index) => {
+                Action::Retry(index) => {
                     let Some(node) = at(index) else { continue };
                     rollout = rollout.after(&Event::Retried { node }).unwrap_or(rollout);
                     let all: Vec<Event> = rollout.plan.nodes.iter().map(|planned| prepared(planned.name.as_str())).collect();
                     rollout = after(&rollout, &all);
                 }
-                Word::RollBack(index) => {
+                Action::RollBack(index) => {
                     let node = index.and_then(at);
                     rollout = rollout.after(&Event::RollbackOrdered { node }).unwrap_or(rollout);
                 }
-                Word::Pause => rollout = rollout.after(&Event::Paused).unwrap_or(rollout),
-                Word::Resume => rollout = rollout.after(&Event::Resumed).unwrap_or(rollout),
+                Action::Pause => rollout = rollout.after(&Event::Paused).unwrap_or(rollout),
+                Action::Resume => rollout = rollout.after(&Event::Resumed).unwrap_or(rollout),
             }
         }
         match rollout.phase() {

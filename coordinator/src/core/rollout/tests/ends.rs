@@ -11,7 +11,7 @@ use crate::core::rollout::world::{Happens, World};
 const NODES: [&str; 6] = ["cp1", "cp2", "g1@gpu/a", "g2@gpu/a", "w1@others/a", "w2@others"];
 
 /// Generates random commands of an operator, such as a pause.
-fn word() -> impl Strategy<Value = Happens> {
+fn operator_command() -> impl Strategy<Value = Happens> {
     let node = || 0..NODES.len();
     prop_oneof![
         2 => Just(Happens::Paused),
@@ -31,7 +31,7 @@ fn happens() -> impl Strategy<Value = Happens> {
         1 => node().prop_map(Happens::Dismissed),
         1 => node().prop_map(|node| Happens::Prepared(node, true)),
         1 => node().prop_map(Happens::Found),
-        4 => word(),
+        4 => operator_command(),
     ]
 }
 
@@ -84,7 +84,7 @@ proptest! {
         limits in prop::array::uniform2(1u32..3),
         (canary_nodes, failure_budget, pause_after) in (0u32..2, 0u32..3, any::<bool>()),
         policy in prop::sample::select(vec![OnFailure::Halt, OnFailure::RollBackNode, OnFailure::RollBackCluster]),
-        last_word in word(),
+        last_command in operator_command(),
     ) {
         let canary = (canary_nodes > 0).then_some(Canary { nodes: canary_nodes, soak_seconds: 60 });
         let pools = vec![
@@ -100,9 +100,9 @@ proptest! {
         }
         let left = world.clone().carried_on();
         came_to_rest(&left)?;
-        let mut said = world.clone();
-        said.takes(last_word);
-        came_to_rest(&said.carried_on())?;
+        let mut after_command = world.clone();
+        after_command.takes(last_command);
+        came_to_rest(&after_command.carried_on())?;
 
         let mut raised = left.clone();
         if !raised.rollout.is_final() {

@@ -22,7 +22,7 @@ fn mins(minutes: i64) -> SignedDuration {
 
 /// The first two periods in which upgrades may start. Each has the form `START/END` in UTC, such as
 /// `2026-11-28T21:00:00Z/2026-11-29T03:00:00Z`.
-fn told(windows: &[Window], now: &str) -> Vec<String> {
+fn next_openings(windows: &[Window], now: &str) -> Vec<String> {
     let openings = openings(windows, at(now)).into_iter().take(2);
     openings.map(|opening| format!("{}/{}", opening.opens, opening.closes)).collect()
 }
@@ -32,12 +32,16 @@ fn overnight_maintenance_window_opens_and_closes_in_the_configured_time_zone() {
     let nights = [window(&[Day::Sat], "22:00", "04:00", "Europe/Berlin")];
     let expected = ["2026-11-28T21:00:00Z/2026-11-29T03:00:00Z", "2026-12-05T21:00:00Z/2026-12-06T03:00:00Z"];
     for now in ["2026-11-25T12:00:00Z", "2026-11-28T21:00:00Z", "2026-11-29T02:59:59Z"] {
-        assert_eq!(told(&nights, now), expected, "{now}");
+        assert_eq!(next_openings(&nights, now), expected, "{now}");
     }
-    assert_eq!(told(&nights, "2026-11-29T03:00:00Z")[0], expected[1], "the end is not part of the window");
+    assert_eq!(
+        next_openings(&nights, "2026-11-29T03:00:00Z")[0],
+        expected[1],
+        "the end is not part of the window"
+    );
     let days = [window(&[Day::Sun], "00:00", "00:00", "Asia/Kolkata")];
     let whole_day = "2026-11-28T18:30:00Z/2026-11-29T18:30:00Z";
-    assert_eq!(told(&days, "2026-11-28T18:30:00Z")[0], whole_day);
+    assert_eq!(next_openings(&days, "2026-11-28T18:30:00Z")[0], whole_day);
 }
 
 #[test]
@@ -47,7 +51,7 @@ fn adjacent_windows_are_merged() {
         window(&[Day::Mon], "00:00", "02:00", "UTC"),
         window(&[Day::Sat], "10:00", "11:00", "UTC"),
     ];
-    assert_eq!(told(&days, "2026-11-27T00:00:00Z")[0], "2026-11-28T00:00:00Z/2026-11-30T02:00:00Z");
+    assert_eq!(next_openings(&days, "2026-11-27T00:00:00Z")[0], "2026-11-28T00:00:00Z/2026-11-30T02:00:00Z");
 }
 
 #[test]
@@ -56,14 +60,14 @@ fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
     let why = |now: &str, takes| shut(&nights, at(now), takes).map(|shut| shut.to_string());
     assert_eq!(why("2026-11-28T21:00:00Z", mins(360)), None, "it just fits");
     assert_eq!(why("2026-11-29T02:15:00Z", mins(45)), None);
-    let said = why("2026-11-28T20:59:59Z", mins(45)).unwrap();
-    assert_eq!(said, "waits for the window that opens Sat 2026-11-28 22:00 Europe/Berlin");
-    let said = why("2026-11-29T02:15:01Z", mins(45)).unwrap();
+    let message = why("2026-11-28T20:59:59Z", mins(45)).unwrap();
+    assert_eq!(message, "waits for the window that opens Sat 2026-11-28 22:00 Europe/Berlin");
+    let message = why("2026-11-29T02:15:01Z", mins(45)).unwrap();
     for part in ["expected to take 45 min", "closes Sun 2026-11-29 04:00", "opens Sat 2026-12-05 22:00"] {
-        assert!(said.contains(part), "{part}: {said}");
+        assert!(message.contains(part), "{part}: {message}");
     }
-    let said = why("2026-11-28T21:00:00Z", mins(361)).unwrap();
-    assert!(said.starts_with("no window is long enough") && said.contains("6 h 1 min"), "{said}");
+    let message = why("2026-11-28T21:00:00Z", mins(361)).unwrap();
+    assert!(message.starts_with("no window is long enough") && message.contains("6 h 1 min"), "{message}");
     assert_eq!(
         shut(&[], at("2026-11-28T21:00:00Z"), mins(9999)),
         None,
@@ -89,7 +93,7 @@ fn window_opens_late_and_closes_early_if_daylight_saving_makes_its_times_ambiguo
         ("02:15", "02:45", spring, "2026-04-05T00:15:00Z/2026-04-05T00:45:00Z"),
     ] {
         let sundays = window(&[Day::Sun], from, to, "Europe/Berlin");
-        assert_eq!(told(&[sundays], now)[0], expected, "{from} to {to}");
+        assert_eq!(next_openings(&[sundays], now)[0], expected, "{from} to {to}");
     }
 }
 
@@ -111,8 +115,8 @@ fn error_for_an_invalid_maintenance_window_shows_a_valid_example() {
 
 #[test]
 fn durations_are_shown_in_hours_and_minutes() {
-    let said = [1, 60, 61, 2700, 3600, 3900].map(|seconds| minutes(SignedDuration::from_secs(seconds)));
-    assert_eq!(said, ["1 min", "1 min", "2 min", "45 min", "1 h", "1 h 5 min"]);
+    let texts = [1, 60, 61, 2700, 3600, 3900].map(|seconds| minutes(SignedDuration::from_secs(seconds)));
+    assert_eq!(texts, ["1 min", "1 min", "2 min", "45 min", "1 h", "1 h 5 min"]);
 }
 
 const SOME_ZONES: [&str; 7] = [

@@ -125,8 +125,8 @@ fn forecast_reports_pods_that_do_not_fit_on_a_smaller_replacement_machine() {
     let down = What::Downtime(Cause::AllOnOneNode);
     let expected = [(node("w1"), 3, down), (node("w1"), 1, no_room(1500, lack))];
     assert_eq!(met(&path, &workloads), expected);
-    let said = forecast(&path, &workloads).findings[1].to_string();
-    assert!(said.contains("once w1 is drained") && said.contains("does not come back"), "{said}");
+    let message = forecast(&path, &workloads).findings[1].to_string();
+    assert!(message.contains("once w1 is drained") && message.contains("does not come back"), "{message}");
 }
 
 #[test]
@@ -157,8 +157,8 @@ fn forecast_shows_a_pod_as_pending_if_its_only_eligible_node_is_removed() {
     assert_eq!(met[1], (node("w1"), 1, no_room(0, Lack::Bound)));
     assert_eq!(places(&path, &workloads)[0], "w1");
     assert_eq!(places(&surge(&[(&["n1"], &["w1"])]), &workloads)[0], "Pending");
-    let said = forecast(&path, &workloads).findings[1].to_string();
-    assert!(said.contains("a local volume or a scheduling rule binds the pods"), "{said}");
+    let message = forecast(&path, &workloads).findings[1].to_string();
+    assert!(message.contains("a local volume or a scheduling rule binds the pods"), "{message}");
 }
 
 #[test]
@@ -260,15 +260,15 @@ proptest! {
         };
         let mut simulation = Simulation::of(&workloads);
         let (all, before) = (simulation.pods.len(), simulation.overcommitted());
-        let mut told_of = 0;
+        let mut reported_pods = 0;
         for (number, plan) in path.plans().enumerate() {
             for (_, (_, pods, what)) in replaced(&mut simulation, &path, number, plan, &workloads) {
-                told_of += if matches!(what, What::NoRoom { .. }) { pods } else { 0 };
+                reported_pods += if matches!(what, What::NoRoom { .. }) { pods } else { 0 };
             }
             for pod in &simulation.pods {
                 match pod.place {
                     Place::On(name) => prop_assert!(simulation.sites.contains_key(name), "a pod is on {name}, which has left"),
-                    Place::Pending => prop_assert!(told_of > 0),
+                    Place::Pending => prop_assert!(reported_pods > 0),
                     Place::Gone => prop_assert!(!pod.group.controlled),
                 }
             }
@@ -276,7 +276,7 @@ proptest! {
         }
         prop_assert_eq!(simulation.pods.len(), all);
         let pending = simulation.pods.iter().filter(|pod| pod.place == Place::Pending).count();
-        prop_assert!(pending <= usize::try_from(told_of).unwrap());
+        prop_assert!(pending <= usize::try_from(reported_pods).unwrap());
         for pod in &simulation.pods {
             if let (Place::On(name), Some(only_on)) = (pod.place, &pod.group.only_on) {
                 prop_assert!(only_on.contains(name), "a pod that is bound elsewhere is on {name}");

@@ -11,8 +11,8 @@ fn runtime(minor: u16, runtime: &str) -> ClusterReport {
 
 #[test]
 fn unsupported_or_unknown_container_runtime_is_refused() {
-    let assert = |minor, found: &str, words: &[&str], acceptable| {
-        assert_refused(&runtime(minor, found), "container-runtime", words, acceptable);
+    let assert = |minor, found: &str, parts: &[&str], acceptable| {
+        assert_refused(&runtime(minor, found), "container-runtime", parts, acceptable);
     };
     assert(23, "docker://20.10.7", &["w1", "Docker 20.10.7", "1.24"], false);
     assert(25, "containerd://1.5.9", &["1.5.9", "1.6.0", "1.26"], false);
@@ -37,7 +37,7 @@ fn deprecated_containerd_version_blocks_the_upgrade_unless_the_operator_accepts_
     let found = refused(&report, &accepted);
     assert_eq!(found.len(), 1, "one refusal for all nodes: {found:#?}");
     assert!(found.iter().all(|refusal| refusal.rule == "container-runtime" && refusal.acceptable));
-    for word in [
+    for part in [
         "on cp1, which has containerd 1.7.2",
         "RuntimeConfig",
         "2.0.0",
@@ -45,7 +45,7 @@ fn deprecated_containerd_version_blocks_the_upgrade_unless_the_operator_accepts_
         "the same on cp2, cp3, w1, w2",
         "--accept container-runtime",
     ] {
-        assert!(found[0].message.contains(word), "{word} is not in: {}", found[0].message);
+        assert!(found[0].message.contains(part), "{part} is not in: {}", found[0].message);
     }
     for node in ["cp1", "cp2", "cp3", "w1", "w2"] {
         report.object_mut(node).container_runtime = "containerd://2.1.4".to_owned();
@@ -74,17 +74,17 @@ fn cgroup_v1_is_refused_unless_both_the_kubelet_and_kubeadm_allow_it() {
         refused(report, &policy)
     };
     let neither = on_cgroup_v1(34, false);
-    let words = ["w1", "failCgroupV1", "kubeadm", "SystemVerification"];
-    assert_refused(&neither, "cgroup-v1", &words, false);
+    let parts = ["w1", "failCgroupV1", "kubeadm", "SystemVerification"];
+    assert_refused(&neither, "cgroup-v1", &parts, false);
     let [Refusal { message, .. }] = &ignoring(&neither, &["SystemVerification"])[..] else { panic!() };
     assert!(message.contains("failCgroupV1") && !message.contains("SystemVerification"), "{message}");
 
-    let told = on_cgroup_v1(34, true);
-    let words = ["w1", "--ignore-preflight-errors SystemVerification"];
-    assert_refused(&told, "cgroup-v1", &words, false);
-    assert!(!refused(&told, &Policy::default())[0].message.contains("failCgroupV1"));
+    let kubelet_allows = on_cgroup_v1(34, true);
+    let parts = ["w1", "--ignore-preflight-errors SystemVerification"];
+    assert_refused(&kubelet_allows, "cgroup-v1", &parts, false);
+    assert!(!refused(&kubelet_allows, &Policy::default())[0].message.contains("failCgroupV1"));
     for check in ["SystemVerification", "systemverification", "all"] {
-        assert_eq!(ignoring(&told, &["Swap", check]), [], "{check}");
+        assert_eq!(ignoring(&kubelet_allows, &["Swap", check]), [], "{check}");
     }
 }
 

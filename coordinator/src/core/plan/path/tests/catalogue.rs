@@ -147,9 +147,9 @@ fn workers_are_upgraded_at_every_required_stop_of_a_path() {
     let path = make_path(&report(3, 2, minor(29, 7)), minor(31, 2), &skipping(), &catalogue(&on_it)).unwrap();
     assert_eq!(raised_at(&path), [["cp1", "cp2", "cp3", "w1", "w2"]; 2]);
 
-    let mut begun = report(3, 2, minor(29, 7));
-    begun.object_mut("w2").kubelet_version = Some(minor(29, 2));
-    let ended_first = make_path(&begun, minor(31, 2), &skipping(), &catalogue(&on_it)).unwrap();
+    let mut mixed = report(3, 2, minor(29, 7));
+    mixed.object_mut("w2").kubelet_version = Some(minor(29, 2));
+    let ended_first = make_path(&mixed, minor(31, 2), &skipping(), &catalogue(&on_it)).unwrap();
     assert_eq!(raised_at(&ended_first)[0], ["w2"]);
     assert_eq!(ended_first.first.to_version, minor(29, 7));
 }
@@ -165,10 +165,10 @@ fn catalogue_is_ignored_if_the_cluster_already_runs_the_target_version() {
 /// Generates random catalogues. A catalogue approves about two thirds of the releases, and marks
 /// some of the approved releases as required stops.
 fn entries() -> impl Strategy<Value = Vec<String>> {
-    let word = prop::sample::select(vec!["", "", "", " required", " bad", "absent"]);
-    prop::collection::vec(word, everything().len()).prop_map(|words| {
-        let said = everything().into_iter().zip(words).filter(|(_, word)| *word != "absent");
-        said.map(|(version, word)| format!("{version}{word}")).collect()
+    let suffix = prop::sample::select(vec!["", "", "", " required", " bad", "absent"]);
+    prop::collection::vec(suffix, everything().len()).prop_map(|suffixes| {
+        let present = everything().into_iter().zip(suffixes).filter(|(_, suffix)| *suffix != "absent");
+        present.map(|(version, suffix)| format!("{version}{suffix}")).collect()
     })
 }
 

@@ -263,11 +263,11 @@ fn no_worker_is_drained_until_the_new_node_can_take_pods() {
         ("is not Ready", |report| report.object_mut("n1").ready = false),
         ("`kubectl uncordon n1`", |report| report.object_mut("n1").unschedulable = true),
     ];
-    for (said, break_it) in breaks {
+    for (expected, break_it) in breaks {
         let mut report = report.clone();
         break_it(&mut report);
         let why = closed(&report, &plan, 1).unwrap_or_default();
-        assert!(why.contains(said), "{said}: {why}");
+        assert!(why.contains(expected), "{expected}: {why}");
     }
 }
 

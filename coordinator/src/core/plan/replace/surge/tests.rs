@@ -35,11 +35,11 @@ fn path(report: &ClusterReport, to: u16, workers: Workers) -> Result<Path, Vec<R
 
 /// Returns a summary of each plan in the upgrade path `path`.
 pub(super) fn way(path: &Path) -> Vec<String> {
-    let words = |plan: &Plan| match Membership::of(plan) {
+    let summary = |plan: &Plan| match Membership::of(plan) {
         Some(membership) => membership.to_string(),
         None => order(plan).join(" "),
     };
-    path.plans().map(words).collect()
+    path.plans().map(summary).collect()
 }
 
 fn refusals(report: &ClusterReport, workers: Workers) -> String {
