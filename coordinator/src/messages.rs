@@ -92,12 +92,12 @@ pub fn rollout(
         Phase::RolledBack => (v1::RolloutPhase::RolledBack, rollout.answered.clone()),
     };
     let one = |(planned, state): (&PlannedNode, &NodeState)| {
-        let told = node(&rollout.plan, planned, state, live(&planned.name, state.lease()));
+        let message = node(&rollout.plan, planned, state, live(&planned.name, state.lease()));
         match (rollout.quarantined.get(&planned.name), state) {
             (Some(why), NodeState::RolledBack { .. }) => {
-                v1::RolloutNode { phase: v1::NodePhase::Quarantined.into(), failure: why.clone(), ..told }
+                v1::RolloutNode { phase: v1::NodePhase::Quarantined.into(), failure: why.clone(), ..message }
             }
-            _ => told,
+            _ => message,
         }
     };
     let reasons: Vec<String> = obstacle.map(str::to_owned).into_iter().chain(reason).collect();
@@ -114,7 +114,7 @@ pub fn rollout(
         plans: String::new(),
         conduct: (!rollout.conduct.is_default()).then(|| rollout.conduct.clone().into()),
         held_until_ms: 0,
-        membership: words(Membership::of(&rollout.plan)),
+        membership: describe_membership(Membership::of(&rollout.plan)),
         document: rollout.document.clone().unwrap_or_default(),
         taint: String::new(),
         left_behind: Vec::new(),
@@ -152,13 +152,13 @@ fn stop(ahead: &Stop) -> v1::Stop {
         to_version: ahead.to_version.to_string(),
         membership: match ahead.membership() {
             None if ahead.upgrades_etcd() => "a newer etcd".to_owned(),
-            membership => words(membership),
+            membership => describe_membership(membership),
         },
     }
 }
 
 /// Describes the machines that join or leave the cluster. Returns an empty text if there are none.
-fn words(membership: Option<Membership>) -> String {
+fn describe_membership(membership: Option<Membership>) -> String {
     membership.map(|membership| membership.to_string()).unwrap_or_default()
 }
 
@@ -241,13 +241,13 @@ struct Last {
 
 impl Last {
     fn of(planned: &PlannedNode, state: &NodeState) -> Self {
-        let begun = |progress: &Progress| (progress.attempt > 0).then_some(progress.index);
+        let started_step = |progress: &Progress| (progress.attempt > 0).then_some(progress.index);
         match state {
             NodeState::Pending | NodeState::Prepared | NodeState::Unprepared { .. } | NodeState::Gone => {
                 Self::default()
             }
             NodeState::Leased { lease, progress, .. } | NodeState::ToRetry { lease, progress } => {
-                Self { lease: Some(*lease), step: begun(progress), ..Self::default() }
+                Self { lease: Some(*lease), step: started_step(progress), ..Self::default() }
             }
             NodeState::Raised { lease, ended_at_ms, timings } => Self {
                 lease: Some(*lease),
@@ -257,7 +257,7 @@ impl Last {
             },
             NodeState::Failed { lease, ended_at_ms, timings, progress, .. } => Self {
                 lease: Some(*lease),
-                step: begun(progress),
+                step: started_step(progress),
                 ended_at_ms: *ended_at_ms,
                 timings: Some(*timings),
             },

@@ -36,9 +36,9 @@ async fn systemctl(verb: &'static str) -> Result<(), ServiceError> {
     match output {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            let said = said.trim();
-            Err(failed(if said.is_empty() { output.status.to_string() } else { said.to_owned() }))
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let stderr = stderr.trim();
+            Err(failed(if stderr.is_empty() { output.status.to_string() } else { stderr.to_owned() }))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Err(ServiceError::NoSystemd),
         Err(error) => Err(failed(error.to_string())),

@@ -163,12 +163,13 @@ fn full_disk_causes_an_error_without_losing_acknowledged_commits() {
     let store = folder.path().join("store");
     let output = start("full", &store, Stdio::piped()).wait_with_output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    let told = |what: &str| text.lines().find_map(|line| line.strip_prefix(what)).expect(what).to_owned();
-    let refused = told("refused ");
+    let line_after =
+        |what: &str| text.lines().find_map(|line| line.strip_prefix(what)).expect(what).to_owned();
+    let refused = line_after("refused ");
     let (number, error) = refused.split_once(' ').unwrap();
     assert!(error.contains(&store.display().to_string()) && error.contains("too large"), "{error}");
     assert!(
-        told("afterwards ").contains("accepts no more changes, because an earlier change failed"),
+        line_after("afterwards ").contains("accepts no more changes, because an earlier change failed"),
         "{text}"
     );
 

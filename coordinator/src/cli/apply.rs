@@ -143,7 +143,7 @@ impl StartArgs {
         self.confirm.check()?;
         let format = self.output.output;
         match format {
-            Format::Table => output::tell(&answer.table(desk.paint))?,
+            Format::Table => output::write_wrapped(&answer.table(desk.paint))?,
             Format::Json | Format::Yaml => output::note(answer.table(desk.error_paint).trim_end()),
         }
         if let Some((_, proposal)) = &signing {

@@ -113,15 +113,15 @@ async fn restore(desk: &Desk, args: RestoreArgs) -> Result<Exit, CliError> {
     let backup = choose(&mut client, &situation, &args).await?;
     let snapshot = rehearse(&mut client, &backup).await?;
     let loss = situation.loss(snapshot.revision);
-    let said = in_words(loss, &snapshot);
+    let description = describe_loss(loss, &snapshot);
     if loss != Loss::Nothing && !args.accept.contains(&Accepted::DataLoss) {
-        return Err(CliError::Refused(format!("{said} To accept this loss, give --accept data-loss")));
+        return Err(CliError::Refused(format!("{description} To accept this loss, give --accept data-loss")));
     }
     let stages = situation.restore(&snapshot);
-    desk.show(&RestorationView::restore(&backup.name, &snapshot, loss, said, stages), args.output)
+    desk.show(&RestorationView::restore(&backup.name, &snapshot, loss, description, stages), args.output)
 }
 
-fn in_words(loss: Loss, snapshot: &Snapshot) -> String {
+fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
     let Snapshot { revision, taken_at, .. } = snapshot;
     match loss {
         Loss::Nothing => {

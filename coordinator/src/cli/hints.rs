@@ -130,7 +130,7 @@ fn hint_beside_a_document(error: &Error) -> Option<String> {
 }
 
 fn hint_for(hints: &[(&str, &'static str)], given: &str) -> Option<&'static str> {
-    hints.iter().find(|(word, _)| *word == given).map(|(_, hint)| *hint)
+    hints.iter().find(|(name, _)| *name == given).map(|(_, hint)| *hint)
 }
 
 #[cfg(test)]

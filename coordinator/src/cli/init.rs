@@ -53,7 +53,7 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     output::note("Starting the coordinator's service");
     systemd::start(changed).await.map_err(|error| CliError::Failed(error.to_string()))?;
     until_answer(&installed.operator).await?;
-    output::tell(&format!(
+    output::write_wrapped(&format!(
         "The coordinator runs. Agents reach it at {}\n\n\
          Now install the package liftlock-agent on every node. Then run this command here; it prints a join command \
          for each node:\n  \

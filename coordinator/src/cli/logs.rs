@@ -182,7 +182,7 @@ impl Following<'_> {
             Some(Read::UpTo(offset)) => *offset,
             None => {
                 if !listed_only && self.format == Format::Table {
-                    output::tell(&command.heading(self.desk.paint))?;
+                    output::write_wrapped(&command.heading(self.desk.paint))?;
                 }
                 0
             }

@@ -85,7 +85,7 @@ pub(crate) fn run(args: &ManArgs) -> Result<Exit, CliError> {
 /// Finds the definition of a subcommand, such as `token create`. Returns `program` if `verb` is
 /// empty.
 fn find<'a>(program: &'a Command, verb: &[String]) -> Result<&'a Command, CliError> {
-    verb.iter().try_fold(program, |command, word| command.find_subcommand(word)).ok_or_else(|| {
+    verb.iter().try_fold(program, |command, name| command.find_subcommand(name)).ok_or_else(|| {
         CliError::Usage(format!("there is no verb `{}`: `liftlock --help` lists all verbs", verb.join(" ")))
     })
 }
@@ -166,8 +166,8 @@ mod tests {
     #[test]
     fn manual_page_is_found_by_the_name_of_its_subcommand() {
         let program = command();
-        let found = |words: &str| {
-            let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
+        let found = |text: &str| {
+            let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
             find(&program, &words).map(|command| command.get_name().to_owned())
         };
         assert_eq!(found("").unwrap(), "liftlock");

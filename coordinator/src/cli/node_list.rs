@@ -89,10 +89,11 @@ mod tests {
     #[test]
     fn node_names_on_the_command_line_are_separated_by_commas() {
         assert_eq!(names(&typed("cp1, CP2,w1,cp1,").unwrap()), ["cp1", "cp2", "w1"]);
-        for (text, said) in [("cp1 cp2", "\"cp1 cp2\" is not a node's name"), (" ,", "\" ,\" is not a list")]
+        for (text, expected) in
+            [("cp1 cp2", "\"cp1 cp2\" is not a node's name"), (" ,", "\" ,\" is not a list")]
         {
             let error = typed(text).unwrap_err().to_string();
-            assert!(error.starts_with(said), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 

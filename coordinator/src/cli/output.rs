@@ -83,7 +83,7 @@ pub(crate) fn check_file(path: &Path) -> Result<(), CliError> {
 
 /// Writes human-readable text to standard output. Escapes control characters, and wraps lines that
 /// are wider than the terminal.
-pub fn tell(text: &str) -> Result<(), CliError> {
+pub fn write_wrapped(text: &str) -> Result<(), CliError> {
     write(&for_terminal(text, columns(io::stdout())))
 }
 

@@ -59,7 +59,7 @@ async fn overview(desk: &Desk) -> Result<(), CliError> {
     let request = ListNodesRequest { ask_anew: false };
     let NodesView(nodes) = client.list_nodes(request).await?.into_inner().into();
     let rollout = newest_rollout(&mut client).await?.map(RolloutView::from);
-    output::tell(&text(&nodes, rollout.as_ref(), Timestamp::now(), desk.paint))
+    output::write_wrapped(&text(&nodes, rollout.as_ref(), Timestamp::now(), desk.paint))
 }
 
 fn text(nodes: &[NodeView], rollout: Option<&RolloutView>, now: Timestamp, paint: Paint) -> String {

@@ -69,13 +69,13 @@ pub(crate) fn refuse(
 pub(crate) fn reasons(what: &str, refusals: &[RefusalView], paint: Paint) -> String {
     let mut text = format!("{} {what}:\n", paint.paint(Tone::Bad, "refused:"));
     for refusal in refusals {
-        let consent = if refusal.acceptable && !refusal.message.contains("--accept") {
+        let hint = if refusal.acceptable && !refusal.message.contains("--accept") {
             format!(" (accept with --accept {})", refusal.rule)
         } else {
             String::new()
         };
         let rule = paint.paint(Tone::Strong, &refusal.rule);
-        let _ = writeln!(text, "  {rule}: {}{consent}", refusal.message);
+        let _ = writeln!(text, "  {rule}: {}{hint}", refusal.message);
     }
     text
 }

@@ -97,7 +97,7 @@ impl Lines {
         let at = at.unwrap_or_else(Timestamp::now);
         let line = format!("{} {}", clock(Some(at)), self.paint.paint(tone, text));
         if self.to_stdout {
-            output::tell(&format!("{line}\n"))
+            output::write_wrapped(&format!("{line}\n"))
         } else {
             output::note(&line);
             Ok(())

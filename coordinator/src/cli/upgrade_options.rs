@@ -170,18 +170,18 @@ fn number_of_workers(text: &str) -> Result<u32, String> {
 #[derive(Debug, Clone)]
 struct BlockedArg {
     node: Option<String>,
-    word: OnBlocked,
+    action: OnBlocked,
 }
 
 impl FromStr for BlockedArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (node, word) = match text.split_once('=') {
-            Some((node, word)) => (Some(node.to_owned()), word),
+        let (node, action) = match text.split_once('=') {
+            Some((node, action)) => (Some(node.to_owned()), action),
             None => (None, text),
         };
-        Ok(Self { node, word: word.parse()? })
+        Ok(Self { node, action: action.parse()? })
     }
 }
 
@@ -208,9 +208,9 @@ impl PolicyArgs {
             let why = "--soak needs --canary N or --strategy blue-green";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let of_all = self.on_blocked.iter().rev().find(|word| word.node.is_none());
-        let of_one = |BlockedArg { node, word }: &BlockedArg| {
-            Some(NodePolicy { name: node.clone()?, on_blocked: *word })
+        let of_all = self.on_blocked.iter().rev().find(|arg| arg.node.is_none());
+        let of_one = |BlockedArg { node, action }: &BlockedArg| {
+            Some(NodePolicy { name: node.clone()?, on_blocked: *action })
         };
         Ok(Policy {
             accepted: self.accept.clone(),
@@ -234,7 +234,7 @@ impl PolicyArgs {
                 soak_seconds: self.soak.filter(|_| self.strategy == Strategy::BlueGreen),
                 nodes: self.on_blocked.iter().filter_map(of_one).collect(),
             },
-            on_blocked: of_all.map(|word| word.word).unwrap_or_default(),
+            on_blocked: of_all.map(|arg| arg.action).unwrap_or_default(),
             ..self.drain.policy()
         })
     }

@@ -46,7 +46,7 @@ pub struct HooksSpec {
 /// Hooks that the coordinator calls, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Vec<HookSpec>", into = "Vec<HookSpec>")]
-#[schemars(with = "Vec<HookWords>")]
+#[schemars(with = "Vec<HookFields>")]
 pub struct HookList(Vec<Hook>);
 
 /// The hooks that run before or after the upgrade of a node. The coordinator's hooks and the node's
@@ -54,7 +54,7 @@ pub struct HookList(Vec<Hook>);
 /// the document.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Vec<HookSpec>", into = "Vec<HookSpec>")]
-#[schemars(with = "Vec<HookWords>")]
+#[schemars(with = "Vec<HookFields>")]
 pub struct NodeHookList {
     coordinator: Vec<Hook>,
     node: Vec<NodeHook>,
@@ -62,7 +62,7 @@ pub struct NodeHookList {
 
 /// A hook that is run either by the coordinator or by the node's agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "HookWords", into = "HookWords")]
+#[serde(try_from = "HookFields", into = "HookFields")]
 pub enum HookSpec {
     /// A hook of the coordinator. The coordinator either runs a named command or calls a URL.
     Coordinator(Hook),
@@ -73,7 +73,7 @@ pub enum HookSpec {
 /// A hook with either a `name` or a `url`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct HookWords {
+struct HookFields {
     /// The hook's name, as defined in the coordinator's configuration or in the agent's
     /// configuration. An `UpgradePlan` never contains the hook's command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -186,11 +186,11 @@ impl From<NodeHookList> for Vec<HookSpec> {
     }
 }
 
-impl TryFrom<HookWords> for HookSpec {
+impl TryFrom<HookFields> for HookSpec {
     type Error = ValueError;
 
-    fn try_from(words: HookWords) -> Result<Self, ValueError> {
-        let HookWords { name, on, url, timeout_seconds } = words;
+    fn try_from(fields: HookFields) -> Result<Self, ValueError> {
+        let HookFields { name, on, url, timeout_seconds } = fields;
         let timeout_seconds = timeout_seconds.into();
         let target = match (name, url) {
             (Some(name), None) if on == Some(CalledOn::Node) => {
@@ -241,7 +241,7 @@ fn checked_url(url: String) -> Result<String, ValueError> {
     ))
 }
 
-impl From<HookSpec> for HookWords {
+impl From<HookSpec> for HookFields {
     fn from(hook: HookSpec) -> Self {
         let (name, on, url, timeout_seconds) = match hook {
             HookSpec::Node(NodeHook { name, timeout_seconds }) => {

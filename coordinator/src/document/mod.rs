@@ -66,7 +66,7 @@ pub struct UpgradePlan {
     /// The progress of the rollout, as `liftlock get` prints it. Liftlock ignores this field when
     /// it reads a document.
     #[serde(default, skip_serializing)]
-    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>", transform = schema::told_only)]
+    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>", transform = schema::read_only)]
     status: Unread,
 }
 

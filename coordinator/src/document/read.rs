@@ -135,10 +135,10 @@ fn what(error: &Error, field: &str, value: Option<String>) -> String {
             }
         }
         error => {
-            let words =
+            let detail =
                 error.render_with_options(serde_saphyr::render_options! { snippets: SnippetMode::Off });
-            let words = words.split(" at line ").next().unwrap_or_default();
-            format!("this is not valid YAML: {words}")
+            let detail = detail.split(" at line ").next().unwrap_or_default();
+            format!("this is not valid YAML: {detail}")
         }
     }
 }

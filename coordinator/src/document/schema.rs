@@ -26,10 +26,10 @@ pub(super) fn allowed(field: &str) -> Option<String> {
             known.or_else(|| here.get("additionalProperties"))?
         };
     }
-    in_words(here)
+    describe(here)
 }
 
-fn in_words(schema: &Value) -> Option<String> {
+fn describe(schema: &Value) -> Option<String> {
     let number = |bound: &str| schema.get(bound).and_then(Value::as_u64);
     if let Some(values) = values(schema) {
         return Some(values);
@@ -48,7 +48,7 @@ fn in_words(schema: &Value) -> Option<String> {
         ("integer", Some(least), Some(most)) => format!("a whole number from {least} to {most}"),
         ("boolean", ..) => "true or false".to_owned(),
         ("array", ..) => {
-            format!("a list; each entry is {}", schema.get("items").and_then(in_words).unwrap_or_default())
+            format!("a list; each entry is {}", schema.get("items").and_then(describe).unwrap_or_default())
         }
         ("object", ..) => {
             let fields = schema.get("properties").and_then(Value::as_object);
@@ -106,7 +106,7 @@ pub(super) fn time_of_day(_: &mut SchemaGenerator) -> Schema {
 }
 
 /// Marks a field as read-only for users. The coordinator sets the field, and ignores it in input.
-pub(super) fn told_only(schema: &mut Schema) {
+pub(super) fn read_only(schema: &mut Schema) {
     schema.remove("writeOnly");
     schema.insert("readOnly".to_owned(), true.into());
 }

@@ -248,8 +248,8 @@ fn upgrade_plan_document_can_set_the_strategy_for_workers() {
     let (_, in_place) = parse(&format!("{PLAN}  workers: {{strategy: in-place}}\n")).unwrap().wanted();
     assert_eq!(in_place, Policy::default());
     let unknown = parse(&format!("{PLAN}  workers: {{strategy: blueGreen}}\n")).unwrap_err().to_string();
-    for said in ["spec.workers.strategy", "blueGreen", "in-place", "surge", "blue-green"] {
-        assert!(unknown.contains(said), "{said}: {unknown}");
+    for expected in ["spec.workers.strategy", "blueGreen", "in-place", "surge", "blue-green"] {
+        assert!(unknown.contains(expected), "{expected}: {unknown}");
     }
 }
 
@@ -262,8 +262,8 @@ fn document_can_list_the_control_planes_and_set_their_upgrade_strategy() {
     assert_eq!(policy.control_planes, ControlPlanes { strategy, nodes });
     let no_second_set = format!("{PLAN}  controlPlanes: {{strategy: blue-green, nodes: [n1]}}\n");
     let refused = parse(&no_second_set).unwrap_err().to_string();
-    for said in ["spec.controlPlanes.strategy", "blue-green", "in-place", "surge"] {
-        assert!(refused.contains(said), "{said}: {refused}");
+    for expected in ["spec.controlPlanes.strategy", "blue-green", "in-place", "surge"] {
+        assert!(refused.contains(expected), "{expected}: {refused}");
     }
 }
 
@@ -272,8 +272,8 @@ fn adding_maintenance_windows_to_an_upgrade_plan_does_not_change_its_policy() {
     let windows = "  windows:\n  - {days: [sat, sun], from: 22:00, to: 04:00, timeZone: Europe/Berlin}\n";
     let document = parse(&format!("{PLAN}{windows}")).unwrap();
     assert_eq!(document.clone().wanted(), parse(PLAN).unwrap().wanted());
-    let told: Vec<String> = document.conduct().windows.iter().map(ToString::to_string).collect();
-    assert_eq!(told, ["sat, sun 22:00–04:00 Europe/Berlin"]);
+    let shown: Vec<String> = document.conduct().windows.iter().map(ToString::to_string).collect();
+    assert_eq!(shown, ["sat, sun 22:00–04:00 Europe/Berlin"]);
     let (version, policy) = document.clone().wanted();
     let again = UpgradePlan::new(version, policy).conducted(document.conduct());
     assert_eq!(parse(&printed(&again)).unwrap(), again);
@@ -315,7 +315,7 @@ fn schema_matches_snapshot() {
     insta::assert_snapshot!(serde_json::to_string_pretty(&schema()).unwrap());
 }
 
-fn words() -> impl Strategy<Value = OnBlocked> {
+fn on_blocked_actions() -> impl Strategy<Value = OnBlocked> {
     prop::sample::select(OnBlocked::ALL.to_vec())
 }
 
@@ -326,7 +326,7 @@ fn workers() -> impl Strategy<Value = Workers> {
     let selector = prop::sample::select(vec!["pool=gpu", "tier in (a,b),!legacy", "x"]);
     let pool =
         ("[a-z0-9-]{1,5}", selector, prop::option::of(share()), prop::option::of(canary()), any::<bool>());
-    let pool = (pool, prop::option::of(words()));
+    let pool = (pool, prop::option::of(on_blocked_actions()));
     let pool = pool.prop_map(|((name, selector, max_unavailable, canary, pause_after), on_blocked)| Pool {
         name,
         selector: selector.to_owned(),
@@ -335,7 +335,7 @@ fn workers() -> impl Strategy<Value = Workers> {
         pause_after,
         on_blocked,
     });
-    let node = ("[a-z0-9]{1,12}", words());
+    let node = ("[a-z0-9]{1,12}", on_blocked_actions());
     let node = node.prop_map(|(name, on_blocked)| NodePolicy { name, on_blocked });
     let of_some = (prop::collection::vec(pool, 0..3), prop::collection::vec(node, 0..3));
     let strategy = prop::sample::select(liftlock_proto::strategy::Strategy::ALL.to_vec());
@@ -403,7 +403,7 @@ fn policies() -> impl Strategy<Value = Policy> {
     let gates = prop::sample::subsequence(gates::acceptable_names().collect::<Vec<_>>(), 0..4);
     let checks = prop::collection::vec("[A-Za-z0-9-]{1,12}", 0..3);
     let on_failure = prop::sample::select(OnFailure::ALL.to_vec());
-    let nodes = (words(), workers(), control_planes());
+    let nodes = (on_blocked_actions(), workers(), control_planes());
     (1u32.., any::<[bool; 4]>(), checks, gates, on_failure, nodes).prop_map(
         |(
             drain_timeout_seconds,

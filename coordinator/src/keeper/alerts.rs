@@ -31,7 +31,7 @@ struct Answer {
     /// becomes invalid as soon as a newer lease is granted.
     after: FencingToken,
     /// The alerts, or why Prometheus could not be asked.
-    said: Result<Vec<Alert>, String>,
+    result: Result<Vec<Alert>, String>,
 }
 
 impl Keeper {
@@ -49,9 +49,9 @@ impl Keeper {
     }
 
     /// Stores the currently firing alerts, or the reason why the Prometheus query failed.
-    pub fn alerts_are(&self, said: Result<Vec<Alert>, String>) {
+    pub fn alerts_are(&self, result: Result<Vec<Alert>, String>) {
         let mut state = self.lock();
-        let answer = Answer { at_ms: self.clock.steady_ms(), after: state.saved.fence, said };
+        let answer = Answer { at_ms: self.clock.steady_ms(), after: state.saved.fence, result };
         if let Some(alerts) = &mut state.alerts {
             *alerts = Alerts { wanted: false, answer: Some(answer) };
             self.advance(&mut state);
@@ -78,7 +78,7 @@ impl State {
             alerts.wanted = true;
             return Clearance::Awaited;
         };
-        let alarm = rollout.conduct.alerts.alarm(&answer.said);
+        let alarm = rollout.conduct.alerts.alarm(&answer.result);
         alarm.map_or(Clearance::Open, |alarm| Clearance::Closed(Hold::Alerts(alarm)))
     }
 

@@ -169,7 +169,7 @@ fn entries(report: &ClusterReport, catalogue: &Catalogue) -> Vec<v1::VersionEntr
             entries.entry(version).or_default().offered_by += 1;
         }
     }
-    let told = |(version, mut entry): (KubernetesVersion, v1::VersionEntry)| {
+    let complete_entry = |(version, mut entry): (KubernetesVersion, v1::VersionEntry)| {
         entry.version = version.to_string();
         match catalogue.entry(version) {
             Some(Entry::Approved { notes, required_stop }) => {
@@ -186,5 +186,5 @@ fn entries(report: &ClusterReport, catalogue: &Catalogue) -> Vec<v1::VersionEntr
         }
         entry
     };
-    entries.into_iter().map(told).collect()
+    entries.into_iter().map(complete_entry).collect()
 }

@@ -104,11 +104,11 @@ impl Keeper {
 
     /// Returns a warning for each problem with an `UpgradePlan` that the coordinator watches.
     fn check_plans(&self) -> Vec<Check> {
-        let told = self.lock().plans.clone();
-        if told.is_empty() {
+        let problems = self.lock().plans.clone();
+        if problems.is_empty() {
             return vec![Check::passed("plans", "there is no problem with any UpgradePlan")];
         }
-        told.into_iter().map(|why| Check::warning("plans", why, "")).collect()
+        problems.into_iter().map(|why| Check::warning("plans", why, "")).collect()
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 
 use super::{Keeper, State, findings};
 use crate::core::cluster::{
@@ -143,7 +143,7 @@ impl State {
         self.last_question += 1;
         let number = self.last_question;
         for node in nodes {
-            self.send(node, Told::FactsRequest(v1::FactsRequest { refresh_packages, pause_ms, number }));
+            self.send(node, ToAgent::FactsRequest(v1::FactsRequest { refresh_packages, pause_ms, number }));
         }
         number
     }
@@ -167,23 +167,26 @@ impl State {
 
     /// The newest facts about the cluster that any control plane has reported.
     pub(super) fn cluster(&self) -> Option<&v1::ClusterFacts> {
-        self.last_word(|_, _| true)
+        self.newest_cluster_facts(|_, _| true)
     }
 
     /// The path of the folder in which each control plane has its certificates. All control planes
     /// use the same path, because kubeadm reads it from `kubeadm-config`.
     pub(super) fn certificates(&self) -> &str {
-        let reported = self.last_word(|_, cluster| !cluster.certificates.is_empty());
+        let reported = self.newest_cluster_facts(|_, cluster| !cluster.certificates.is_empty());
         reported.map_or(CERTIFICATES, |cluster| cluster.certificates.as_str())
     }
 
     /// The hashes of the cluster's CA certificates. Empty if no control plane has reported them.
     pub(super) fn cluster_ca(&self) -> Vec<String> {
-        let reported = self.last_word(|_, cluster| !cluster.ca_cert_hashes.is_empty());
+        let reported = self.newest_cluster_facts(|_, cluster| !cluster.ca_cert_hashes.is_empty());
         reported.map(|cluster| cluster.ca_cert_hashes.clone()).unwrap_or_default()
     }
 
-    fn last_word(&self, counts: impl Fn(&NodeName, &v1::ClusterFacts) -> bool) -> Option<&v1::ClusterFacts> {
+    fn newest_cluster_facts(
+        &self,
+        counts: impl Fn(&NodeName, &v1::ClusterFacts) -> bool,
+    ) -> Option<&v1::ClusterFacts> {
         let reports = self
             .facts
             .iter()
@@ -205,7 +208,7 @@ impl State {
             let members_known = |name: &NodeName, cluster: &v1::ClusterFacts| {
                 cluster.etcd_members > 0 && connected.contains(name)
             };
-            let etcd = self.last_word(members_known).unwrap_or(cluster);
+            let etcd = self.newest_cluster_facts(members_known).unwrap_or(cluster);
             report.cluster = cluster.kubeadm_config_version.parse().ok().map(|kubeadm_config_version| {
                 ControlPlaneReport {
                     kubeadm_config_version,

@@ -78,9 +78,9 @@ impl State {
     /// The CPUs and the memory of each machine. Machines whose agents did not report them are left
     /// out.
     pub(super) fn machines(&self) -> BTreeMap<NodeName, Machine> {
-        let told =
+        let reports =
             self.facts.iter().filter_map(|(name, reported)| Some((name, reported.facts.room.as_ref()?)));
-        let known = told.filter(|(_, room)| room.unread.is_empty());
+        let known = reports.filter(|(_, room)| room.unread.is_empty());
         let machine = |room: &v1::RoomFacts| Machine {
             cpus: room.cpus,
             memory_bytes: room.memory_bytes,

@@ -11,7 +11,7 @@ use liftlock_proto::step::Step;
 use liftlock_proto::v1;
 use liftlock_proto::v1::answer::Outcome;
 use liftlock_proto::v1::asked::Kind as Asked;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use liftlock_proto::v1::join_answer::Outcome as Joined;
 use liftlock_proto::v1::reply::Kind;
 
@@ -26,7 +26,7 @@ impl State {
     pub(super) fn ask_to_join(&mut self, node: &NodeName, asked: &v1::AskToJoin, now_ms: u64) {
         let token = FencingToken(asked.fencing_token);
         if let Err(why) = self.forward(node, token, now_ms) {
-            self.tell_joining(node, token, Joined::Failure(why));
+            self.send_join_answer(node, token, Joined::Failure(why));
         }
     }
 
@@ -110,14 +110,14 @@ impl State {
                 Joined::Failure(format!("{host}: {}", clipped(&why)))
             }
         };
-        self.tell_joining(node, token, answer);
+        self.send_join_answer(node, token, answer);
     }
 
-    fn tell_joining(&mut self, node: &NodeName, token: FencingToken, outcome: Joined) {
+    fn send_join_answer(&mut self, node: &NodeName, token: FencingToken, outcome: Joined) {
         if let Joined::Failure(why) = &outcome {
             tracing::warn!(lease = %token, why, "{node} did not get credentials to join the cluster");
         }
         let answer = v1::JoinAnswer { fencing_token: token.0, outcome: Some(outcome) };
-        self.send(node, Told::JoinAnswer(answer));
+        self.send(node, ToAgent::JoinAnswer(answer));
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::not_raised;
 use liftlock_proto::v1;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 
 use super::sessions::clipped;
 use super::{Keeper, State};
@@ -37,7 +37,7 @@ pub(super) struct Marks {
     wished: bool,
     /// The pending request that tells an agent to update the taint. `None` if no request is waiting
     /// for an answer.
-    told: Option<Order>,
+    pending: Option<Order>,
     last_id: u64,
     /// The nodes that have Liftlock's taint, according to the last taint update. `None` if that
     /// update failed, or if no update has run since the coordinator started.
@@ -72,7 +72,7 @@ impl Keeper {
     /// Stops waiting for an agent if its taint update takes too long. Returns true in that case,
     /// because the next node's upgrade may now be able to start.
     pub(super) fn give_up_marks(&self, state: &mut State) -> bool {
-        let Some(order) = state.marks.as_mut().and_then(|marks| marks.told.as_mut()) else { return false };
+        let Some(order) = state.marks.as_mut().and_then(|marks| marks.pending.as_mut()) else { return false };
         if !order.awaited || self.clock.steady_ms().saturating_sub(order.at_ms) < PATIENCE_MS {
             return false;
         }
@@ -87,19 +87,19 @@ impl Keeper {
 
     /// Tells a control plane's agent to update Liftlock's taint, which marks the nodes that are not
     /// upgraded yet. Does nothing if the same request is still pending or has already succeeded.
-    pub(super) fn tell_marks(&self, state: &mut State) {
+    pub(super) fn request_taint_update(&self, state: &mut State) {
         state.forget_lost_orders();
         let Some(marks) = &state.marks else { return };
         let wanted = state.rollout().filter(|_| marks.wished).map(to_mark).unwrap_or_default();
-        if marks.told.as_ref().is_some_and(|order| order.wanted == wanted) {
+        if marks.pending.as_ref().is_some_and(|order| order.wanted == wanted) {
             return;
         }
         let due_ms = state.soak_time_ms(self.clock.as_ref());
         let is_done =
             |node: &NodeName| marks.confirmed.as_ref() == Some(&wanted) && !marks.unsettled.contains(node);
-        let node = match &marks.told {
+        let node = match &marks.pending {
             Some(order) => Some(order.node.clone()),
-            None => state.to_be_told_marks(due_ms).filter(|node| !is_done(node)),
+            None => state.choose_taint_updater(due_ms).filter(|node| !is_done(node)),
         };
         let Some(node) = node else { return };
         let (id, at_ms) = (self.clock.unix_ms().max(marks.last_id.saturating_add(1)), self.clock.steady_ms());
@@ -108,9 +108,9 @@ impl Keeper {
         if let Some(marks) = &mut state.marks {
             marks.last_id = id;
             marks.unsettled.insert(node.clone());
-            marks.told = Some(Order { id, node: node.clone(), wanted, at_ms, awaited: pause_ms == 0 });
+            marks.pending = Some(Order { id, node: node.clone(), wanted, at_ms, awaited: pause_ms == 0 });
         }
-        state.send(&node, Told::MarkNodes(v1::MarkNodes { id, nodes, pause_ms }));
+        state.send(&node, ToAgent::MarkNodes(v1::MarkNodes { id, nodes, pause_ms }));
     }
 }
 
@@ -118,16 +118,16 @@ impl State {
     /// Returns whether this node must wait for a pending taint update. The taint marks the nodes
     /// that are not upgraded yet. A node waits only before its first lease.
     pub(super) fn awaits_marks(&self, rollout: &Rollout, node: &NodeName) -> bool {
-        let told = self.marks.as_ref().and_then(|marks| marks.told.as_ref());
+        let pending = self.marks.as_ref().and_then(|marks| marks.pending.as_ref());
         matches!(rollout.node(node), Some((_, NodeState::Prepared)))
-            && told.is_some_and(|order| order.awaited)
+            && pending.is_some_and(|order| order.awaited)
     }
 
     /// Forgets any unanswered taint update when the node's agent starts a new session. The agent
     /// may still be applying that update, or may never have received it.
     pub(super) fn marks_of_a_new_session(&mut self, node: &NodeName) {
         if let Some(marks) = &mut self.marks {
-            marks.told.take_if(|order| order.node == *node);
+            marks.pending.take_if(|order| order.node == *node);
             marks.unsettled.insert(node.clone());
         }
     }
@@ -137,14 +137,14 @@ impl State {
     fn forget_lost_orders(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {
-            marks.told.take_if(|order| !sessions.contains_key(&order.node));
+            marks.pending.take_if(|order| !sessions.contains_key(&order.node));
         }
     }
 
     /// Handles an agent's answer to a taint update. Ignores answers to all but the latest update.
     pub(super) fn marked(&mut self, node: &NodeName, answer: &v1::NodesMarked) {
         let Some(marks) = &mut self.marks else { return };
-        let Some(order) = marks.told.take_if(|order| order.id == answer.id && order.node == *node) else {
+        let Some(order) = marks.pending.take_if(|order| order.id == answer.id && order.node == *node) else {
             return;
         };
         marks.unsettled.remove(node);
@@ -191,7 +191,7 @@ impl State {
             Some(confirmed) => !confirmed.is_empty(),
             None => marks.wished && !rollout.is_raised() && rollout.nodes.iter().any(raised),
         };
-        let left = rollout.is_final() && may_be_there && self.to_be_told_marks(now_ms).is_none();
+        let left = rollout.is_final() && may_be_there && self.choose_taint_updater(now_ms).is_none();
         left.then(|| {
             format!(
                 "nodes that were not upgraded may still have the taint {}: Liftlock removes the taint as soon as the \
@@ -206,7 +206,7 @@ impl State {
     /// The first choice is an agent that may still be working on an earlier update. The second
     /// choice is an agent that holds no lease and is not about to get one. If an update has failed,
     /// the agent that failed most recently is the last choice.
-    fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
+    fn choose_taint_updater(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();
         // A plan from `liftlock replace` may give nodes roles that they do not have now. So ignore

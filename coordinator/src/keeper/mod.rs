@@ -391,8 +391,8 @@ impl Keeper {
 
     fn carry_on(&self, state: &mut State) {
         loop {
-            self.tell_marks(state);
-            while let Some((node, purpose)) = state.tell(self.clock.as_ref()) {
+            self.request_taint_update(state);
+            while let Some((node, purpose)) = state.send_due_messages(self.clock.as_ref()) {
                 if let Err(error) = self.grant(state, &node, purpose) {
                     tracing::error!(%error, "could not grant a lease to {node}");
                     return;
@@ -468,8 +468,8 @@ impl State {
     fn present(&self) -> Result<(u64, &Rollout)> {
         self.saved.newest().ok_or_else(|| {
             let none = "there is no rollout yet: start one with `liftlock apply VERSION`";
-            let said = std::iter::once(none).chain(self.plans.iter().map(String::as_str));
-            KeeperError::NotFound(said.collect::<Vec<_>>().join("; "))
+            let parts = std::iter::once(none).chain(self.plans.iter().map(String::as_str));
+            KeeperError::NotFound(parts.collect::<Vec<_>>().join("; "))
         })
     }
 
@@ -479,7 +479,7 @@ impl State {
 
     /// Uses the stored state to decide which messages the agents need now, and sends them. Returns
     /// the node that should get a lease next.
-    fn tell(&mut self, clock: &dyn Clock) -> Option<(NodeName, Purpose)> {
+    fn send_due_messages(&mut self, clock: &dyn Clock) -> Option<(NodeName, Purpose)> {
         let (number, rollout) = self.saved.newest()?;
         let rollout = rollout.clone();
         // Select only the `after-…` hooks here. They run when a node, a pool or the plan is

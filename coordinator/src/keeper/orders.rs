@@ -243,8 +243,8 @@ impl Keeper {
         let (event, _, text) = state.event_of(order, self.clock.unix_ms());
         let after = rollout.after(&event)?;
         let warnings = if matches!(event, Event::LossAccepted { .. }) { vec![text] } else { Vec::new() };
-        let told = state.told(number, &after, state.soak_time_ms(self.clock.as_ref()));
-        Ok(v1::Rollout { warnings, ..told })
+        let message = state.rollout_message(number, &after, state.soak_time_ms(self.clock.as_ref()));
+        Ok(v1::Rollout { warnings, ..message })
     }
 
     /// Carries out an operator's command for the current rollout.

@@ -84,7 +84,7 @@ impl Keeper {
     }
 
     /// Returns the rollout that was started for an `UpgradePlan` object. If the upgrade has several
-    /// stops, returns the rollout of the latest stop that has begun.
+    /// stops, returns the rollout of the latest stop that has started.
     pub fn rollout_of(&self, uid: &str) -> Option<v1::Rollout> {
         let state = self.lock();
         let mut number = state.saved.objects.get(uid)?.rollout?;
@@ -94,7 +94,7 @@ impl Keeper {
         {
             (number, rollout) = (number + 1, next);
         }
-        Some(state.told(number, rollout, state.soak_time_ms(self.clock.as_ref())))
+        Some(state.rollout_message(number, rollout, state.soak_time_ms(self.clock.as_ref())))
     }
 
     /// Returns true if the `UpgradePlan` object with this `uid` once started a rollout, but the
@@ -112,17 +112,17 @@ impl Keeper {
         Ok(self.commit(&mut state, followed.remember(document, None))?)
     }
 
-    /// Sets the messages that operators see about the watched `UpgradePlan`s. `said` replaces the
-    /// previous list. Only messages that were not in the previous list are logged.
-    pub fn report_plans(&self, said: Vec<String>) {
+    /// Sets the messages that operators see about the watched `UpgradePlan`s. `messages` replaces
+    /// the previous list. Only messages that were not in the previous list are logged.
+    pub fn report_plans(&self, messages: Vec<String>) {
         let mut state = self.lock();
-        if state.plans == said {
+        if state.plans == messages {
             return;
         }
-        for new in said.iter().filter(|new| !state.plans.contains(new)) {
+        for new in messages.iter().filter(|new| !state.plans.contains(new)) {
             tracing::warn!("{new}");
         }
-        state.plans = said;
+        state.plans = messages;
         drop(state);
         self.announce();
     }

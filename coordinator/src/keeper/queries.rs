@@ -41,7 +41,7 @@ impl Keeper {
                 KeeperError::NotFound(format!("there is no rollout of plan {id}: see `liftlock history`"))
             })?,
         };
-        Ok(state.told(number, rollout, now_ms))
+        Ok(state.rollout_message(number, rollout, now_ms))
     }
 
     /// Lists every gate with its result for an upgrade to `target`. The default target is the
@@ -216,18 +216,18 @@ impl State {
 
     /// Converts a rollout to the gRPC message that operators receive. `now_ms` must come from
     /// [`State::soak_time_ms`].
-    pub(super) fn told(&self, number: u64, rollout: &Rollout, now_ms: u64) -> v1::Rollout {
+    pub(super) fn rollout_message(&self, number: u64, rollout: &Rollout, now_ms: u64) -> v1::Rollout {
         let newest = self.saved.newest().is_some_and(|(newest, _)| newest == number);
         let plans = if newest { self.plans.join("; ") } else { String::new() };
         let (cause, obstacle) = self.obstacle(newest, now_ms).unzip();
         let cause = cause.or_else(|| rollout.paused_after.as_ref().map(|_| Cause::Decision));
         let taint = self.trouble_with_marks(now_ms).filter(|_| newest).unwrap_or_default();
         let live = |node: &NodeName, lease: Option<Lease>| self.live(node, lease, newest);
-        let mut told = messages::rollout(rollout, &live, obstacle.as_deref());
+        let mut message = messages::rollout(rollout, &live, obstacle.as_deref());
         // If the coordinator cannot write to its store, show this problem instead of any other
         // reason. Operators must fix it first.
         if let (Some(Cause::Store), Some(failure)) = (cause, &obstacle) {
-            told.reason.clone_from(failure);
+            message.reason.clone_from(failure);
         }
         let held_until_ms = self.held_until_ms(newest, now_ms);
         let of_the_plan = |record: &&HistoryRecord| record.plan.as_ref() == Some(&rollout.plan.id);
@@ -257,7 +257,7 @@ impl State {
             expected_end_ms,
             warnings,
             accepted_orders,
-            ..told
+            ..message
         }
     }
 

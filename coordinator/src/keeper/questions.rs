@@ -8,7 +8,7 @@ use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::v1;
 use liftlock_proto::v1::answer::Outcome;
 use liftlock_proto::v1::asked::Kind as Asked;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use liftlock_proto::v1::reply::Kind;
 use tokio::sync::oneshot;
 
@@ -163,7 +163,7 @@ impl State {
         // Remove callers that have stopped waiting.
         unanswered.retain(|_, waiting| !matches!(waiting, Waiting::Caller(caller) if caller.is_closed()));
         unanswered.insert(id, waiting);
-        self.send(node, Told::Question(v1::Question { id, asked: Some(asked) }));
+        self.send(node, ToAgent::Question(v1::Question { id, asked: Some(asked) }));
         Ok(())
     }
 

@@ -14,8 +14,8 @@ use liftlock_proto::plan::{PlannedNode, Purpose};
 use liftlock_proto::step::{STEP_LIST_VERSION, Step};
 use liftlock_proto::strategy::Part;
 use liftlock_proto::v1;
-use liftlock_proto::v1::agent_message::Message as Said;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -48,12 +48,12 @@ pub struct SessionId(u64);
 /// The channel for messages to an agent. When the coordinator ends the session, it sends the reason
 /// as the last message. If the channel is full, the agent is not reading its messages, and the
 /// coordinator disconnects it.
-pub type Outbox = mpsc::Sender<Result<Told, Status>>;
+pub type Outbox = mpsc::Sender<Result<ToAgent, Status>>;
 
 pub(super) struct Session {
     id: SessionId,
     outbox: Outbox,
-    told: BTreeSet<Notice>,
+    sent_notices: BTreeSet<Notice>,
     /// A lease that the node no longer holds. The coordinator ignores step reports for this lease.
     over: Option<FencingToken>,
     pub(super) unanswered: Unanswered,
@@ -117,10 +117,18 @@ impl Keeper {
 
         state.last_session += 1;
         let id = SessionId(state.last_session);
-        let (told, unanswered) = (BTreeSet::new(), Unanswered::new());
+        let (sent_notices, unanswered) = (BTreeSet::new(), Unanswered::new());
         let (signers, invitation_key) = (hello.signers.map(Into::into), clipped(&hello.invitation_key));
-        let session =
-            Session { id, outbox, told, over: None, unanswered, certificate, signers, invitation_key };
+        let session = Session {
+            id,
+            outbox,
+            sent_notices,
+            over: None,
+            unanswered,
+            certificate,
+            signers,
+            invitation_key,
+        };
         if let Some(earlier) = state.sessions.insert(node.clone(), session) {
             earlier.end(Status::aborted(format!(
                 "a newer connection from {node} has replaced this one; if this happens again and again, a second machine uses \
@@ -133,7 +141,7 @@ impl Keeper {
         let coordinator_version = liftlock_proto::VERSION.to_owned();
         state.send(
             node,
-            Told::Welcome(v1::Welcome { coordinator_version, ca_pem: self.authority.trusted_pem() }),
+            ToAgent::Welcome(v1::Welcome { coordinator_version, ca_pem: self.authority.trusted_pem() }),
         );
         state.ask(&[node.clone()].into(), false, 0);
         state.unknown_leases.remove(node);
@@ -149,52 +157,52 @@ impl Keeper {
 
     /// Handles a message from an agent, and puts any answers into the session's [`Outbox`]. Returns
     /// false if `session` is no longer the node's current session.
-    pub fn hear(&self, node: &NodeName, session: SessionId, said: Said) -> Result<bool> {
+    pub fn hear(&self, node: &NodeName, session: SessionId, message: FromAgent) -> Result<bool> {
         let mut state = self.lock();
         if state.sessions.get(node).is_none_or(|present| present.id != session) {
             return Ok(false);
         }
         state.seen(node, self.clock.unix_ms());
-        let heard = match said {
-            Said::Hello(_) => Err(KeeperError::Invalid(format!(
+        let heard = match message {
+            FromAgent::Hello(_) => Err(KeeperError::Invalid(format!(
                 "the agent on {node} sent the message Hello twice: only the first message of a connection may be Hello"
             ))),
-            Said::Facts(facts) => {
+            FromAgent::Facts(facts) => {
                 state.report_facts(node, *facts, self.clock.unix_ms());
                 let settled = self.settle_role(&mut state, node);
                 let looked = self.look_ahead(&mut state, node).and(settled);
                 self.announce();
                 looked
             }
-            Said::PrepareReport(report) => self.prepare_reported(&mut state, node, &report),
-            Said::RenewLease(renewal) => {
+            FromAgent::PrepareReport(report) => self.prepare_reported(&mut state, node, &report),
+            FromAgent::RenewLease(renewal) => {
                 state.renew(node, &renewal);
                 Ok(())
             }
-            Said::StepReport(report) => self.step_reported(&mut state, node, &report),
-            Said::OutputLine(line) => {
+            FromAgent::StepReport(report) => self.step_reported(&mut state, node, &report),
+            FromAgent::OutputLine(line) => {
                 state.last_output.insert(node.clone(), clipped(&line.line));
                 self.announce();
                 // Return without calling `advance`. No decision depends on a command's output, and
                 // a command can print a thousand lines a second.
                 return Ok(true);
             }
-            Said::LeaseEnd(end) => self.lease_ended(&mut state, node, &end),
-            Said::Remark(remark) => self.remarked(&mut state, node, &remark),
-            Said::RenewCertificateCsrDer(request) => {
+            FromAgent::LeaseEnd(end) => self.lease_ended(&mut state, node, &end),
+            FromAgent::Remark(remark) => self.remarked(&mut state, node, &remark),
+            FromAgent::RenewCertificateCsrDer(request) => {
                 let certificate = self.renew_certificate(&mut state, node, &request)?;
-                state.send(node, Told::CertificatePem(certificate));
+                state.send(node, ToAgent::CertificatePem(certificate));
                 Ok(())
             }
-            Said::Answer(answer) => {
+            FromAgent::Answer(answer) => {
                 let recorded = self.agent_upgrade_answered(&mut state, node, &answer);
                 state.answered(node, answer).and(recorded)
             }
-            Said::AskToJoin(asked) => {
+            FromAgent::AskToJoin(asked) => {
                 state.ask_to_join(node, &asked, self.clock.unix_ms());
                 Ok(())
             }
-            Said::NodesMarked(answer) => {
+            FromAgent::NodesMarked(answer) => {
                 state.marked(node, &answer);
                 self.announce();
                 Ok(())
@@ -452,7 +460,7 @@ impl Keeper {
         if state.unknown_leases.get(node) == Some(&token) {
             state.unknown_leases.remove(node);
         }
-        state.send(node, Told::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token: token.0 }));
+        state.send(node, ToAgent::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token: token.0 }));
         Ok(())
     }
 }
@@ -551,15 +559,15 @@ impl State {
     /// Makes the coordinator send the `Prepare` message to this node again.
     pub(super) fn forget_prepared(&mut self, node: &NodeName) {
         if let Some(session) = self.sessions.get_mut(node) {
-            session.told.retain(|notice| !matches!(notice, Notice::Prepare { .. }));
+            session.sent_notices.retain(|notice| !matches!(notice, Notice::Prepare { .. }));
         }
     }
 
     /// Sends a message to a node's agent, if the agent is connected. If the agent has stopped
     /// reading its messages, closes its connection.
-    pub(super) fn send(&mut self, node: &NodeName, told: Told) {
+    pub(super) fn send(&mut self, node: &NodeName, message: ToAgent) {
         let Some(session) = self.sessions.get(node) else { return };
-        if session.outbox.try_send(Ok(told)).is_err() {
+        if session.outbox.try_send(Ok(message)).is_err() {
             tracing::warn!(
                 "the agent on {node} has stopped reading the coordinator's messages, so the coordinator \
                  closes the connection"
@@ -575,14 +583,17 @@ impl State {
             && let Some((planned, _)) = rollout.node(node)
         {
             let (plan_id, steps) = (rollout.plan.id.to_string(), messages(&planned.prepare));
-            self.send(node, Told::Prepare(v1::Prepare { plan_id, steps, approval: self.approval_for(node) }));
+            self.send(
+                node,
+                ToAgent::Prepare(v1::Prepare { plan_id, steps, approval: self.approval_for(node) }),
+            );
         }
     }
 
     pub(super) fn send_tidy(&mut self, number: u64, rollout: &Rollout, node: &NodeName) {
         if self.first_time(node, Notice::Tidy { rollout: number }) {
             let plan_id = rollout.plan.id.to_string();
-            self.send(node, Told::TidyBackups(v1::TidyBackups { plan_id }));
+            self.send(node, ToAgent::TidyBackups(v1::TidyBackups { plan_id }));
         }
     }
 
@@ -607,11 +618,11 @@ impl State {
             known,
             approval: self.approval_for(node),
         };
-        self.send(node, Told::Grant(grant));
+        self.send(node, ToAgent::Grant(grant));
     }
 
     fn first_time(&mut self, node: &NodeName, notice: Notice) -> bool {
-        self.sessions.get_mut(node).is_some_and(|session| session.told.insert(notice))
+        self.sessions.get_mut(node).is_some_and(|session| session.sent_notices.insert(notice))
     }
 
     fn seen(&mut self, node: &NodeName, at_ms: u64) {
@@ -667,7 +678,7 @@ impl State {
         let token = FencingToken(renewal.fencing_token);
         if self.holds(node, token) {
             let ttl_ms = self.lease_ttl_ms;
-            self.send(node, Told::LeaseRenewed(v1::LeaseRenewed { fencing_token: token.0, ttl_ms }));
+            self.send(node, ToAgent::LeaseRenewed(v1::LeaseRenewed { fencing_token: token.0, ttl_ms }));
         } else {
             self.refuse(node, token);
         }
@@ -682,7 +693,7 @@ impl State {
         );
         tracing::warn!("{reason}");
         self.ignore_steps_of(node, token);
-        self.send(node, Told::LeaseRefused(v1::LeaseRefused { fencing_token: token.0, reason }));
+        self.send(node, ToAgent::LeaseRefused(v1::LeaseRefused { fencing_token: token.0, reason }));
     }
 
     /// Makes the coordinator ignore further reports about the steps of a lease that is over.

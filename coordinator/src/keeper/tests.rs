@@ -8,9 +8,9 @@ use liftlock_proto::join_token::JoinToken;
 use liftlock_proto::plan::{OnFailure, Plan, PlannedNode, Policy, Role};
 use liftlock_proto::step::STEP_LIST_VERSION;
 use liftlock_proto::v1;
-use liftlock_proto::v1::agent_message::Message as Said;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::answer::Outcome;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use liftlock_proto::version::KubernetesVersion;
 use proptest::prelude::*;
 use tokio::sync::mpsc;
@@ -147,7 +147,7 @@ impl Coordinator {
         // Report the end of the finished lease again. A real agent does this when the coordinator
         // resends that lease.
         if let Some(end) = ended {
-            agent.says(self, Said::LeaseEnd(end))?;
+            agent.sends(self, FromAgent::LeaseEnd(end))?;
         }
         agent.reports(self, |_| {});
         Ok(agent)
@@ -300,48 +300,48 @@ fn sound(api_server: &str) -> v1::NodeFacts {
 struct Agent {
     node: NodeName,
     session: SessionId,
-    inbox: mpsc::Receiver<Result<Told, Status>>,
+    inbox: mpsc::Receiver<Result<ToAgent, Status>>,
 }
 
 impl Agent {
     /// Returns the messages that the agent has received since the test last read them.
-    fn received(&mut self) -> Vec<Told> {
+    fn received(&mut self) -> Vec<ToAgent> {
         std::iter::from_fn(|| self.inbox.try_recv().ok()).map(Result::unwrap).collect()
     }
 
     fn grants(&mut self) -> Vec<v1::Grant> {
-        let grant = |told| {
-            if let Told::Grant(grant) = told { Some(grant) } else { None }
+        let grant = |message| {
+            if let ToAgent::Grant(grant) = message { Some(grant) } else { None }
         };
         self.received().into_iter().filter_map(grant).collect()
     }
 
     /// Sends a message from the agent to the coordinator. If the message contains facts without a
     /// request number, this function fills in the number of the coordinator's newest request.
-    fn says(&self, coordinator: &Coordinator, mut said: Said) -> Result<bool> {
-        if let Said::Facts(facts) = &mut said
+    fn sends(&self, coordinator: &Coordinator, mut message: FromAgent) -> Result<bool> {
+        if let FromAgent::Facts(facts) = &mut message
             && facts.answers == 0
         {
             facts.answers = coordinator.keeper.lock().last_question;
         }
-        coordinator.keeper.hear(&self.node, self.session, said)
+        coordinator.keeper.hear(&self.node, self.session, message)
     }
 
     /// Sends the facts of a healthy node, after `change` has modified them.
     fn reports(&self, coordinator: &Coordinator, change: impl FnOnce(&mut v1::NodeFacts)) {
         let mut facts = facts(self.node.as_str(), "v1.30.4");
         change(&mut facts);
-        self.says(coordinator, Said::Facts(Box::new(facts))).unwrap();
+        self.sends(coordinator, FromAgent::Facts(Box::new(facts))).unwrap();
     }
 
     fn prepared(&self, coordinator: &Coordinator) {
         let plan_id = coordinator.rollout().plan.unwrap().id;
         let report = v1::PrepareReport { plan_id, failure: String::new() };
-        self.says(coordinator, Said::PrepareReport(report)).unwrap();
+        self.sends(coordinator, FromAgent::PrepareReport(report)).unwrap();
     }
 
     fn ends(&self, coordinator: &Coordinator, fencing_token: u64, failure: &str) {
-        self.says(coordinator, Said::LeaseEnd(end(fencing_token, failure))).unwrap();
+        self.sends(coordinator, FromAgent::LeaseEnd(end(fencing_token, failure))).unwrap();
     }
 
     fn leaves(self, coordinator: &Coordinator) {
@@ -368,14 +368,14 @@ fn done(fencing_token: u64) -> v1::HeldLease {
     v1::HeldLease { ended: Some(end(fencing_token, "")), ..held(fencing_token) }
 }
 
-fn renewal(fencing_token: u64) -> Said {
-    Said::RenewLease(v1::RenewLease { fencing_token, ..v1::RenewLease::default() })
+fn renewal(fencing_token: u64) -> FromAgent {
+    FromAgent::RenewLease(v1::RenewLease { fencing_token, ..v1::RenewLease::default() })
 }
 
 /// A report about the step `drain`.
-fn drain(fencing_token: u64, attempt: u32, state: v1::StepState) -> Said {
+fn drain(fencing_token: u64, attempt: u32, state: v1::StepState) -> FromAgent {
     let (step, state) = ("drain".to_owned(), state.into());
-    Said::StepReport(v1::StepReport { fencing_token, step, state, attempt, ..v1::StepReport::default() })
+    FromAgent::StepReport(v1::StepReport { fencing_token, step, state, attempt, ..v1::StepReport::default() })
 }
 
 fn prepare_all(coordinator: &Coordinator, agents: &[Agent]) {
@@ -477,10 +477,10 @@ fn no_lease_is_granted_after_the_store_has_failed() {
 fn agent_can_renew_its_lease_while_the_coordinators_disk_is_full() {
     let (coordinator, mut agents) = running();
     coordinator.store.fill_up();
-    agents[0].says(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
+    agents[0].sends(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
     drop(agents[0].received());
-    agents[0].says(&coordinator, renewal(1)).unwrap();
-    assert!(matches!(agents[0].received()[..], [Told::LeaseRenewed(_)]));
+    agents[0].sends(&coordinator, renewal(1)).unwrap();
+    assert!(matches!(agents[0].received()[..], [ToAgent::LeaseRenewed(_)]));
     let mut back = coordinator.reconnect("cp1", held(1));
     assert_eq!(back.grants().len(), 1, "the stored lease is sent again");
 }
@@ -490,7 +490,7 @@ fn step_report_that_is_sent_twice_is_stored_once() {
     use v1::StepState::{Started, Succeeded};
     let (coordinator, agents) = running();
     for (attempt, state) in [(1, Started), (1, Started), (2, Started), (2, Succeeded), (2, Succeeded)] {
-        agents[0].says(&coordinator, drain(1, attempt, state)).unwrap();
+        agents[0].sends(&coordinator, drain(1, attempt, state)).unwrap();
     }
     let kinds = coordinator.kinds();
     assert_eq!(kinds[kinds.len() - 3..], ["step-started", "step-started", "step-succeeded"]);
@@ -503,12 +503,12 @@ fn step_report_that_is_sent_twice_is_stored_once() {
 fn steps_are_recorded_in_order_after_a_coordinator_outage() {
     use v1::StepState::{Started, Succeeded};
     let (coordinator, agents) = running();
-    agents[0].says(&coordinator, drain(1, 1, Started)).unwrap();
+    agents[0].sends(&coordinator, drain(1, 1, Started)).unwrap();
     let coordinator = coordinator.restarted();
     let mut cp1 = coordinator.open_session("cp1", 1, Some(done(1))).unwrap();
     assert_eq!(cp1.grants().len(), 1, "the agent answers the lease with its end");
     for state in [Started, Succeeded] {
-        cp1.says(&coordinator, drain(1, 1, state)).unwrap();
+        cp1.sends(&coordinator, drain(1, 1, state)).unwrap();
     }
     cp1.ends(&coordinator, 1, "");
     let kinds = coordinator.kinds();
@@ -518,10 +518,10 @@ fn steps_are_recorded_in_order_after_a_coordinator_outage() {
 #[test]
 fn step_counts_as_progress_even_if_its_work_was_already_done() {
     let (coordinator, agents) = running();
-    let Said::StepReport(report) = drain(1, 0, v1::StepState::Adopted) else { unreachable!() };
+    let FromAgent::StepReport(report) = drain(1, 0, v1::StepState::Adopted) else { unreachable!() };
     for _ in 0..2 {
         let report = v1::StepReport { index: 2, ..report.clone() };
-        agents[0].says(&coordinator, Said::StepReport(report)).unwrap();
+        agents[0].sends(&coordinator, FromAgent::StepReport(report)).unwrap();
     }
     agents[0].ends(&coordinator, 1, "the API server does not answer");
     assert_eq!((coordinator.count("step-adopted"), coordinator.node("cp1").step_number), (1, 3));
@@ -533,8 +533,8 @@ fn repeated_step_reports_during_a_rollback_are_recorded_only_once() {
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     coordinator.order(&Order::Rollback(None));
     for index in [2, 1, 2, 1, 0] {
-        let Said::StepReport(report) = drain(2, 0, v1::StepState::Undone) else { unreachable!() };
-        agents[0].says(&coordinator, Said::StepReport(v1::StepReport { index, ..report })).unwrap();
+        let FromAgent::StepReport(report) = drain(2, 0, v1::StepState::Undone) else { unreachable!() };
+        agents[0].sends(&coordinator, FromAgent::StepReport(v1::StepReport { index, ..report })).unwrap();
     }
     assert_eq!(coordinator.count("step-undone"), 3);
 }
@@ -547,13 +547,13 @@ fn history_shows_when_an_event_happened_not_when_it_was_reported() {
     // Simulate a five-minute outage of the coordinator. The times in the report below come from the
     // node's clock, which is wrong.
     coordinator.clock.pass(300_000);
-    let Said::StepReport(report) = drain(1, 1, v1::StepState::Started) else { unreachable!() };
+    let FromAgent::StepReport(report) = drain(1, 1, v1::StepState::Started) else { unreachable!() };
     let report = v1::StepReport { at_ms: 10_000, sent_at_ms: 250_000, ..report };
-    agents[0].says(&coordinator, Said::StepReport(report)).unwrap();
+    agents[0].sends(&coordinator, FromAgent::StepReport(report)).unwrap();
     assert_eq!(last_ms(), granted_ms + 60_000);
     let timings = Some(v1::Timings { lease_ms: 90_000, ..v1::Timings::default() });
     let failed = v1::LeaseEnd { timings, ..end(1, "kubeadm failed") };
-    agents[0].says(&coordinator, Said::LeaseEnd(failed)).unwrap();
+    agents[0].sends(&coordinator, FromAgent::LeaseEnd(failed)).unwrap();
     assert_eq!(last_ms(), granted_ms + 90_000);
 }
 
@@ -624,7 +624,7 @@ async fn facts_about_a_node_are_marked_as_outdated_after_the_node_is_upgraded() 
     };
     agents[0].received();
     agents[0].ends(&coordinator, 1, "");
-    assert!(agents[0].received().iter().any(|told| matches!(told, Told::FactsRequest(_))));
+    assert!(agents[0].received().iter().any(|message| matches!(message, ToAgent::FactsRequest(_))));
     coordinator.keeper.facts_after_leases(limit).await;
     assert_has(&facts("cp1").errors.join("; "), &["can be outdated"]);
     assert_eq!(facts("w1").errors, [""; 0], "no lease has changed w1");
@@ -725,9 +725,12 @@ fn coordinator_closes_the_old_session_if_the_same_node_connects_again() {
     let mut first = coordinator.connect("cp1");
     let second = coordinator.connect("cp1");
     assert_eq!(first.ended(), tonic::Code::Aborted);
-    assert!(!first.says(&coordinator, Said::Facts(Box::default())).unwrap());
+    assert!(!first.sends(&coordinator, FromAgent::Facts(Box::default())).unwrap());
     first.leaves(&coordinator);
-    assert!(second.says(&coordinator, Said::Facts(Box::default())).unwrap(), "the second session stays open");
+    assert!(
+        second.sends(&coordinator, FromAgent::Facts(Box::default())).unwrap(),
+        "the second session stays open"
+    );
 }
 
 #[test]
@@ -736,14 +739,17 @@ fn node_can_renew_only_the_lease_that_it_holds() {
     for agent in &mut agents {
         drop(agent.received());
     }
-    agents[0].says(&coordinator, renewal(1)).unwrap();
+    agents[0].sends(&coordinator, renewal(1)).unwrap();
     let renewed = agents[0].received();
-    assert!(matches!(renewed[..], [Told::LeaseRenewed(v1::LeaseRenewed { fencing_token: 1, .. })]));
-    agents[0].says(&coordinator, renewal(7)).unwrap();
+    assert!(matches!(renewed[..], [ToAgent::LeaseRenewed(v1::LeaseRenewed { fencing_token: 1, .. })]));
+    agents[0].sends(&coordinator, renewal(7)).unwrap();
     let refused = agents[0].received();
-    assert!(matches!(refused[..], [Told::LeaseRefused(v1::LeaseRefused { fencing_token: 7, .. })]));
-    agents[1].says(&coordinator, renewal(1)).unwrap();
-    assert!(matches!(agents[1].received()[..], [Told::LeaseRefused(_)]), "the lease belongs to another node");
+    assert!(matches!(refused[..], [ToAgent::LeaseRefused(v1::LeaseRefused { fencing_token: 7, .. })]));
+    agents[1].sends(&coordinator, renewal(1)).unwrap();
+    assert!(
+        matches!(agents[1].received()[..], [ToAgent::LeaseRefused(_)]),
+        "the lease belongs to another node"
+    );
 }
 
 #[test]
@@ -751,10 +757,10 @@ fn reconnected_agent_may_resend_its_reports_for_a_finished_lease() {
     let (coordinator, agents) = running();
     agents[0].ends(&coordinator, 1, "");
     let mut cp1 = coordinator.open_session("cp1", 1, Some(done(1))).unwrap();
-    cp1.says(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
-    let told = cp1.received();
-    assert!(told.iter().any(|told| matches!(told, Told::LeaseEndRecorded(_))), "{told:?}");
-    assert!(!told.iter().any(|told| matches!(told, Told::LeaseRefused(_))), "{told:?}");
+    cp1.sends(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
+    let received = cp1.received();
+    assert!(received.iter().any(|message| matches!(message, ToAgent::LeaseEndRecorded(_))), "{received:?}");
+    assert!(!received.iter().any(|message| matches!(message, ToAgent::LeaseRefused(_))), "{received:?}");
 }
 
 #[test]
@@ -763,9 +769,9 @@ fn coordinator_refuses_progress_reports_after_the_lease_has_ended() {
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     drop(agents[0].received());
     for state in [v1::StepState::Started, v1::StepState::Succeeded] {
-        agents[0].says(&coordinator, drain(1, 1, state)).unwrap();
+        agents[0].sends(&coordinator, drain(1, 1, state)).unwrap();
     }
-    assert!(matches!(agents[0].received()[..], [Told::LeaseRefused(_)]), "one answer is enough");
+    assert!(matches!(agents[0].received()[..], [ToAgent::LeaseRefused(_)]), "one answer is enough");
 }
 
 #[test]
@@ -774,7 +780,7 @@ fn duplicate_report_of_a_finished_lease_is_not_stored_again() {
     drop(agents[0].received());
     for _ in 0..2 {
         agents[0].ends(&coordinator, 1, "");
-        let recorded = |told: &Told| matches!(told, Told::LeaseEndRecorded(_));
+        let recorded = |message: &ToAgent| matches!(message, ToAgent::LeaseEndRecorded(_));
         assert_eq!(agents[0].received().into_iter().filter(recorded).count(), 1);
     }
     assert_eq!(coordinator.count("lease-ended"), 1);
@@ -785,7 +791,7 @@ fn agent_can_report_the_end_of_its_lease_when_it_reconnects() {
     let (coordinator, mut agents) = running();
     agents.remove(0).leaves(&coordinator);
     let mut back = coordinator.reconnect("cp1", done(1));
-    assert!(back.received().contains(&Told::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token: 1 })));
+    assert!(back.received().contains(&ToAgent::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token: 1 })));
     assert_eq!(agents[0].grants().len(), 1, "the next node gets a lease");
 }
 
@@ -834,7 +840,7 @@ fn failed_rollback_is_retried_although_the_rollout_is_paused() {
 #[test]
 fn failed_node_is_not_retried_while_the_rollout_is_paused() {
     let (coordinator, mut agents) = running();
-    agents[0].says(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
+    agents[0].sends(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     assert_eq!(coordinator.rollout().warnings, [""; 0]);
     coordinator.order(&Order::Pause);
@@ -899,7 +905,7 @@ fn coordinator_restored_from_an_old_backup_never_grants_two_leases_at_once() {
 
     let coordinator = coordinator.restarted_on(old_copy);
     let mut cp2 = coordinator.reconnect("cp2", held(2));
-    assert!(cp2.received().iter().any(|told| matches!(told, Told::LeaseRefused(_))));
+    assert!(cp2.received().iter().any(|message| matches!(message, ToAgent::LeaseRefused(_))));
     let _cp1 = coordinator.reconnect("cp1", done(1));
     let mut cp3 = coordinator.connect("cp3");
     assert!(cp2.grants().is_empty(), "w1 has not reported its lease yet");
@@ -1067,7 +1073,7 @@ fn changed_or_outdated_plan_cannot_be_applied() {
 fn last_line_of_command_output_is_shown_but_not_stored() {
     let (coordinator, agents) = running();
     let line = v1::OutputLine { line: "[upgrade] \u{1b}[1mpulling".to_owned(), ..v1::OutputLine::default() };
-    agents[0].says(&coordinator, Said::OutputLine(line)).unwrap();
+    agents[0].sends(&coordinator, FromAgent::OutputLine(line)).unwrap();
     assert_eq!(coordinator.node("cp1").last_output, "[upgrade]  [1mpulling");
     assert_eq!(coordinator.restarted().node("cp1").last_output, "");
 }
@@ -1341,14 +1347,16 @@ impl Agent {
         let questions: Vec<u64> = self
             .received()
             .into_iter()
-            .filter_map(|told| if let Told::Question(question) = told { Some(question.id) } else { None })
+            .filter_map(
+                |message| if let ToAgent::Question(question) = message { Some(question.id) } else { None },
+            )
             .collect();
         assert_eq!(questions.len(), 1);
         questions[0]
     }
 
     fn answers(&self, coordinator: &Coordinator, id: u64, outcome: Outcome) {
-        self.says(coordinator, Said::Answer(v1::Answer { id, outcome: Some(outcome) })).unwrap();
+        self.sends(coordinator, FromAgent::Answer(v1::Answer { id, outcome: Some(outcome) })).unwrap();
     }
 
     /// Answers the question that the agent has just received, and returns the question's id. The
@@ -1374,7 +1382,7 @@ impl Coordinator {
 
 /// Whether the agent has received permission to remove old backups.
 fn may_tidy(agent: &mut Agent) -> bool {
-    agent.received().iter().any(|told| matches!(told, Told::TidyBackups(_)))
+    agent.received().iter().any(|message| matches!(message, ToAgent::TidyBackups(_)))
 }
 
 /// Asks cp1's agent to remove backups. Fails if the coordinator refuses to send this request.
@@ -1510,12 +1518,16 @@ fn next_node_waits_while_a_gate_is_closed() {
     agents[1].received();
 
     agents[0].ends(&coordinator, 1, "");
-    let asked = |told: &Told| matches!(told, Told::FactsRequest(request) if request.pause_ms == 0);
+    let asked =
+        |message: &ToAgent| matches!(message, ToAgent::FactsRequest(request) if request.pause_ms == 0);
     assert!(agents[1].received().iter().any(asked));
     report_ready(&coordinator, &agents, Some("w1"));
-    let told = agents[1].received();
-    let later = |told: &Told| matches!(told, Told::FactsRequest(request) if request.pause_ms > 0);
-    assert!(told.iter().any(later) && !told.iter().any(|told| matches!(told, Told::Grant(_))), "{told:?}");
+    let received = agents[1].received();
+    let later = |message: &ToAgent| matches!(message, ToAgent::FactsRequest(request) if request.pause_ms > 0);
+    assert!(
+        received.iter().any(later) && !received.iter().any(|message| matches!(message, ToAgent::Grant(_))),
+        "{received:?}"
+    );
     assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Running);
     assert_has(&coordinator.reason(), &["node-not-ready", "w1 is not Ready"]);
 

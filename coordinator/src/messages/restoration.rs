@@ -12,7 +12,8 @@ impl Situation {
     pub fn add(&mut self, node: NodeName, etcd: v1::EtcdDescription) {
         // Use default values if an older agent does not report etcd's client URL or the folder of
         // the certificates.
-        let or = |said: String, usual: &str| if said.is_empty() { usual.to_owned() } else { said };
+        let or =
+            |reported: String, usual: &str| if reported.is_empty() { usual.to_owned() } else { reported };
         self.members.push(Member {
             node,
             peer_urls: etcd.peer_urls,

@@ -134,8 +134,8 @@ impl Seen {
         let Self { now, rollout, standstill } = self;
         let mut lines = vec![rollout.headline(Paint::OFF)];
         let first = standstill.as_ref().map(|standstill| standstill.line(*now, Paint::OFF));
-        let is_said = |reason: &&String| first.as_ref().is_some_and(|first| first.contains(*reason));
-        let reason = rollout.reason.as_ref().filter(|reason| !is_said(reason)).cloned();
+        let is_in_first_line = |reason: &&String| first.as_ref().is_some_and(|first| first.contains(*reason));
+        let reason = rollout.reason.as_ref().filter(|reason| !is_in_first_line(reason)).cloned();
         let advice = if standstill.is_none() { rollout.advice() } else { String::new() };
         lines.extend(first.into_iter().chain(reason));
         lines.extend(rollout.left_behind.iter().cloned());

@@ -183,8 +183,8 @@ mod tests {
     #[test]
     fn omitted_notification_settings_get_default_values() {
         let all = read(&format!("{SLACK}{MAIL}events = ['halt']\nblocked-minutes = 5\n")).unwrap();
-        let told = |destination: &Destination| (destination.kind(), destination.patience_ms / 60_000);
-        assert_eq!(all.iter().map(told).collect::<Vec<_>>(), [(Kind::Slack, 15), (Kind::Email, 5)]);
+        let summary = |destination: &Destination| (destination.kind(), destination.patience_ms / 60_000);
+        assert_eq!(all.iter().map(summary).collect::<Vec<_>>(), [(Kind::Slack, 15), (Kind::Email, 5)]);
         assert_eq!(
             (all[0].topics.as_slice(), all[1].topics.as_slice()),
             (&Topic::ALL[..], &[Topic::Halt][..])

@@ -44,9 +44,9 @@ fn halted(failure: &str) -> Seen {
 
 /// Starts a server that records all requests and answers with this status.
 async fn server(status: &'static str) -> (String, mpsc::Receiver<String>) {
-    let (told, heard) = mpsc::channel();
+    let (sender, heard) = mpsc::channel();
     let address = http(move |request| {
-        told.send(request.to_owned()).unwrap();
+        sender.send(request.to_owned()).unwrap();
         answer(status, "", "no such hook: s3cret\n")
     });
     (format!("http://{}/T0/s3cret", address.await), heard)
@@ -67,11 +67,11 @@ async fn webhook_notification_is_not_sent_again_after_a_restart() {
     let (notifier, halted) = (notifier(folder.path(), &table), halted("a pod is blocked"));
     notifier.posts[0].serve(None, HERE).await;
     notifier.posts[0].serve(Some(&halted), HERE).await;
-    let told: Vec<String> = heard.try_iter().collect();
-    let events: Vec<_> = told.iter().map(|request| body(request)["event"].clone()).collect();
+    let requests: Vec<String> = heard.try_iter().collect();
+    let events: Vec<_> = requests.iter().map(|request| body(request)["event"].clone()).collect();
     assert_eq!(events, ["start", "halt"]);
-    assert_has(&told[1].to_lowercase(), &["liftlock-timestamp: ", "liftlock-signature: sha256="]);
-    let halt = body(&told[1]);
+    assert_has(&requests[1].to_lowercase(), &["liftlock-timestamp: ", "liftlock-signature: sha256="]);
+    let halt = body(&requests[1]);
     assert_eq!(halt["title"], "Liftlock on lift.example: the rollout to v1.31.2 has halted");
     assert_eq!((&halt["rollout"]["node"], &halt["rollout"]["cause"]), (&"w1".into(), &"node-failed".into()));
     assert_has(halt["text"].as_str().unwrap(), &["run `liftlock retry w1`.\nw1: a pod is blocked"]);
@@ -99,9 +99,9 @@ async fn notification_is_queued_for_retry_if_the_receiver_returns_an_error() {
     assert_eq!(restarted.waiting().collect::<Vec<_>>(), [("chat", 1)]);
     let outbox = restarted.posts[0].outbox().clone();
     assert_eq!((outbox.due(now_ms()).len(), outbox.due(now_ms() + 60_000).len()), (0, 1));
-    let [told] = restarted.destinations(false).await.try_into().unwrap();
-    assert_has(&told.failure, &["answered 503 Service Unavailable instead of 2xx: no such hook: …"]);
-    assert!(!told.failure.contains("s3cret"), "{}", told.failure);
+    let [destination] = restarted.destinations(false).await.try_into().unwrap();
+    assert_has(&destination.failure, &["answered 503 Service Unavailable instead of 2xx: no such hook: …"]);
+    assert!(!destination.failure.contains("s3cret"), "{}", destination.failure);
 }
 
 /// The list of destinations shows whether each destination has accepted a test message. If a
@@ -112,21 +112,21 @@ async fn notifier_reports_whether_a_destination_accepted_the_test_message() {
     let url_file = folder.path().join("chat.url");
     let table = format!("name = 'chat'\ntype = 'slack'\nurl-file = '{}'\n", url_file.display());
     let notifier = notifier(folder.path(), &table);
-    let told = async |test| {
-        let [told] = notifier.destinations(test).await.try_into().unwrap();
-        (told.failure, told.accepted_at_ms.unwrap() > 0)
+    let status = async |test| {
+        let [destination] = notifier.destinations(test).await.try_into().unwrap();
+        (destination.failure, destination.accepted_at_ms.unwrap() > 0)
     };
     let missing = format!("{} does not exist", url_file.display());
-    assert_eq!(told(false).await, (missing, false));
+    assert_eq!(status(false).await, (missing, false));
     let (busy, _first) = server("503 Service Unavailable").await;
     let (accepts, _second) = server("200 OK").await;
     files::write(&url_file, &busy).unwrap();
-    assert_eq!(told(false).await, (String::new(), false));
-    let (refused, _) = told(true).await;
-    assert_eq!(told(false).await, (refused, false));
+    assert_eq!(status(false).await, (String::new(), false));
+    let (refused, _) = status(true).await;
+    assert_eq!(status(false).await, (refused, false));
     files::write(&url_file, &accepts).unwrap();
-    assert_eq!(told(true).await, (String::new(), true));
-    assert_eq!(told(false).await, (String::new(), true));
+    assert_eq!(status(true).await, (String::new(), true));
+    assert_eq!(status(false).await, (String::new(), true));
 }
 
 #[test]
@@ -158,11 +158,11 @@ async fn mail_server() -> (SocketAddr, tokio::task::JoinHandle<String>) {
     let conversation = async move {
         let (stream, _) = listener.accept().await.unwrap();
         let (reader, mut writer) = stream.into_split();
-        let (mut lines, mut said, mut in_data) = (BufReader::new(reader).lines(), String::new(), false);
+        let (mut lines, mut transcript, mut in_data) = (BufReader::new(reader).lines(), String::new(), false);
         writer.write_all(b"220 mail.example ESMTP\r\n").await.unwrap();
         while let Ok(Some(line)) = lines.next_line().await {
-            said.push_str(&line);
-            said.push('\n');
+            transcript.push_str(&line);
+            transcript.push('\n');
             let answer = match line.as_str() {
                 "DATA" => "354 go on\r\n",
                 "." => "250 accepted\r\n",
@@ -175,7 +175,7 @@ async fn mail_server() -> (SocketAddr, tokio::task::JoinHandle<String>) {
                 break;
             }
         }
-        said
+        transcript
     };
     (address, tokio::spawn(conversation))
 }
@@ -195,9 +195,9 @@ async fn mail_has_unencoded_headers_and_an_encoded_body() {
     notifier.posts[0].serve(None, HERE).await;
     notifier.posts[0].serve(Some(&halted("größer\nBcc: eve@example.com")), HERE).await;
     assert_eq!(notifier.waiting().collect::<Vec<_>>(), [("mail", 0)], "{:?}", notifier.posts[0].outbox());
-    let said = conversation.await.unwrap();
+    let transcript = conversation.await.unwrap();
     assert_has(
-        &said,
+        &transcript,
         &[
             "RCPT TO:<a@example.com>\n",
             "RCPT TO:<b@example.com>\n",
@@ -205,8 +205,8 @@ async fn mail_has_unencoded_headers_and_an_encoded_body() {
             "Subject: Liftlock on lift.example: the rollout to v1.31.2 has halted\n",
         ],
     );
-    assert!(!said.contains("eve@"), "{said}");
-    let text = said.split("\n\n").nth(1).unwrap().split("\n.\n").next().unwrap().replace('\n', "");
+    assert!(!transcript.contains("eve@"), "{transcript}");
+    let text = transcript.split("\n\n").nth(1).unwrap().split("\n.\n").next().unwrap().replace('\n', "");
     let text = String::from_utf8(STANDARD.decode(text).unwrap()).unwrap();
     assert_has(&text, &["w1: größer\r\nBcc: eve@example.com"]);
 }

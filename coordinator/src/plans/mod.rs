@@ -52,8 +52,8 @@ impl Follower {
     /// operators.
     pub async fn follow(mut self) {
         loop {
-            let said = self.look().await.err().into_iter().collect();
-            self.keeper.report_plans(said);
+            let problems = self.look().await.err().into_iter().collect();
+            self.keeper.report_plans(problems);
             sleep(LOOK).await;
         }
     }
@@ -78,7 +78,7 @@ impl Follower {
             return edited
                 .map_err(|why| format!("{file} waits until the rollout of plan {plan} has ended: {why}"));
         }
-        let begun = self.attempts.begin(&self.keeper, &followed, &wanted.document, &wanted.hash).await;
-        begun.map_err(|why| format!("{} is refused: {why}", wanted.file))
+        let started = self.attempts.begin(&self.keeper, &followed, &wanted.document, &wanted.hash).await;
+        started.map_err(|why| format!("{} is refused: {why}", wanted.file))
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use liftlock_proto::name::{NameError, NodeName};
 use liftlock_proto::v1;
-use liftlock_proto::v1::agent_message::Message as Said;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::agent_service_server::{AgentService, AgentServiceServer};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -115,7 +115,7 @@ impl AgentService for Agents {
             .map_err(|error: NameError| Status::unauthenticated(error.to_string()))?;
         let (outbox, answers) = mpsc::channel(OUTBOX);
         let conversation =
-            Conversation { keeper: Arc::clone(&self.keeper), peer, node, said: request.into_inner() };
+            Conversation { keeper: Arc::clone(&self.keeper), peer, node, incoming: request.into_inner() };
         tokio::spawn(conversation.hold(outbox));
         let answers = ReceiverStream::new(answers)
             .map(|answer| answer.map(|message| v1::CoordinatorMessage { message: Some(message) }));
@@ -128,7 +128,7 @@ struct Conversation {
     keeper: Arc<Keeper>,
     peer: Peer,
     node: NodeName,
-    said: Streaming<v1::AgentMessage>,
+    incoming: Streaming<v1::AgentMessage>,
 }
 
 impl Conversation {
@@ -150,7 +150,7 @@ impl Conversation {
                 HELLO_WITHIN.as_secs()
             ))
         })?;
-        let Some(Said::Hello(hello)) = first? else {
+        let Some(FromAgent::Hello(hello)) = first? else {
             return Err(Status::invalid_argument(
                 "the first message of an agent must be Hello: install the same version of Liftlock on the node and on the \
                  coordinator",
@@ -167,9 +167,9 @@ impl Conversation {
         // Check again, because the certificate may have been revoked since the first check. A
         // revocation ends only open sessions, and this session was not open yet.
         self.keeper.check_peer(&self.peer).map_err(|error| status(&error))?;
-        while let Some(said) = self.next().await? {
+        while let Some(message) = self.next().await? {
             let node = self.node.clone();
-            if !with_keeper(&self.keeper, move |keeper| keeper.hear(&node, session, said)).await? {
+            if !with_keeper(&self.keeper, move |keeper| keeper.hear(&node, session, message)).await? {
                 break;
             }
         }
@@ -178,8 +178,8 @@ impl Conversation {
 
     /// Receives the agent's next message. Fails if the node in the message is not the node in the
     /// agent's certificate.
-    async fn next(&mut self) -> Result<Option<Said>, Status> {
-        let Some(v1::AgentMessage { node, message }) = self.said.message().await? else {
+    async fn next(&mut self) -> Result<Option<FromAgent>, Status> {
+        let Some(v1::AgentMessage { node, message }) = self.incoming.message().await? else {
             return Ok(None);
         };
         if node != self.node.as_str() {

@@ -263,7 +263,7 @@ impl OperatorService for Operators {
             let watch = async {
                 let mut watched = Watched { id, last: None };
                 while changes.changed().await.is_ok() {
-                    if watched.tell(&keeper, &sender).await.is_none() {
+                    if watched.send_changes(&keeper, &sender).await.is_none() {
                         return;
                     }
                     tokio::time::sleep(WATCH_PAUSE).await;
@@ -351,7 +351,7 @@ impl OperatorService for Operators {
         let operator =
             operator(&self.keeper, &request, passed_on.into_iter().flatten().chain([Right::Tokens]))?;
         let subject = Subject::requested(asked.subject(), &asked.name).map_err(Status::invalid_argument)?;
-        let (ttl, told_scope) = (asked.ttl_seconds, scope.to_string());
+        let (ttl, scope_text) = (asked.ttl_seconds, scope.to_string());
         let (token, expires_at_ms) =
             with_keeper(&self.keeper, move |keeper| keeper.create_token(subject, &scope, ttl, &operator))
                 .await?;
@@ -361,7 +361,7 @@ impl OperatorService for Operators {
             id: token.id,
             expires_at_ms,
             coordinator: self.keeper.url().to_owned(),
-            scope: told_scope,
+            scope: scope_text,
         }))
     }
 
@@ -372,7 +372,7 @@ impl OperatorService for Operators {
         let operator = operator(&self.keeper, &request, [Right::Tokens])?;
         let v1::CreateTokensRequest { nodes, ttl_seconds, scope } = request.get_ref().clone();
         let scope = Scope::parse(&scope).map_err(Status::invalid_argument)?;
-        let told_scope = scope.to_string();
+        let scope_text = scope.to_string();
         let nodes = nodes.iter().map(|node| node.parse()).collect::<Result<Vec<NodeName>, _>>();
         let nodes = nodes.map_err(invalid)?;
         let created = with_keeper(&self.keeper, move |keeper| {
@@ -380,14 +380,14 @@ impl OperatorService for Operators {
         });
         let (tokens, expires_at_ms) = created.await?;
         recheck(&self.keeper, &request)?;
-        let told = |token: JoinToken| v1::CreateTokenResponse {
+        let to_response = |token: JoinToken| v1::CreateTokenResponse {
             token: token.to_string(),
             id: token.id,
             expires_at_ms,
             coordinator: self.keeper.url().to_owned(),
-            scope: told_scope.clone(),
+            scope: scope_text.clone(),
         };
-        Ok(Response::new(v1::CreateTokensResponse { tokens: tokens.into_iter().map(told).collect() }))
+        Ok(Response::new(v1::CreateTokensResponse { tokens: tokens.into_iter().map(to_response).collect() }))
     }
 
     async fn list_tokens(
@@ -569,7 +569,7 @@ impl Watched {
     /// Sends the rollout's state to the client if the state has changed. If the rollout is complete
     /// and the upgrade path has another stop, also sends the state of that stop's rollout. Returns
     /// `None` if the client will get no more updates.
-    async fn tell(
+    async fn send_changes(
         &mut self,
         keeper: &Arc<Keeper>,
         to: &mpsc::Sender<Result<v1::Rollout, Status>>,

@@ -86,7 +86,7 @@ impl Connections {
     }
 
     async fn next(&self, listener: &TcpListener) -> Guest {
-        let mut said = false;
+        let mut logged = false;
         loop {
             match listener.accept().await {
                 Ok((stream, address)) => {
@@ -94,9 +94,9 @@ impl Connections {
                     return self.admit(stream, address);
                 }
                 Err(error) => {
-                    if !said {
+                    if !logged {
                         tracing::error!(%error, "the coordinator cannot accept a new connection: close other connections, or increase the limit of open files (LimitNOFILE in systemd)");
-                        said = true;
+                        logged = true;
                     }
                     sleep(BREATH).await;
                 }

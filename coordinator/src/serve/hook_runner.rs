@@ -47,7 +47,7 @@ const LINES: usize = 10;
 
 /// The time to wait for more output after a command has ended. The wait needs a limit because a
 /// process that the command left behind can keep the output open.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const OUTPUT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The coordinator's hook settings. They say which hooks are allowed in `UpgradePlan` documents,
 /// and which process runs hook commands.
@@ -114,9 +114,9 @@ pub(super) enum HookError {
     Start { argv: Vec<String>, source: io::Error },
     #[error("`{}` has started, but the coordinator cannot find out how it ended: {source}", argv.join(" "))]
     Wait { argv: Vec<String>, source: io::Error },
-    #[error("`{}` ended with {status}{}", argv.join(" "), said(.output))]
+    #[error("`{}` ended with {status}{}", argv.join(" "), output_suffix(.output))]
     Ended { argv: Vec<String>, status: ExitStatus, output: String },
-    #[error("`{}` did not end within {} s and was killed{}", argv.join(" "), limit.as_secs(), said(.output))]
+    #[error("`{}` did not end within {} s and was killed{}", argv.join(" "), limit.as_secs(), output_suffix(.output))]
     Slow { argv: Vec<String>, limit: Duration, output: String },
     #[error("the request to {} failed: {source}", origin(.url))]
     Https { url: String, source: HttpsError },
@@ -128,7 +128,7 @@ pub(super) enum HookError {
     Left(#[from] LeftoverError),
 }
 
-fn said(output: &str) -> String {
+fn output_suffix(output: &str) -> String {
     if output.is_empty() { String::new() } else { format!("; its last output: {output}") }
 }
 
@@ -161,7 +161,7 @@ impl Hooks {
                 // Check the URL again, because the configuration of allowed URLs may have changed
                 // since the rollout started.
                 self.urls.check(url).map_err(HookError::Distrusted)?;
-                tell(&HookTarget { url: Some(url.clone()), ..HookTarget::default() }, order).await
+                send_request(&HookTarget { url: Some(url.clone()), ..HookTarget::default() }, order).await
             }
             Target::Name(name) => match self.targets.0.get(name) {
                 Some(HookTarget { command: Some(argv), .. }) => {
@@ -182,7 +182,7 @@ impl Hooks {
                         None => run(&invocation).await,
                     }
                 }
-                Some(target) => tell(target, order).await,
+                Some(target) => send_request(target, order).await,
                 None => Err(HookError::Unknown(name.clone())),
             },
         }
@@ -281,19 +281,19 @@ async fn run(invocation: &Invocation) -> Result<(), HookError> {
         .spawn();
     let mut child = child.map_err(|source| HookError::Start { argv: owned(), source })?;
     let (out, err) = (child.stdout.take(), child.stderr.take());
-    let (mut out_said, mut err_said) = (VecDeque::new(), VecDeque::new());
+    let (mut out_tail, mut err_tail) = (VecDeque::new(), VecDeque::new());
     let ended = {
-        let words = pin!(async { tokio::join!(tail(out, &mut out_said), tail(err, &mut err_said)) });
-        match select(pin!(end(&mut child, *limit)), words).await {
-            Either::Left((ended, words)) => {
-                let _ = timeout(LAST_WORDS, words).await;
+        let reading = pin!(async { tokio::join!(tail(out, &mut out_tail), tail(err, &mut err_tail)) });
+        match select(pin!(end(&mut child, *limit)), reading).await {
+            Either::Left((ended, reading)) => {
+                let _ = timeout(OUTPUT_GRACE_PERIOD, reading).await;
                 ended
             }
             Either::Right((_, end)) => end.await,
         }
     };
-    let text = |said: VecDeque<u8>| String::from_utf8_lossy(&Vec::from(said)).into_owned();
-    let output = last_lines(&[text(out_said), text(err_said)].join("\n"));
+    let text = |bytes: VecDeque<u8>| String::from_utf8_lossy(&Vec::from(bytes)).into_owned();
+    let output = last_lines(&[text(out_tail), text(err_tail)].join("\n"));
     match ended {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(HookError::Ended { argv: owned(), status, output }),
@@ -333,7 +333,7 @@ fn last_lines(text: &str) -> String {
     lines.get(lines.len().saturating_sub(LINES)..).unwrap_or_default().join("\n")
 }
 
-async fn tell(target: &HookTarget, order: &HookOrder) -> Result<(), HookError> {
+async fn send_request(target: &HookTarget, order: &HookOrder) -> Result<(), HookError> {
     let url = target.url.clone().unwrap_or_default();
     let failed = |source| HookError::Https { url: url.clone(), source };
     let HookOrder { call, plan, outcome, .. } = order;

@@ -3,9 +3,9 @@
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::step::STEP_LIST_VERSION;
-use liftlock_proto::v1::agent_message::Message as Said;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::answer::Outcome;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -121,22 +121,26 @@ fn cluster() -> v1::ClusterFacts {
 
 /// Simulates the agents of all nodes. Every agent answers each request for facts once. The control
 /// planes' agents refuse all other questions, for example about workloads.
-fn speak(keeper: &Keeper, agents: &[(NodeName, SessionId)], mut heard: mpsc::Receiver<Result<Told, Status>>) {
+fn speak(
+    keeper: &Keeper,
+    agents: &[(NodeName, SessionId)],
+    mut heard: mpsc::Receiver<Result<ToAgent, Status>>,
+) {
     let cluster = cluster();
     let mut answers = 0;
-    while let Some(Ok(told)) = heard.blocking_recv() {
-        match told {
-            Told::FactsRequest(asked) if asked.number > answers => {
+    while let Some(Ok(message)) = heard.blocking_recv() {
+        match message {
+            ToAgent::FactsRequest(asked) if asked.number > answers => {
                 answers = asked.number;
                 for (number, (node, session)) in agents.iter().enumerate() {
                     let facts = v1::NodeFacts { answers, ..facts(number, &cluster) };
-                    keeper.hear(node, *session, Said::Facts(Box::new(facts))).unwrap();
+                    keeper.hear(node, *session, FromAgent::Facts(Box::new(facts))).unwrap();
                 }
             }
-            Told::Question(v1::Question { id, .. }) => {
+            ToAgent::Question(v1::Question { id, .. }) => {
                 for (node, session) in &agents[..CONTROL_PLANES] {
                     let outcome = Some(Outcome::Refusal("not here".to_owned()));
-                    keeper.hear(node, *session, Said::Answer(v1::Answer { id, outcome })).unwrap();
+                    keeper.hear(node, *session, FromAgent::Answer(v1::Answer { id, outcome })).unwrap();
                 }
             }
             _ => {}
@@ -187,14 +191,14 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     let is_large = |bytes| assert!(bytes > USUAL, "{bytes} bytes are too few to test the limit");
     is_large(made.encoded_len());
     let nodes = client.list_nodes(v1::ListNodesRequest { ask_anew: false }).await.unwrap().into_inner();
-    let said = nodes.nodes.iter().filter(|node| node.facts.is_some() && node.cluster_node.is_some());
-    assert_eq!(said.count(), NODES);
+    let with_facts = nodes.nodes.iter().filter(|node| node.facts.is_some() && node.cluster_node.is_some());
+    assert_eq!(with_facts.count(), NODES);
     is_large(nodes.encoded_len());
     let apply = v1::ApplyRequest { plan: made.plan, onward: made.onward, ..v1::ApplyRequest::default() };
     let applied = client.apply(apply).await.unwrap().into_inner();
     assert_eq!(applied.nodes.len(), NODES);
-    let told = client.get(v1::GetRequest::default()).await.unwrap().into_inner();
-    assert_eq!(told.nodes.len(), NODES);
+    let fetched = client.get(v1::GetRequest::default()).await.unwrap().into_inner();
+    assert_eq!(fetched.nodes.len(), NODES);
     // The message size limit is lower for agents than for operators. A control plane's facts must
     // use less than half of the agents' limit, even with an extra 256 KiB for node labels.
     let report = facts(0, &cluster()).encoded_len() + 256 * 1024;

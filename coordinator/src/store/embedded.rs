@@ -289,11 +289,13 @@ fn open_sled(folder: &Path) -> Result<sled::Db, StoreError> {
         .mode(sled::Mode::LowSpace);
     match panic::catch_unwind(AssertUnwindSafe(|| config.open())) {
         Ok(opened) => opened.map_err(|error| explain(folder, error)),
-        Err(payload) => Err(StoreError::Corrupt { path: folder.to_owned(), why: words(payload.as_ref()) }),
+        Err(payload) => {
+            Err(StoreError::Corrupt { path: folder.to_owned(), why: panic_message(payload.as_ref()) })
+        }
     }
 }
 
-fn words(payload: &(dyn Any + Send)) -> String {
+fn panic_message(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| payload.downcast_ref::<&str>().copied())
         .unwrap_or("sled (the database library) failed and gave no reason")

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use liftlock_proto::v1;
 use serde::Serialize;
 
-use super::plan::word;
-use super::{said, value_name};
+use super::plan::quote_argument;
+use super::{non_empty, value_name};
 use crate::view::paint::{Paint, Tone};
 
 /// The maximum number of add-on objects that the table lists for one stop of a path. Unchanged
@@ -52,7 +52,7 @@ impl From<v1::StopAddons> for AddonsView {
     fn from(message: v1::StopAddons) -> Self {
         let v1::StopAddons { to_version, node, digest, changes, unknown } = message;
         let changes = changes.into_iter().map(Into::into).collect();
-        Self { to_version, node, digest, unknown: said(unknown), changes }
+        Self { to_version, node, digest, unknown: non_empty(unknown), changes }
     }
 }
 
@@ -60,7 +60,7 @@ impl From<v1::AddonChange> for AddonChangeView {
     fn from(message: v1::AddonChange) -> Self {
         let kind = value_name(message.kind().as_str_name(), "ADDON_CHANGE_KIND_");
         let v1::AddonChange { kind: _, object, file, fields, more_fields, message } = message;
-        Self { kind, object, file: said(file), fields, more_fields, message: said(message) }
+        Self { kind, object, file: non_empty(file), fields, more_fields, message: non_empty(message) }
     }
 }
 
@@ -81,12 +81,12 @@ impl AddonsView {
             .map(|(kind, count)| format!("{count} {kind}"))
             .collect();
         let mut text = format!("{title} {}\n", counts.join(", "));
-        let told: Vec<&AddonChangeView> =
+        let changed: Vec<&AddonChangeView> =
             self.changes.iter().filter(|change| change.kind != "unchanged").collect();
-        for change in told.iter().take(SHOWN) {
-            let _ = writeln!(text, "  {:<9}{}", change.kind, change.words());
+        for change in changed.iter().take(SHOWN) {
+            let _ = writeln!(text, "  {:<9}{}", change.kind, change.describe());
         }
-        if let Some(more) = told.len().checked_sub(SHOWN).filter(|more| *more > 0) {
+        if let Some(more) = changed.len().checked_sub(SHOWN).filter(|more| *more > 0) {
             let _ = writeln!(text, "  and {more} more: see -o json");
         }
         text
@@ -94,8 +94,8 @@ impl AddonsView {
 }
 
 impl AddonChangeView {
-    fn words(&self) -> String {
-        let mut fields: Vec<String> = self.fields.iter().map(|field| word(field)).collect();
+    fn describe(&self) -> String {
+        let mut fields: Vec<String> = self.fields.iter().map(|field| quote_argument(field)).collect();
         if self.more_fields > 0 {
             fields.push(format!("{} more", self.more_fields));
         }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::core::agent_upgrade::{Agent, AgentState};
 use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
-use crate::view::{View, said};
+use crate::view::{View, non_empty};
 
 /// The agents, in the order in which they are upgraded.
 #[derive(Debug, Serialize)]
@@ -45,7 +45,7 @@ impl From<Agent> for AgentView {
             AgentState::Skipped(why) => ("skipped", None, Some(why)),
             AgentState::Failed(why) => ("failed", None, Some(why)),
         };
-        Self { node: node.into(), version: said(version), offered_version, state, problem }
+        Self { node: node.into(), version: non_empty(version), offered_version, state, problem }
     }
 }
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
 use crate::view::time::{clock, moment};
-use crate::view::{View, counted, said};
+use crate::view::{View, counted, non_empty};
 
 /// The backups of a node, and the folders that kubeadm has left behind in the backup directory.
 #[derive(Debug, Serialize)]
@@ -152,7 +152,7 @@ impl From<v1::BackupEntry> for BackupView {
             etcd_snapshot: entry.etcd_snapshot,
             whole: entry.whole,
             closed: entry.closed,
-            flaw: said(entry.flaw),
+            flaw: non_empty(entry.flaw),
         }
     }
 }

@@ -7,7 +7,7 @@ use liftlock_proto::v1::{Check, CheckResult};
 use serde::Serialize;
 
 use crate::view::paint::{Paint, Tone};
-use crate::view::{View, counted, said};
+use crate::view::{View, counted, non_empty};
 
 /// All checks, in the order in which problems should be solved.
 #[derive(Debug, Serialize)]
@@ -90,7 +90,7 @@ impl Place {
             CheckResult::Failed => State::Failed,
         };
         let Check { name, finding, fix, .. } = check;
-        CheckView { place: self, check: name, state, finding, fix: said(fix) }
+        CheckView { place: self, check: name, state, finding, fix: non_empty(fix) }
     }
 }
 

@@ -8,7 +8,7 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::v1;
 use serde::Serialize;
 
-use super::{counted, said, value_name};
+use super::{counted, non_empty, value_name};
 use crate::view::paint::{Paint, Tone};
 use crate::view::time::{seconds, span};
 
@@ -103,13 +103,13 @@ pub struct RoleDurationView {
 impl From<v1::Forecast> for ForecastView {
     fn from(message: v1::Forecast) -> Self {
         Self {
-            unknown: said(message.unknown),
+            unknown: non_empty(message.unknown),
             findings: message.findings.into_iter().map(Into::into).collect(),
             left_out: message.left_out,
             bound_otherwise: message.bound_otherwise,
             leases: message.durations.iter().map(Into::into).collect(),
             duration_s: message.duration_ms.map(seconds),
-            windows: said(message.windows),
+            windows: non_empty(message.windows),
         }
     }
 }
@@ -157,7 +157,7 @@ impl From<&v1::RoleDuration> for RoleDurationView {
             role: Role::try_from(message.role).map_or("worker", Role::name),
             lease_s: seconds(message.lease_ms),
             leases: message.leases,
-            part: said(message.part.clone()),
+            part: non_empty(message.part.clone()),
         }
     }
 }
@@ -226,8 +226,9 @@ impl ForecastView {
     /// Summarizes the forecast. Call this function only if the forecast predicts no halt of the
     /// rollout.
     fn without_a_halt(&self) -> String {
-        let at =
-            |word: OnBlocked| self.findings.iter().filter(move |finding| finding.on_blocked == Some(word));
+        let at = |action: OnBlocked| {
+            self.findings.iter().filter(move |finding| finding.on_blocked == Some(action))
+        };
         let mut skipped: Vec<&str> = at(OnBlocked::Skip).map(|finding| finding.node.as_str()).collect();
         skipped.dedup();
         let mut will = Vec::new();

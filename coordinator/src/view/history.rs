@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::view::paint::Paint;
 use crate::view::table::{Cell, Table};
 use crate::view::time::{clock, moment};
-use crate::view::{View, said};
+use crate::view::{View, non_empty};
 
 /// The requested events from the history of upgrades.
 #[derive(Debug, Serialize)]
@@ -49,10 +49,10 @@ impl From<v1::HistoryEvent> for HistoryEventView {
             sequence: event.sequence,
             time: moment(event.at_ms),
             kind: event.kind,
-            plan: said(event.plan_id),
-            node: said(event.node),
+            plan: non_empty(event.plan_id),
+            node: non_empty(event.node),
             fencing_token: Some(event.fencing_token).filter(|&token| token > 0),
-            operator: said(event.operator),
+            operator: non_empty(event.operator),
             text: event.text,
         }
     }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::view::paint::{Paint, Tone};
 use crate::view::time::{clock, moment, seconds, span};
-use crate::view::{View, said};
+use crate::view::{View, non_empty};
 
 /// The commands whose output the node has kept.
 #[derive(Debug, Serialize)]
@@ -88,7 +88,7 @@ impl From<v1::CommandEntry> for CommandView {
             command: entry.command,
             started_at: moment(entry.started_at_ms),
             ended_at: moment(entry.ended_at_ms),
-            result: said(entry.result),
+            result: non_empty(entry.result),
             failed: entry.failed,
             output: None,
             duration: (entry.ended_at_ms > 0).then(|| seconds(ran)),

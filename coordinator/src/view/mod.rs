@@ -45,7 +45,7 @@ pub trait View: Serialize {
 }
 
 /// Converts a string field of a gRPC message to an `Option`. An empty string becomes `None`.
-fn said(text: String) -> Option<String> {
+fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 

@@ -11,7 +11,7 @@ use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::RolloutView;
 use crate::view::table::{Cell, Table};
 use crate::view::time::{clock, moment};
-use crate::view::{View, said};
+use crate::view::{View, non_empty};
 
 /// All nodes, sorted by name.
 #[derive(Debug, Serialize)]
@@ -109,12 +109,12 @@ impl From<v1::NodeEntry> for NodeView {
             in_cluster: object.is_some(),
             ready: object.as_ref().map(|object| object.ready),
             unschedulable: object.as_ref().map(|object| object.unschedulable),
-            kubelet_version: running.and_then(said).or_else(|| said(facts.kubelet_version)),
-            kubeadm_version: said(facts.kubeadm_version),
-            control_plane_version: said(facts.control_plane_version),
+            kubelet_version: running.and_then(non_empty).or_else(|| non_empty(facts.kubelet_version)),
+            kubeadm_version: non_empty(facts.kubeadm_version),
+            control_plane_version: non_empty(facts.control_plane_version),
             offered_versions: facts.offered_versions,
             packages: facts.packages.map(|source| PackageSource::from(source).words()),
-            agent_version: said(facts.agent_version),
+            agent_version: non_empty(facts.agent_version),
             agent_memory_bytes: Some(facts.agent_memory_bytes).filter(|&bytes| bytes > 0),
             errors: facts.errors,
             not_joined: facts.not_joined,
@@ -179,15 +179,15 @@ impl View for NodesView {
             Table::new(&["NODE", "ROLE", "STATE", "KUBELET", "CONTROL PLANE", "AGENT", "PACKAGES"])
                 .spare(&["PACKAGES", "ROLE"]);
         for node in &self.0 {
-            let told = |told: &Option<String>| Cell::plain(told.clone().unwrap_or_default());
+            let cell = |text: &Option<String>| Cell::plain(text.clone().unwrap_or_default());
             table.row(vec![
                 Cell::plain(&node.name),
                 Cell::plain(if node.role_is_known { node.role } else { "" }),
                 node.state(),
-                told(&node.kubelet_version),
-                told(&node.control_plane_version),
+                cell(&node.kubelet_version),
+                cell(&node.control_plane_version),
                 node.agent(),
-                told(&node.packages),
+                cell(&node.packages),
             ]);
         }
         let mut text = table.render(paint);

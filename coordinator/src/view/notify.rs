@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
-use crate::view::{View, said};
+use crate::view::{View, non_empty};
 
 /// The notification destinations that the coordinator's configuration lists.
 #[derive(Debug, Serialize)]
@@ -42,7 +42,7 @@ impl From<NotifyDestination> for DestinationView {
     fn from(message: NotifyDestination) -> Self {
         let NotifyDestination { name, kind, events, waiting, failure, accepted_at_ms } = message;
         let is_untried = accepted_at_ms == Some(0);
-        Self { name, kind, events, waiting, failure: said(failure), is_untried }
+        Self { name, kind, events, waiting, failure: non_empty(failure), is_untried }
     }
 }
 

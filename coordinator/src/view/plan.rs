@@ -675,8 +675,8 @@ fn write_step(text: &mut String, number: usize, step: &StepView, undone: Option<
     let line = format!("{number:>4}  {:<24}{undone}", step.step);
     let _ = writeln!(text, "{}", line.trim_end());
     for command in &step.commands {
-        let words: Vec<String> = command.iter().map(|argument| word(argument)).collect();
-        let _ = writeln!(text, "{}", paint.whole(&format!("        $ {}", words.join(" "))));
+        let args: Vec<String> = command.iter().map(|argument| quote_argument(argument)).collect();
+        let _ = writeln!(text, "{}", paint.whole(&format!("        $ {}", args.join(" "))));
     }
     if let Some(asks) = &step.asks {
         let _ = writeln!(text, "        {asks}");
@@ -686,7 +686,7 @@ fn write_step(text: &mut String, number: usize, step: &StepView, undone: Option<
 /// Quotes a command's argument if it has spaces or control characters. Some commands come from a
 /// node's configuration and cannot be trusted. An unquoted argument could look like another
 /// command, or control the terminal.
-pub(super) fn word(argument: &str) -> String {
+pub(super) fn quote_argument(argument: &str) -> String {
     let quoted = format!("{argument:?}");
     let is_plain = quoted.len() == argument.len() + 2 && !argument.contains(char::is_whitespace);
     if is_plain && !argument.is_empty() { argument.to_owned() } else { quoted }

@@ -69,8 +69,8 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
         if pool.pause_after {
             let _ = write!(text, "; then a pause until `liftlock resume`");
         }
-        if let Some(word) = pool.on_blocked {
-            let _ = write!(text, "; if a drain is blocked: {word}");
+        if let Some(action) = pool.on_blocked {
+            let _ = write!(text, "; if a drain is blocked: {action}");
         }
         text.push('\n');
     }

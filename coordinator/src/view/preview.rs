@@ -112,7 +112,7 @@ impl Preview {
     /// already past this point, the text says so.
     fn way_back(&self, paint: Paint) -> String {
         let stays = self
-            .begun()
+            .started_nodes()
             .find_map(|(node, reached)| Some((node, irreversible_step(&self.plan, node, reached)?)));
         if let Some((node, step)) = stays {
             let over = paint.paint(Tone::Notice, "The cluster can no longer be rolled back as a whole:");
@@ -130,7 +130,7 @@ impl Preview {
 
     /// Returns the nodes that have started at least one step. Each node comes with the index of the
     /// last step that it started, counted from 0.
-    fn begun(&self) -> impl Iterator<Item = (&PlannedNode, usize)> {
+    fn started_nodes(&self) -> impl Iterator<Item = (&PlannedNode, usize)> {
         self.plan.nodes.iter().zip(&self.rollout.nodes).filter_map(|(planned, now)| {
             let is_done = now.phase == NodePhase::Raised;
             let number = if is_done { planned.steps.len() } else { usize::try_from(now.step_number).ok()? };
@@ -140,7 +140,7 @@ impl Preview {
 
     /// Whether a node has completed this step.
     fn is_past(&self, node: &NodeName, step: &str) -> bool {
-        let Some((planned, reached)) = self.begun().find(|(planned, _)| planned.name == *node) else {
+        let Some((planned, reached)) = self.started_nodes().find(|(planned, _)| planned.name == *node) else {
             return false;
         };
         let position = planned.steps.iter().position(|planned| planned.name() == step);

@@ -12,7 +12,7 @@ use crate::view::backups::size;
 use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
 use crate::view::time::{clock, moment};
-use crate::view::{View, counted, said};
+use crate::view::{View, counted, non_empty};
 
 /// The protected paths of a node.
 #[derive(Debug, Serialize)]
@@ -179,7 +179,7 @@ impl ProtectionVerdictView {
 impl From<v1::ProtectedPathFinding> for FindingView {
     fn from(finding: v1::ProtectedPathFinding) -> Self {
         let v1::ProtectedPathFinding { path, differences, curable, why_not } = finding;
-        Self { path, differences, curable, why_not: said(why_not) }
+        Self { path, differences, curable, why_not: non_empty(why_not) }
     }
 }
 

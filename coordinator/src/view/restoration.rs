@@ -71,7 +71,7 @@ impl RestorationView {
         backup: &str,
         snapshot: &Snapshot,
         loss: Loss,
-        in_words: String,
+        loss_description: String,
         stages: Vec<Stage>,
     ) -> Self {
         Self {
@@ -84,7 +84,7 @@ impl RestorationView {
                 revision: snapshot.revision,
                 taken_at: snapshot.taken_at.clone(),
             }),
-            loss: Some(in_words),
+            loss: Some(loss_description),
             lost_revisions: match loss {
                 Loss::Nothing => Some(0),
                 Loss::Revisions(count) => Some(count),
@@ -149,8 +149,8 @@ impl View for RestorationView {
             let _ = writeln!(text, "{}", paint.paint(Tone::Strong, &title));
             for instruction in &stage.instructions {
                 if let Some(argv) = &instruction.run {
-                    let words: Vec<String> = argv.iter().map(|word| quoted(word)).collect();
-                    let _ = writeln!(text, "{}", paint.whole(&format!("   {}", words.join(" "))));
+                    let args: Vec<String> = argv.iter().map(|arg| quoted(arg)).collect();
+                    let _ = writeln!(text, "{}", paint.whole(&format!("   {}", args.join(" "))));
                 }
                 if let Some(until) = instruction.until {
                     let until = format!("   # repeat until it {}", until.replace('-', " "));

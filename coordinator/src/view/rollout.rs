@@ -13,7 +13,7 @@ use crate::core::rollout::window::minutes;
 use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
 use crate::view::time::{clock, moment, seconds, span};
-use crate::view::{Named, View, by_name, said, value_name};
+use crate::view::{Named, View, by_name, non_empty, value_name};
 
 /// The progress of a rollout, as `liftlock status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -194,18 +194,18 @@ impl From<v1::Rollout> for RolloutView {
             stop,
             stops: stop.saturating_add(u32::try_from(onward.len()).unwrap_or(u32::MAX)),
             onward,
-            plans: said(message.plans),
-            membership: said(message.membership),
+            plans: non_empty(message.plans),
+            membership: non_empty(message.membership),
             etcd: etcd(&plan),
-            document: said(message.document),
-            taint: said(message.taint),
+            document: non_empty(message.document),
+            taint: non_empty(message.taint),
             left_behind: message.left_behind,
             warnings: message.warnings,
             plan: plan.id,
             from_version: plan.from_version,
             to_version: plan.to_version,
             phase,
-            reason: said(message.reason),
+            reason: non_empty(message.reason),
             held_until: moment(message.held_until_ms),
             started_at: moment(message.started_at_ms),
             ended_at: moment(message.ended_at_ms),
@@ -243,7 +243,7 @@ fn etcd(plan: &v1::Plan) -> Option<String> {
 impl From<v1::Stop> for StopView {
     fn from(message: v1::Stop) -> Self {
         let v1::Stop { plan_id: plan, to_version, membership } = message;
-        Self { plan, to_version, membership: said(membership) }
+        Self { plan, to_version, membership: non_empty(membership) }
     }
 }
 
@@ -257,15 +257,15 @@ impl From<v1::RolloutNode> for RolloutNodeView {
             role: Role::try_from(message.role).map_or("unknown", Role::name),
             phase,
             fencing_token: Some(message.fencing_token).filter(|&token| token > 0),
-            step: said(message.step),
+            step: non_empty(message.step),
             step_number: message.step_number,
             steps_total: message.steps_total,
-            failure: said(message.failure),
+            failure: non_empty(message.failure),
             leased_at: moment(message.leased_at_ms),
             lease_ended_at: moment(message.lease_ended_at_ms),
             time: message.timings.filter(|_| ended).map(Into::into).unwrap_or_default(),
             connected: message.connected,
-            last_output: said(message.last_output),
+            last_output: non_empty(message.last_output),
             progressed_at: moment(message.progressed_at_ms),
             absent_since: moment(message.absent_since_ms),
             revoked: message.revoked,
@@ -482,9 +482,10 @@ impl RolloutView {
             ways.extend(rollback_of_all.then(|| back.to_owned()));
         } else if !rollback.is_empty() {
             // A node that failed before its first step has nothing to undo.
-            let begun =
+            let has_started =
                 |name: &&String| self.nodes.iter().any(|node| node.name == **name && node.step.is_some());
-            let rollback = commands("rollback --node", rollback.iter().filter(begun).map(String::as_str));
+            let rollback =
+                commands("rollback --node", rollback.iter().filter(has_started).map(String::as_str));
             ways.extend((!rollback.is_empty()).then(|| format!("undo the changes with {rollback}")));
         } else if *rollback_of_all && failed.is_empty() {
             ways.push("roll back the other nodes, too, with `liftlock rollback --cluster`".to_owned());
@@ -502,9 +503,9 @@ fn commands<'a>(verb: &str, nodes: impl Iterator<Item = &'a str>) -> String {
     nodes.map(|node| format!("`liftlock {verb} {node}`")).collect::<Vec<_>>().join(" and ")
 }
 
-/// Turns `words` into a sentence: makes the first letter a capital, and adds a full stop.
-pub(super) fn sentence(words: &str) -> String {
-    let mut rest = words.chars();
+/// Turns `text` into a sentence: makes the first letter a capital, and adds a full stop.
+pub(super) fn sentence(text: &str) -> String {
+    let mut rest = text.chars();
     let first: String = rest.next().into_iter().flat_map(char::to_uppercase).collect();
     first + rest.as_str() + "."
 }

@@ -25,7 +25,7 @@ use crate::view::history::HistoryView;
 use crate::view::node::RolloutNodeDetails;
 use crate::view::nodes::NodesView;
 use crate::view::paint::Paint;
-use crate::view::plan::{PlanAnswerView, PlanView, RefusalView, word};
+use crate::view::plan::{PlanAnswerView, PlanView, RefusalView, quote_argument};
 use crate::view::rollout::RolloutView;
 use crate::view::time::clock;
 use crate::view::tokens::{NewTokenView, TokensView};
@@ -412,10 +412,11 @@ fn forecast_table_lists_blocked_drains_first() {
 
 #[test]
 fn forecast_summary_says_how_a_blocked_drain_is_handled() {
-    let verdict = |words: &[v1::OnBlocked]| {
+    let verdict = |actions: &[v1::OnBlocked]| {
         let blocked = forecast().findings.pop().unwrap();
-        let of = |word: &v1::OnBlocked| v1::ForecastFinding { on_blocked: (*word).into(), ..blocked.clone() };
-        let forecast = v1::Forecast { findings: words.iter().map(of).collect(), ..v1::Forecast::default() };
+        let of =
+            |action: &v1::OnBlocked| v1::ForecastFinding { on_blocked: (*action).into(), ..blocked.clone() };
+        let forecast = v1::Forecast { findings: actions.iter().map(of).collect(), ..v1::Forecast::default() };
         let table = ForecastView::from(forecast).table(Paint::OFF);
         table.split([':', ';']).nth(1).unwrap().trim().to_owned()
     };
@@ -483,9 +484,9 @@ fn progress_log_reports_each_stop_of_an_upgrade_path() {
     let left = RolloutView::from(on_the_way(v1::RolloutPhase::Raised, ""));
     assert_eq!(texts(None, &left), texts(None, &reached));
     assert!(texts(Some(&reached), &left).is_empty(), "it was reported already");
-    let begun =
+    let expected =
         ["rollout p-ba9876543210: v1.20.2 → v1.21.1, stop 2 of 2, nodes: 1", "the rollout is preparing"];
-    assert_eq!(texts(Some(&reached), &next.into()), begun);
+    assert_eq!(texts(Some(&reached), &next.into()), expected);
 }
 
 #[test]
@@ -671,8 +672,9 @@ fn status_shows_why_and_how_long_a_rollout_waits() {
         "{text}"
     );
     let before = RolloutView::from(running());
-    let told = |before| texts(Some(before), &held).iter().filter(|text| text.starts_with("on hold:")).count();
-    assert_eq!((told(&before), told(&held)), (1, 0));
+    let hold_lines =
+        |before| texts(Some(before), &held).iter().filter(|text| text.starts_with("on hold:")).count();
+    assert_eq!((hold_lines(&before), hold_lines(&held)), (1, 0));
 }
 
 #[test]
@@ -961,7 +963,7 @@ fn token_list_hides_secrets() {
 fn arguments_with_spaces_or_control_characters_are_shown_in_quotes() {
     for plain in ["/usr/local/sbin/replace-system", "kubeadm=1.20.2-*", "--option=Dpkg::Use-Pty=0", "größer"]
     {
-        assert_eq!(word(plain), plain);
+        assert_eq!(quote_argument(plain), plain);
     }
     for (argument, shown) in [
         ("", "\"\""),
@@ -970,6 +972,6 @@ fn arguments_with_spaces_or_control_characters_are_shown_in_quotes() {
         ("a\n$ true", "\"a\\n$ true\""),
         ("\u{202e}x", "\"\\u{202e}x\""),
     ] {
-        assert_eq!(word(argument), shown);
+        assert_eq!(quote_argument(argument), shown);
     }
 }

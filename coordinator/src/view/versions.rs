@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
-use crate::view::{View, said, value_name};
+use crate::view::{View, non_empty, value_name};
 
 /// A cell lists at most this many nodes by name. If there are more nodes, the cell shows only a
 /// count.
@@ -55,8 +55,8 @@ pub struct VersionView {
 impl From<v1::ListVersionsResponse> for VersionsView {
     fn from(message: v1::ListVersionsResponse) -> Self {
         Self {
-            catalogue: said(message.catalogue),
-            catalogue_flaw: said(message.catalogue_flaw),
+            catalogue: non_empty(message.catalogue),
+            catalogue_flaw: non_empty(message.catalogue_flaw),
             nodes: message.nodes,
             silent: message.silent,
             versions: message.versions.into_iter().map(Into::into).collect(),
@@ -70,7 +70,7 @@ impl From<v1::VersionEntry> for VersionView {
         let standing = standing.map(|standing| value_name(standing.as_str_name(), "VERSION_STANDING_"));
         let v1::VersionEntry { version, kubelets, control_planes, offered_by, text, required_stop, .. } =
             message;
-        Self { version, kubelets, control_planes, offered_by, standing, required_stop, text: said(text) }
+        Self { version, kubelets, control_planes, offered_by, standing, required_stop, text: non_empty(text) }
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) async fn run(desk: &Desk, args: BundleArgs) -> Result<Exit, CliError>
     let (content, list) = archive.finish(desk.paint)?;
     files::write_named(&file, &content)?;
     let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
-    output::tell(&format!("{list}\nWrote {} ({}).\n", file.display(), size(bytes)))?;
+    output::write_wrapped(&format!("{list}\nWrote {} ({}).\n", file.display(), size(bytes)))?;
     output::note(masking::WARNING);
     Ok(Exit::Done)
 }

@@ -99,7 +99,7 @@ async fn show(desk: &Desk, client: Client, rollout: RolloutView) -> Result<Rollo
     let mut following = Following::new(desk, &rollout.plan, &mut feed);
     let mut model = Model::new(rollout, Timestamp::now());
     let (node, progress) = (watch::Sender::new(None), watch::Sender::new(reader::Progress::default()));
-    tell_reader(&model, &node, &progress);
+    update_reader(&model, &node, &progress);
     let mut rollouts = Box::pin(following.watch(client.clone()));
     let mut output = reader::output(client.clone(), node.subscribe()).boxed_local();
     let mut events = reader::events(client.clone(), progress.subscribe()).boxed_local();
@@ -137,22 +137,22 @@ async fn show(desk: &Desk, client: Client, rollout: RolloutView) -> Result<Rollo
             }
             None => {}
         }
-        tell_reader(&model, &node, &progress);
+        update_reader(&model, &node, &progress);
     }
 }
 
 /// Tells the tasks in [`reader`] which node is selected and when the rollout last made progress.
 /// The tasks then read that node's output and any new events.
-fn tell_reader(
+fn update_reader(
     model: &Model,
     node: &watch::Sender<Option<NodeName>>,
     progress: &watch::Sender<reader::Progress>,
 ) {
-    tell(node, model.focus().and_then(|node| node.name.parse().ok()));
-    tell(progress, (model.rollout.plan.clone(), model.rollout.progressed_at));
+    send_if_changed(node, model.focus().and_then(|node| node.name.parse().ok()));
+    send_if_changed(progress, (model.rollout.plan.clone(), model.rollout.progressed_at));
 }
 
-fn tell<T: PartialEq>(receivers: &watch::Sender<T>, value: T) {
+fn send_if_changed<T: PartialEq>(receivers: &watch::Sender<T>, value: T) {
     receivers.send_if_modified(|current| {
         let is_new = *current != value;
         *current = value;

@@ -197,9 +197,10 @@ mod tests {
 
     #[test]
     fn join_command_requires_a_valid_coordinator_address() {
-        for (address, said) in [("", "older version"), ("https://two names:7443", "liftlock init --name")] {
+        for (address, expected) in [("", "older version"), ("https://two names:7443", "liftlock init --name")]
+        {
             let error = command(&"cp1".parse().unwrap(), &created(address)).unwrap_err().to_string();
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

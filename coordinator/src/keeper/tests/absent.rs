@@ -73,7 +73,10 @@ fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
         assert_fails(coordinator.keeper.revoke_token(&token, false, "alice"), &parts);
     };
     refused(&coordinator, "its agent is connected");
-    assert!(agents[0].says(&coordinator, Said::Facts(Box::default())).unwrap(), "the session stays open");
+    assert!(
+        agents[0].sends(&coordinator, FromAgent::Facts(Box::default())).unwrap(),
+        "the session stays open"
+    );
     agents.remove(0).leaves(&coordinator);
     refused(&coordinator, "its agent sent its last message");
     assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Leased);

@@ -73,7 +73,7 @@ fn duplicate_step_report_is_stored_once_during_parallel_upgrades() {
     let mut agents = workers_are_due(&coordinator, two_at_a_time());
     assert_eq!((agents[3].grants().len(), agents[4].grants().len()), (1, 1));
     for _ in 0..2 {
-        agents[3].says(&coordinator, drain(4, 1, v1::StepState::Started)).unwrap();
+        agents[3].sends(&coordinator, drain(4, 1, v1::StepState::Started)).unwrap();
     }
     assert_eq!(coordinator.count("step-started"), 1);
 }

@@ -74,8 +74,8 @@ fn every_plan_is_refused_if_the_catalogue_cannot_be_read() {
         assert!(refusal.rule == "catalogue-unread" && !refusal.acceptable, "{refusal:?}");
         let applied = coordinator.apply_path(&path).unwrap_err().to_string();
         let asked = coordinator.keeper.gates(None, &Policy::default()).unwrap_err().to_string();
-        for said in [refusal.message, applied, asked] {
-            assert_has(&said, &[why, file.to_str().unwrap()]);
+        for message in [refusal.message, applied, asked] {
+            assert_has(&message, &[why, file.to_str().unwrap()]);
         }
         let versions = coordinator.keeper.versions(Vec::new());
         assert!(versions.catalogue_flaw.contains(why), "{versions:?}");

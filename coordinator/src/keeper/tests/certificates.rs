@@ -65,6 +65,6 @@ fn revoking_an_operator_lists_that_operators_remaining_tokens() {
     let (dan, other) = (token("dan", "alice"), token("dan2", "dan"));
     coordinator.enroll(&dan, "").unwrap();
     coordinator.enroll(&other, "").unwrap();
-    let said = coordinator.keeper.revoke_token(&dan.id, false, "alice").unwrap().unwrap();
-    assert!(said.contains(&format!("still give access: {}.", other.id)), "{said}");
+    let warning = coordinator.keeper.revoke_token(&dan.id, false, "alice").unwrap().unwrap();
+    assert!(warning.contains(&format!("still give access: {}.", other.id)), "{warning}");
 }

@@ -32,14 +32,14 @@ impl Store for Slow {
 fn slow_store_does_not_block_the_check_of_client_certificates() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::open(&folder.path().join("ca"), &SystemClock).unwrap();
-    let (begins, begun) = channel();
+    let (begins, commit_started) = channel();
     let (end, may_end) = channel();
     // Each commit waits for a signal. Send the first signal now, because `Keeper::open` commits
     // once to record the format of the new store.
     end.send(()).unwrap();
     let store = Slow { store: Arc::default(), begins, may_end: Mutex::new(may_end) };
     let keeper = Keeper::open(Box::new(store), authority, Box::new(SystemClock)).unwrap();
-    begun.recv().unwrap();
+    commit_started.recv().unwrap();
 
     let subject = Subject::agent(&"w1".parse().unwrap());
     let peer = Peer::of_test(subject.clone());
@@ -48,7 +48,7 @@ fn slow_store_does_not_block_the_check_of_client_certificates() {
         scope.spawn(|| {
             keeper.create_token(subject, &crate::identity::scope::Scope::Unset, 60, "alice").unwrap()
         });
-        begun.recv().unwrap();
+        commit_started.recv().unwrap();
         scope.spawn(|| look.send(keeper.check_peer(&peer).is_ok()).unwrap());
         let seen = looked.recv_timeout(Duration::from_mins(1));
         end.send(()).unwrap();

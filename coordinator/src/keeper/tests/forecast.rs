@@ -59,8 +59,8 @@ async fn forecast_uses_the_workloads_from_the_first_control_plane_that_answers()
 async fn forecast_leaves_out_machines_whose_cpus_and_memory_are_unknown() {
     let coordinator = Coordinator::new();
     let agents = coordinator.connect_all();
-    let untold = "what the kernel says in /proc/meminfo is malformed: it is not there";
-    for (agent, unread) in agents.iter().zip(["", untold]) {
+    let reason = "what the kernel says in /proc/meminfo is malformed: it is not there";
+    for (agent, unread) in agents.iter().zip(["", reason]) {
         let (unread, architecture) = (unread.to_owned(), "amd64".to_owned());
         let room = v1::RoomFacts { unread, cpus: 4, memory_bytes: 1 << 30, architecture };
         agent.reports(&coordinator, |facts| facts.room = Some(room));

@@ -115,7 +115,7 @@ fn gates_are_checked_again_when_a_maintenance_window_opens() {
     coordinator.look_at("2026-11-28T21:00:00Z");
     let asked = agents[0].received();
     assert!(
-        matches!(asked[..], [Told::FactsRequest(_)]),
+        matches!(asked[..], [ToAgent::FactsRequest(_)]),
         "control planes are asked again before a lease is granted: {asked:?}"
     );
     report_ready(&coordinator, &agents, None);

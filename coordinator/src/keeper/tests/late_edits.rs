@@ -76,8 +76,8 @@ fn worker_gets_no_lease_until_it_has_reported_which_files_kubeadm_would_overwrit
     }
     agents[3].received();
     report_file(&coordinator, &agents[..3], &[]);
-    let told = agents[3].received();
-    assert!(!told.iter().any(|told| matches!(told, Told::Grant(_))), "{told:?}");
+    let received = agents[3].received();
+    assert!(!received.iter().any(|message| matches!(message, ToAgent::Grant(_))), "{received:?}");
     report_file(&coordinator, &agents[3..], &["maxPods=250"]);
     assert_eq!(agents[3].grants(), []);
     assert_has(&coordinator.reason(), &["w1 is not upgraded yet"]);
@@ -173,8 +173,8 @@ fn coordinator_keeps_asking_a_worker_for_facts_while_the_worker_cannot_read_a_fi
     agents[3].received();
     report(&agents[..3]);
     assert_has(&coordinator.reason(), &["w1 is not upgraded yet", "repair these files on w1"]);
-    let told = agents[3].received();
-    assert!(told.iter().any(|told| matches!(told, Told::FactsRequest(_))), "{told:?}");
+    let received = agents[3].received();
+    assert!(received.iter().any(|message| matches!(message, ToAgent::FactsRequest(_))), "{received:?}");
     report(&agents);
     assert_eq!(agents[3].grants().len(), 1);
 }

@@ -7,7 +7,7 @@ impl Agent {
     /// Returns the `MarkNodes` orders that the agent has received since the last call. Each order
     /// lists the nodes that must be tainted as not yet upgraded.
     fn marks(&mut self) -> Vec<v1::MarkNodes> {
-        let mark = |told| if let Told::MarkNodes(mark) = told { Some(mark) } else { None };
+        let mark = |message| if let ToAgent::MarkNodes(mark) = message { Some(mark) } else { None };
         self.received().into_iter().filter_map(mark).collect()
     }
 
@@ -17,7 +17,7 @@ impl Agent {
         let order = self.marks().pop().expect("it got no order");
         let answer =
             v1::NodesMarked { id: order.id, failure: failure.to_owned(), ..v1::NodesMarked::default() };
-        self.says(coordinator, Said::NodesMarked(answer)).unwrap();
+        self.sends(coordinator, FromAgent::NodesMarked(answer)).unwrap();
         (order.nodes, order.pause_ms)
     }
 }

@@ -75,16 +75,16 @@ impl Journey {
     fn connect(&mut self, node: &'static str) {
         let agent = self.coordinator.open_session(node, 0, self.held.get(node).cloned()).unwrap();
         self.agents.insert(node, agent);
-        self.says_what_it_is_like(node);
+        self.sends_facts(node);
     }
 
-    fn says(&self, node: &str, said: Said) {
-        self.agents[node].says(&self.coordinator, said).unwrap();
+    fn sends(&self, node: &str, message: FromAgent) {
+        self.agents[node].sends(&self.coordinator, message).unwrap();
     }
 
-    fn says_what_it_is_like(&self, node: &str) {
+    fn sends_facts(&self, node: &str) {
         if !self.mute.contains(&node) {
-            self.says(node, Said::Facts(Box::new(self.facts(node))));
+            self.sends(node, FromAgent::Facts(Box::new(self.facts(node))));
         }
     }
 
@@ -92,7 +92,7 @@ impl Journey {
     fn all_speak(&mut self) {
         self.mute.clear();
         for node in NODES {
-            self.says_what_it_is_like(node);
+            self.sends_facts(node);
         }
     }
 
@@ -108,38 +108,41 @@ impl Journey {
     /// send.
     pub(super) fn goes_on(&mut self) {
         loop {
-            let told: Vec<(&'static str, Told)> = NODES
+            let messages: Vec<(&'static str, ToAgent)> = NODES
                 .iter()
                 .flat_map(|node| {
                     let received = self.agents.get_mut(node).map(Agent::received).unwrap_or_default();
-                    received.into_iter().map(|told| (*node, told))
+                    received.into_iter().map(|message| (*node, message))
                 })
                 .collect();
-            if told.is_empty() {
+            if messages.is_empty() {
                 return;
             }
-            for (node, told) in told {
-                self.does(node, told);
+            for (node, message) in messages {
+                self.does(node, message);
             }
         }
     }
 
-    fn does(&mut self, node: &'static str, told: Told) {
-        match told {
-            Told::Prepare(v1::Prepare { plan_id, .. }) => {
-                self.says(node, Said::PrepareReport(v1::PrepareReport { plan_id, failure: String::new() }));
+    fn does(&mut self, node: &'static str, message: ToAgent) {
+        match message {
+            ToAgent::Prepare(v1::Prepare { plan_id, .. }) => {
+                self.sends(
+                    node,
+                    FromAgent::PrepareReport(v1::PrepareReport { plan_id, failure: String::new() }),
+                );
             }
-            Told::FactsRequest(_) => self.says_what_it_is_like(node),
-            Told::Grant(v1::Grant { plan_id, fencing_token, .. }) => {
+            ToAgent::FactsRequest(_) => self.sends_facts(node),
+            ToAgent::Grant(v1::Grant { plan_id, fencing_token, .. }) => {
                 if self.held.get(node).is_none_or(|held| held.fencing_token != fencing_token) {
                     self.leases.push((fencing_token, node));
                     *self.raised.get_mut(node).unwrap() += 1;
                 }
                 let ended = Some(end(fencing_token, ""));
                 self.held.insert(node, v1::HeldLease { plan_id, fencing_token, ended });
-                self.says(node, Said::LeaseEnd(end(fencing_token, "")));
+                self.sends(node, FromAgent::LeaseEnd(end(fencing_token, "")));
             }
-            Told::LeaseEndRecorded(_) => {
+            ToAgent::LeaseEndRecorded(_) => {
                 self.held.remove(node);
             }
             _ => {}
@@ -203,7 +206,7 @@ fn upgrade_continues_to_the_next_version_only_after_every_node_has_sent_new_fact
 
     journey.agents.remove("w1").unwrap().leaves(&journey.coordinator);
     journey.mute.clear();
-    journey.says_what_it_is_like("cp2");
+    journey.sends_facts("cp2");
     journey.goes_on();
     assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops), "w1 is not connected");
     journey.connect("w1");

@@ -78,7 +78,7 @@ pub struct ResourceFollower {
     /// object's uid.
     attempts: BTreeMap<String, Attempts>,
     /// The messages that the last check of the `UpgradePlan` objects produced for operators.
-    said: Vec<String>,
+    messages: Vec<String>,
 }
 
 impl ResourceFollower {
@@ -94,15 +94,15 @@ impl ResourceFollower {
             written: BTreeMap::new(),
             left_alone_until: None,
             attempts: BTreeMap::new(),
-            said: Vec::new(),
+            messages: Vec::new(),
         }
     }
 
     /// Checks the `UpgradePlan` objects regularly, and reports problems to operators.
     pub async fn follow(mut self) {
         loop {
-            self.said = self.look().await;
-            self.keeper.report_plans(self.said.clone());
+            self.messages = self.look().await;
+            self.keeper.report_plans(self.messages.clone());
             sleep(LOOK).await;
         }
     }
@@ -110,7 +110,7 @@ impl ResourceFollower {
     /// Checks all objects once. Returns messages for operators.
     async fn look(&mut self) -> Vec<String> {
         if self.is_left_alone() {
-            return self.said.clone();
+            return self.messages.clone();
         }
         let listed = match self.list().await {
             Ok(listed) => listed,
@@ -120,11 +120,11 @@ impl ResourceFollower {
             }
         };
         self.away = None;
-        let (mut objects, mut said) = (Vec::new(), Vec::new());
+        let (mut objects, mut messages) = (Vec::new(), Vec::new());
         for object in listed.into_iter().map(Object::read) {
             match object {
                 Ok(object) => objects.push(object),
-                Err(why) => said.push(why),
+                Err(why) => messages.push(why),
             }
         }
         // Handle the oldest object first. An object's upgrade starts only after the rollouts of all
@@ -137,16 +137,18 @@ impl ResourceFollower {
         for object in &objects {
             let acceptance = self.accept(object).await;
             match &acceptance {
-                Acceptance::Waiting(why) => said.push(format!("upgradeplan {} waits: {why}", object.name)),
+                Acceptance::Waiting(why) => {
+                    messages.push(format!("upgradeplan {} waits: {why}", object.name));
+                }
                 Acceptance::Refused { why, .. } => {
-                    said.push(format!("upgradeplan {} is refused: {why}", object.name));
+                    messages.push(format!("upgradeplan {} is refused: {why}", object.name));
                 }
                 Acceptance::Started | Acceptance::AlreadyThere | Acceptance::StartedElsewhere => {}
             }
-            said.extend(self.write_status(object, &acceptance).await);
+            messages.extend(self.write_status(object, &acceptance).await);
         }
-        said.extend(self.unwritten.iter().map(|(_, why)| why.clone()));
-        said
+        messages.extend(self.unwritten.iter().map(|(_, why)| why.clone()));
+        messages
     }
 
     async fn list(&mut self) -> Result<Vec<Value>, ApiError> {
@@ -171,7 +173,7 @@ impl ResourceFollower {
         let since = *self.away.get_or_insert_with(Instant::now);
         if error.may_pass() && since.elapsed() < PATIENCE {
             tracing::debug!(%error, "could not list the UpgradePlans, trying again");
-            return self.said.clone();
+            return self.messages.clone();
         }
         vec![format!(
             "cannot list the UpgradePlan objects in the cluster: {error}. docs/objects.md describes the kubeconfig {} and its \
@@ -253,7 +255,8 @@ impl ResourceFollower {
         let now_ms = self.clock.unix_ms();
         let status = Status::of(acceptance, rollout.as_ref(), object.generation, &object.before, now_ms);
         let (Some(whole), Some(api)) = (object.with_status(&status), &self.api) else { return None };
-        let earlier = self.written.get(&object.uid).filter(|(earlier, _)| earlier.says_the_same(&status));
+        let earlier =
+            self.written.get(&object.uid).filter(|(earlier, _)| earlier.equals_ignoring_times(&status));
         // If another coordinator started the rollout, that coordinator reports the progress. Write
         // the status only once in this case, to avoid overwriting the other coordinator's updates.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
@@ -267,8 +270,8 @@ impl ResourceFollower {
         match api.put_status(&object.name, &whole).await {
             Ok(()) => {
                 if let Some(news) = status.news(&object.before) {
-                    let told = api.post_event(&event::event(object, &news, now_ms)).await;
-                    let _ = told.inspect_err(|error| {
+                    let posted = api.post_event(&event::event(object, &news, now_ms)).await;
+                    let _ = posted.inspect_err(|error| {
                         tracing::debug!(%error, name = object.name, "could not create an event about this UpgradePlan");
                     });
                 }
@@ -279,11 +282,11 @@ impl ResourceFollower {
                 self.leave_alone(&error);
             }
             Err(error) => {
-                let said = format!(
+                let message = format!(
                     "the status of upgradeplan {} cannot be written, but its upgrade continues: {error}",
                     object.name
                 );
-                self.unwritten = Some((Instant::now(), said));
+                self.unwritten = Some((Instant::now(), message));
             }
         }
         None

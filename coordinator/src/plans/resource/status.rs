@@ -224,7 +224,7 @@ impl Status {
     }
 
     /// Returns whether both statuses are the same, except for the times of the conditions.
-    pub(super) fn says_the_same(&self, other: &Self) -> bool {
+    pub(super) fn equals_ignoring_times(&self, other: &Self) -> bool {
         let timeless = |status: &Self| {
             let mut status = status.clone();
             status.conditions.iter_mut().for_each(|condition| condition.last_transition_time.clear());
@@ -366,7 +366,7 @@ fn progressing(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
         _ => Is::False,
     };
     let message = rollout.map_or_else(|| "no upgrade is running for this object".to_owned(), progress);
-    (goes_on, word(phase), message)
+    (goes_on, phase_reason(phase), message)
 }
 
 /// Describes the progress of a rollout for people, such as
@@ -380,11 +380,11 @@ fn progress(rollout: &v1::Rollout) -> String {
         "" => format!("{} is being changed; ", node.name),
         step => format!("{} at step {} of {}, {step}; ", node.name, node.step_number, node.steps_total),
     });
-    let said = [rollout.reason.as_str(), rollout.taint.as_str()];
-    let said: Vec<&str> = said.into_iter().filter(|said| !said.is_empty()).collect();
-    let said = if said.is_empty() { String::new() } else { format!("; {}", said.join("; ")) };
+    let details = [rollout.reason.as_str(), rollout.taint.as_str()];
+    let details: Vec<&str> = details.into_iter().filter(|detail| !detail.is_empty()).collect();
+    let details = if details.is_empty() { String::new() } else { format!("; {}", details.join("; ")) };
     format!(
-        "{}{}{raised} of {total} nodes are upgraded{said}",
+        "{}{}{raised} of {total} nodes are upgraded{details}",
         path.unwrap_or_default(),
         leased.unwrap_or_default(),
     )
@@ -394,7 +394,7 @@ fn succeeded(acceptance: &Acceptance, phase: Phase) -> Verdict {
     // The upgrade of the current spec has not started. Any active rollout belongs to an earlier
     // spec, so ignore its result.
     if matches!(acceptance, Acceptance::Waiting(_) | Acceptance::Refused { .. }) {
-        return (Is::Unknown, word(phase), "the upgrade has not started".to_owned());
+        return (Is::Unknown, phase_reason(phase), "the upgrade has not started".to_owned());
     }
     let (is, message) = match phase {
         Phase::Raised => (Is::True, "every node runs the target version"),
@@ -402,7 +402,7 @@ fn succeeded(acceptance: &Acceptance, phase: Phase) -> Verdict {
         Phase::RolledBack => (Is::False, "every changed node was rolled back"),
         _ => (Is::Unknown, "the upgrade has not ended"),
     };
-    (is, word(phase), message.to_owned())
+    (is, phase_reason(phase), message.to_owned())
 }
 
 fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
@@ -421,11 +421,15 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
                 ),
                 None => "see `liftlock status`".to_owned(),
             };
-            (Is::True, word(phase), format!("{reason}; {todo}"))
+            (Is::True, phase_reason(phase), format!("{reason}; {todo}"))
         }
-        Phase::RollingBack | Phase::RolledBack if !reason.is_empty() => (Is::True, word(phase), reason),
-        Phase::Unknown => (Is::Unknown, word(phase), "the state of the upgrade is unknown".to_owned()),
-        _ => (Is::False, word(phase), "no operator is needed".to_owned()),
+        Phase::RollingBack | Phase::RolledBack if !reason.is_empty() => {
+            (Is::True, phase_reason(phase), reason)
+        }
+        Phase::Unknown => {
+            (Is::Unknown, phase_reason(phase), "the state of the upgrade is unknown".to_owned())
+        }
+        _ => (Is::False, phase_reason(phase), "no operator is needed".to_owned()),
     }
 }
 
@@ -455,7 +459,7 @@ fn reconciling(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollo
         }
         (_, Phase::Paused) => {
             let message = "the rollout is paused: to continue it, run `liftlock resume`";
-            (Is::True, word(phase), message.to_owned())
+            (Is::True, phase_reason(phase), message.to_owned())
         }
         _ => {
             let (is, reason, message) = progressing(phase, rollout);
@@ -480,13 +484,13 @@ fn stalled(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>)
             );
             (Is::True, reason, message)
         }
-        _ => (Is::False, word(phase), "no operator is needed".to_owned()),
+        _ => (Is::False, phase_reason(phase), "no operator is needed".to_owned()),
     }
 }
 
 /// Converts a phase to the `reason` field of a Kubernetes condition, such as `BetweenStops`. This
 /// field must not contain dashes.
-fn word(phase: Phase) -> String {
+fn phase_reason(phase: Phase) -> String {
     format!("{phase:?}")
 }
 

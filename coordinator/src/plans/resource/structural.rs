@@ -92,7 +92,7 @@ pub(super) fn structural(schema: &Value) -> Value {
         }
         Some(_) | None => {}
     }
-    if !["type", "x-kubernetes-int-or-string", OPEN].iter().any(|said| node.contains_key(*said)) {
+    if !["type", "x-kubernetes-int-or-string", OPEN].iter().any(|keyword| node.contains_key(*keyword)) {
         node.insert(OPEN.to_owned(), true.into());
     }
     Value::Object(node)

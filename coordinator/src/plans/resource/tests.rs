@@ -271,7 +271,7 @@ fn upgradeplan_status_shows_the_progress_and_whether_an_operator_must_act() {
 /// - one object for each status that a coordinator can write;
 /// - a copy of each such object, with a spec that was edited afterwards;
 /// - one new object that no coordinator has seen.
-fn told() -> BTreeMap<String, Value> {
+fn sample_objects() -> BTreeMap<String, Value> {
     let refused = Acceptance::Refused { rule: "downgrade".to_owned(), why: "downgrade: no".to_owned() };
     let waiting = Acceptance::Waiting("until another rollout has ended".to_owned());
     let mut cases = vec![
@@ -295,28 +295,29 @@ fn told() -> BTreeMap<String, Value> {
         ("raised", v1::RolloutPhase::Raised),
     ];
     cases.extend(phases.map(|(case, phase)| (case, Acceptance::Started, Some(phase))));
-    let mut told = BTreeMap::new();
+    let mut samples = BTreeMap::new();
     for (case, acceptance, phase) in cases {
         let rollout = phase.map(|phase| rollout(phase, "w1: drain"));
         let status = Status::of(&acceptance, rollout.as_ref(), 3, &Before::default(), NOW_MS);
         let object = object(&json!({"toVersion": "v1.20.2"})).with_status(&status).unwrap();
         let mut edited = object.clone();
         edited["metadata"]["generation"] = 4.into();
-        told.insert(case.to_owned(), object);
-        told.insert(format!("{case}, edited since"), edited);
+        samples.insert(case.to_owned(), object);
+        samples.insert(format!("{case}, edited since"), edited);
     }
     let mut unseen = listed(&json!({"toVersion": "v1.20.2"}));
     unseen["status"] = definition()
         .pointer("/spec/versions/0/schema/openAPIV3Schema/properties/status/default")
         .cloned()
         .unwrap();
-    told.insert("nobody has seen it".to_owned(), unseen);
-    told
+    samples.insert("nobody has seen it".to_owned(), unseen);
+    samples
 }
 
 // Invariant: PLAN-6
 /// Checks the status that Flux and Argo CD report for sample `UpgradePlan` objects. The function
-/// [`told`] builds the samples. The tools' answers are recorded in `tests/fixtures/real/gitops`.
+/// [`sample_objects`] builds the samples. The tools' answers are recorded in
+/// `tests/fixtures/real/gitops`.
 ///
 /// Flux's answers were recorded with kstatus, the library in cli-utils that Flux uses. Argo CD's
 /// answers were recorded by running the health check in Lua 5.1, as Argo CD does.
@@ -325,12 +326,12 @@ fn flux_and_argo_cd_report_success_only_when_every_node_is_upgraded() {
     let recorded = |text: &str| serde_json::from_str::<BTreeMap<String, Value>>(text).unwrap();
     let objects = recorded(include_str!("../../../../tests/fixtures/real/gitops/objects.json"));
     assert!(
-        told() == objects,
+        sample_objects() == objects,
         "the objects have changed: record the answers of both tools again, see `about` beside the recordings"
     );
     let kstatus = recorded(include_str!("../../../../tests/fixtures/real/gitops/kstatus.json"));
     let argo_cd = recorded(include_str!("../../../../tests/fixtures/real/gitops/argocd.json"));
-    for case in told().keys() {
+    for case in sample_objects().keys() {
         let expected = match case.as_str() {
             "already there" | "raised" => ("Current", "Healthy"),
             "refused"
@@ -341,8 +342,8 @@ fn flux_and_argo_cd_report_success_only_when_every_node_is_upgraded() {
             "paused" => ("InProgress", "Suspended"),
             _ => ("InProgress", "Progressing"),
         };
-        let said = (kstatus[case].as_str().unwrap(), argo_cd[case]["status"].as_str().unwrap());
-        assert_eq!(said, expected, "{case}");
+        let actual = (kstatus[case].as_str().unwrap(), argo_cd[case]["status"].as_str().unwrap());
+        assert_eq!(actual, expected, "{case}");
     }
     assert_has(argo_cd["halted"]["message"].as_str().unwrap(), &["w1: drain", "liftlock retry w1"]);
     let lua = include_str!("../../../../deploy/kubernetes/argocd-health.lua");
@@ -455,7 +456,7 @@ fn rbac_rules_grant_only_the_permissions_that_the_coordinator_needs() {
 #[tokio::test]
 async fn upgrade_started_by_another_coordinator_is_not_started_again() {
     let mut follower = unconnected(Path::new("/nowhere"));
-    let begun = Status::of(
+    let started = Status::of(
         &Acceptance::Started,
         Some(&rollout(v1::RolloutPhase::Running, "")),
         3,
@@ -463,10 +464,10 @@ async fn upgrade_started_by_another_coordinator_is_not_started_again() {
         NOW_MS,
     );
     let new = object(&json!({"toVersion": "v1.20.2"}));
-    let told = Object::read(new.with_status(&begun).unwrap()).unwrap();
-    let acceptance = follower.accept(&told).await;
+    let with_status = Object::read(new.with_status(&started).unwrap()).unwrap();
+    let acceptance = follower.accept(&with_status).await;
     assert_eq!(acceptance, Acceptance::StartedElsewhere);
-    let status = status(&acceptance, None, &told.before, NOW_MS);
+    let status = status(&acceptance, None, &with_status.before, NOW_MS);
     assert_eq!(
         conditions(&status),
         [
@@ -481,7 +482,7 @@ async fn upgrade_started_by_another_coordinator_is_not_started_again() {
     );
     // If the object's spec has changed, or if the object was never accepted, the coordinator tries
     // to start the upgrade.
-    let edited = Object { generation: 4, ..told.clone() };
+    let edited = Object { generation: 4, ..with_status.clone() };
     let tried =
         |acceptance| matches!(acceptance, Acceptance::Refused { rule, .. } if rule == "no-control-plane");
     assert!(tried(follower.accept(&edited).await));

@@ -10,9 +10,9 @@ fn prometheus(url: &str) -> Prometheus {
 #[tokio::test]
 async fn request_to_prometheus_keeps_the_path_of_the_configured_url() {
     let body = r#"{"status":"success","data":{"alerts":[{"labels":{"alertname":"A"},"state":"firing"}]}}"#;
-    let (told, asked) = std::sync::mpsc::channel();
+    let (sender, asked) = std::sync::mpsc::channel();
     let address = http(move |request| {
-        told.send(request.to_owned()).unwrap();
+        sender.send(request.to_owned()).unwrap();
         answer("200 OK", "", body)
     })
     .await;

@@ -202,9 +202,9 @@ async fn call_url(answer: String) -> Result<(), HookError> {
 
 #[tokio::test]
 async fn http_hook_receives_the_details_of_the_call_as_json() {
-    let (told, asked) = std::sync::mpsc::channel();
+    let (sender, asked) = std::sync::mpsc::channel();
     let address = http(move |request| {
-        told.send(request.to_owned()).unwrap();
+        sender.send(request.to_owned()).unwrap();
         "HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n".to_owned()
     })
     .await;
@@ -220,16 +220,16 @@ async fn http_hook_receives_the_details_of_the_call_as_json() {
 
 #[tokio::test]
 async fn hook_with_a_2xx_status_succeeds_even_if_the_response_body_is_too_long() {
-    for words in ["x".repeat(100_000), "half".to_owned()] {
-        call_url(format!("HTTP/1.1 200 OK\r\ncontent-length: 200000\r\n\r\n{words}")).await.unwrap();
+    for body in ["x".repeat(100_000), "half".to_owned()] {
+        call_url(format!("HTTP/1.1 200 OK\r\ncontent-length: 200000\r\n\r\n{body}")).await.unwrap();
     }
 }
 
 /// In this test, the HTTP server's error response quotes the secret part of the URL.
 #[tokio::test]
 async fn hook_error_never_shows_the_secret_part_of_the_url() {
-    for words in ["Cannot POST /T0/s3cret", "no such hook: s3cret", "/T0/s3cret?"] {
-        let error = call_url(answer("404 Not Found", "", words)).await.unwrap_err().to_string();
+    for body in ["Cannot POST /T0/s3cret", "no such hook: s3cret", "/T0/s3cret?"] {
+        let error = call_url(answer("404 Not Found", "", body)).await.unwrap_err().to_string();
         assert!(
             error.contains("404 Not Found") && error.contains('…') && !error.contains("s3cret"),
             "{error}"

@@ -87,30 +87,30 @@ impl Served {
     /// Opens the session of an agent, and sends `first` as the agent's first message.
     async fn session(&self, identity: &Identity, first: v1::AgentMessage) -> Result<Agent, Status> {
         let agent = self.silent_session(identity).await?;
-        agent.said.send(first).await.unwrap();
+        agent.sender.send(first).await.unwrap();
         Ok(agent)
     }
 
     /// Opens the stream of an agent, but sends no message.
     async fn silent_session(&self, identity: &Identity) -> Result<Agent, Status> {
-        let (said, stream) = mpsc::channel(8);
+        let (sender, stream) = mpsc::channel(8);
         let mut client = AgentServiceClient::new(self.dial(identity).await);
         let heard = client.session(ReceiverStream::new(stream)).await?.into_inner();
-        Ok(Agent { said, heard })
+        Ok(Agent { sender, heard })
     }
 }
 
 struct Agent {
-    said: mpsc::Sender<v1::AgentMessage>,
+    sender: mpsc::Sender<v1::AgentMessage>,
     heard: Streaming<v1::CoordinatorMessage>,
 }
 
 impl Agent {
-    async fn say(&self, node: &str, message: Said) {
-        self.said.send(says(node, message)).await.unwrap();
+    async fn say(&self, node: &str, message: FromAgent) {
+        self.sender.send(agent_message(node, message)).await.unwrap();
     }
 
-    async fn hear(&mut self) -> Told {
+    async fn hear(&mut self) -> ToAgent {
         self.heard.message().await.unwrap().expect("the stream has ended").message.unwrap()
     }
 }
@@ -134,12 +134,15 @@ fn token_for(subject: v1::Subject, name: &str) -> v1::CreateTokenRequest {
     }
 }
 
-fn says(node: &str, message: Said) -> v1::AgentMessage {
+fn agent_message(node: &str, message: FromAgent) -> v1::AgentMessage {
     v1::AgentMessage { node: node.to_owned(), message: Some(message) }
 }
 
 fn hello(node: &str) -> v1::AgentMessage {
-    says(node, Said::Hello(v1::Hello { step_list_version: STEP_LIST_VERSION, ..v1::Hello::default() }))
+    agent_message(
+        node,
+        FromAgent::Hello(v1::Hello { step_list_version: STEP_LIST_VERSION, ..v1::Hello::default() }),
+    )
 }
 
 fn ask_for_backups(node: &str) -> v1::AskRequest {
@@ -289,8 +292,8 @@ async fn agent_may_only_send_messages_for_its_own_node() {
     assert_code(Code::PermissionDenied, [end(&mut agent.heard).await]);
 
     let mut agent = served.session(&cp1, hello("cp1")).await.unwrap();
-    assert!(matches!(agent.hear().await, Told::Welcome(_)));
-    agent.say("cp2", Said::Facts(Box::default())).await;
+    assert!(matches!(agent.hear().await, ToAgent::Welcome(_)));
+    agent.say("cp2", FromAgent::Facts(Box::default())).await;
     let status = end(&mut agent.heard).await;
     assert!(status.message().contains("cp1") && status.message().contains("cp2"), "{status}");
     assert_code(Code::PermissionDenied, [status]);
@@ -300,8 +303,9 @@ async fn agent_may_only_send_messages_for_its_own_node() {
 async fn session_with_an_invalid_first_message_ends_with_an_error() {
     let served = Served::start().await;
     let cp1 = served.identity(v1::Subject::Node, "cp1").await;
-    let facts = says("cp1", Said::Facts(Box::default()));
-    let newer = says("cp1", Said::Hello(v1::Hello { step_list_version: 99, ..v1::Hello::default() }));
+    let facts = agent_message("cp1", FromAgent::Facts(Box::default()));
+    let newer =
+        agent_message("cp1", FromAgent::Hello(v1::Hello { step_list_version: 99, ..v1::Hello::default() }));
     let empty = v1::AgentMessage { node: "cp1".to_owned(), message: None };
     for (first, code) in
         [(facts, Code::InvalidArgument), (newer, Code::FailedPrecondition), (empty, Code::InvalidArgument)]
@@ -317,15 +321,15 @@ async fn agent_can_renew_its_certificate_over_its_existing_connection() {
     let cp1 = served.identity(v1::Subject::Node, "cp1").await;
     let mut agent = served.session(&cp1, hello("cp1")).await.unwrap();
     let request = enrollment::CertificateRequest::new("cp1").unwrap();
-    agent.say("cp1", Said::RenewCertificateCsrDer(request.csr_der)).await;
+    agent.say("cp1", FromAgent::RenewCertificateCsrDer(request.csr_der)).await;
     let certificate_pem = loop {
-        if let Told::CertificatePem(pem) = agent.hear().await {
+        if let ToAgent::CertificatePem(pem) = agent.hear().await {
             break pem;
         }
     };
     let renewed = Identity { key_pem: request.key_pem, certificate_pem, ca_pem: cp1.ca_pem };
     let mut again = served.session(&renewed, hello("cp1")).await.unwrap();
-    assert!(matches!(again.hear().await, Told::Welcome(_)));
+    assert!(matches!(again.hear().await, ToAgent::Welcome(_)));
     // The second session replaces the first.
     assert_code(Code::Aborted, [end(&mut agent.heard).await]);
 }
@@ -339,7 +343,7 @@ async fn lease_survives_a_restart_of_the_coordinator() {
     let mut agent = served.session(&cp1, hello("cp1")).await.unwrap();
     // Wait until the keeper knows the agent. Before that, a plan would be made without the agent's
     // facts.
-    assert!(matches!(agent.hear().await, Told::Welcome(_)));
+    assert!(matches!(agent.hear().await, ToAgent::Welcome(_)));
     let mut operator = served.operator(&served.local()).await;
     let policy = v1::Policy {
         drain_timeout_seconds: 60,
@@ -352,18 +356,18 @@ async fn lease_survives_a_restart_of_the_coordinator() {
     let plan = answer.plan.unwrap_or_else(|| panic!("{:?}", answer.refusals));
 
     let order = v1::ApplyRequest { plan: Some(plan.clone()), ..v1::ApplyRequest::default() };
-    let (rollout, mut told) = answered(&mut agent, operator.apply(order)).await;
+    let (rollout, mut received) = answered(&mut agent, operator.apply(order)).await;
     let rollout = rollout.unwrap().into_inner();
     assert_eq!((rollout.phase(), rollout.started_by.as_str()), (v1::RolloutPhase::Preparing, "local"));
 
     let mut watch = operator.watch(v1::GetRequest::default()).await.unwrap().into_inner();
     assert_eq!(watch.message().await.unwrap().unwrap().phase(), v1::RolloutPhase::Preparing);
-    if told.is_empty() {
-        told.push(heard(&mut agent).await);
+    if received.is_empty() {
+        received.push(heard(&mut agent).await);
     }
-    let Some(Told::Prepare(prepare)) = told.pop() else { panic!("no Prepare arrived: {told:?}") };
+    let Some(ToAgent::Prepare(prepare)) = received.pop() else { panic!("no Prepare arrived: {received:?}") };
     let report = v1::PrepareReport { plan_id: prepare.plan_id, failure: String::new() };
-    agent.say("cp1", Said::PrepareReport(report)).await;
+    agent.say("cp1", FromAgent::PrepareReport(report)).await;
     let grant = granted(&mut agent).await;
     assert_eq!((grant.fencing_token, &grant.plan_hash), (1, &plan.hash));
     let seen = loop {
@@ -388,20 +392,20 @@ async fn lease_survives_a_restart_of_the_coordinator() {
         held: Some(held),
         ..v1::Hello::default()
     };
-    let mut agent = served.session(&cp1, says("cp1", Said::Hello(back))).await.unwrap();
+    let mut agent = served.session(&cp1, agent_message("cp1", FromAgent::Hello(back))).await.unwrap();
     assert_eq!(granted(&mut agent).await, grant);
 }
 
 /// Returns the next message to cp1's agent that is not `MarkNodes`. Acknowledges each `MarkNodes`
 /// message, because the coordinator waits for the acknowledgement before it grants a lease.
-async fn heard(agent: &mut Agent) -> Told {
+async fn heard(agent: &mut Agent) -> ToAgent {
     loop {
         match agent.hear().await {
-            Told::MarkNodes(order) => {
+            ToAgent::MarkNodes(order) => {
                 let done = v1::NodesMarked { id: order.id, ..v1::NodesMarked::default() };
-                agent.say("cp1", Said::NodesMarked(done)).await;
+                agent.say("cp1", FromAgent::NodesMarked(done)).await;
             }
-            told => return told,
+            message => return message,
         }
     }
 }
@@ -409,21 +413,21 @@ async fn heard(agent: &mut Agent) -> Told {
 /// Waits for the result of an operator's call. Meanwhile the agent answers requests for facts, and
 /// returns an error for questions about workloads. Returns the call's result and the other messages
 /// that the agent received.
-async fn answered<T>(agent: &mut Agent, call: impl Future<Output = T>) -> (T, Vec<Told>) {
+async fn answered<T>(agent: &mut Agent, call: impl Future<Output = T>) -> (T, Vec<ToAgent>) {
     let mut call = pin!(call);
     let mut rest = Vec::new();
     loop {
-        let told = tokio::select! {
+        let message = tokio::select! {
             ended = &mut call => return (ended, rest),
-            told = heard(agent) => told,
+            message = heard(agent) => message,
         };
-        match told {
-            Told::FactsRequest(request) => agent.say("cp1", facts_of_cp1(&request)).await,
-            Told::Question(question) => {
+        match message {
+            ToAgent::FactsRequest(request) => agent.say("cp1", facts_of_cp1(&request)).await,
+            ToAgent::Question(question) => {
                 let outcome = Some(Outcome::Failure("not in this test".to_owned()));
-                agent.say("cp1", Said::Answer(v1::Answer { id: question.id, outcome })).await;
+                agent.say("cp1", FromAgent::Answer(v1::Answer { id: question.id, outcome })).await;
             }
-            told => rest.push(told),
+            message => rest.push(message),
         }
     }
 }
@@ -433,21 +437,21 @@ async fn answered<T>(agent: &mut Agent, call: impl Future<Output = T>) -> (T, Ve
 async fn granted(agent: &mut Agent) -> v1::Grant {
     loop {
         match heard(agent).await {
-            Told::Grant(grant) => return grant,
-            Told::FactsRequest(request) => agent.say("cp1", facts_of_cp1(&request)).await,
+            ToAgent::Grant(grant) => return grant,
+            ToAgent::FactsRequest(request) => agent.say("cp1", facts_of_cp1(&request)).await,
             _ => {}
         }
     }
 }
 
 /// The facts of cp1, which is the only node of its cluster.
-fn facts_of_cp1(request: &v1::FactsRequest) -> Said {
+fn facts_of_cp1(request: &v1::FactsRequest) -> FromAgent {
     let mut facts = keeper::tests::facts("cp1", "v1.30.4");
     facts.answers = request.number;
     let cluster = facts.cluster.as_mut().unwrap();
     cluster.nodes.truncate(1);
     (cluster.etcd_members, cluster.etcd_healthy_members) = (1, 1);
-    Said::Facts(Box::new(facts))
+    FromAgent::Facts(Box::new(facts))
 }
 
 #[tokio::test]
@@ -513,8 +517,8 @@ async fn agent_may_send_larger_messages_than_an_unauthenticated_client() {
         boot_id: "0".repeat(2 * agents::MAX_ENROLMENT),
         ..v1::Hello::default()
     };
-    let mut agent = served.session(&cp1, says("cp1", Said::Hello(large))).await.unwrap();
-    assert!(matches!(agent.hear().await, Told::Welcome(_)));
+    let mut agent = served.session(&cp1, agent_message("cp1", FromAgent::Hello(large))).await.unwrap();
+    assert!(matches!(agent.hear().await, ToAgent::Welcome(_)));
 }
 
 // Invariant: ACCESS-7
@@ -564,7 +568,7 @@ async fn hello_message_from_a_revoked_agent_is_refused() {
     // coordinator accepted the message, this fencing token would appear in the history.
     let late = v1::Hello { step_list_version: STEP_LIST_VERSION, highest_token: 99, ..v1::Hello::default() };
     // Ignore an error, because the coordinator may have closed the connection already.
-    let _ = agent.said.send(says("cp1", Said::Hello(late))).await;
+    let _ = agent.sender.send(agent_message("cp1", FromAgent::Hello(late))).await;
     assert!(agent.heard.message().await.is_err(), "the coordinator has welcomed the agent");
     let history = served.operator(&served.local()).await.history(v1::HistoryRequest::default()).await;
     assert_eq!(history.unwrap().into_inner().events.pop().unwrap().kind, "token-revoked");

@@ -51,8 +51,8 @@ async fn coordinator_ignores_a_failed_status_update_if_the_object_was_deleted() 
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("404 Not Found", "", "not found")));
     let mut follower = follower(&server);
-    let said = follower.look().await;
-    assert!(said.iter().all(|said| !said.contains("cannot be written")), "{said:?}");
+    let messages = follower.look().await;
+    assert!(messages.iter().all(|message| !message.contains("cannot be written")), "{messages:?}");
     server.state().objects.clear();
     assert!(follower.look().await.is_empty());
     assert_eq!(server.state().writes(), 1);
@@ -74,12 +74,12 @@ async fn coordinator_obeys_the_retry_after_header_of_the_api_server() {
         assert_eq!(accepted(&server), "NoControlPlane", "{status}");
     }
     let server = ApiServer::start(vec![autumn()]).await;
-    let words = ["retry-after: soon\r\n", "", "retry-after: 0\r\n"];
-    for word in words {
-        server.state().faults.push_back(("PUT", refusal("503 Service Unavailable", word, "later")));
+    let headers = ["retry-after: soon\r\n", "", "retry-after: 0\r\n"];
+    for header in headers {
+        server.state().faults.push_back(("PUT", refusal("503 Service Unavailable", header, "later")));
     }
     let mut follower = follower(&server);
-    for _ in 0..=words.len() {
+    for _ in 0..=headers.len() {
         follower.look().await;
     }
     assert_eq!((accepted(&server), server.state().writes()), (json!("NoControlPlane"), 4));
@@ -109,8 +109,8 @@ async fn coordinator_does_not_keep_overwriting_the_status_written_by_another_coo
     for _ in 0..5 {
         // The other coordinator writes its status again.
         server.state().write("autumn", |object| object["status"] = running());
-        let said = stale.look().await;
-        assert!(said.iter().any(|said| said.contains("keeps changing the status")), "{said:?}");
+        let messages = stale.look().await;
+        assert!(messages.iter().any(|message| message.contains("keeps changing the status")), "{messages:?}");
         pass(WRITE_AGAIN * 2).await;
     }
     assert_eq!((accepted(&server), server.state().writes()), (json!("Begun"), 1));
@@ -133,8 +133,11 @@ async fn coordinator_restores_an_overwritten_status_at_most_once_a_minute() {
     for minute in 1..4 {
         for _ in 0..5 {
             server.state().write("autumn", |object| object["status"]["conditions"] = json!([]));
-            let said = follower.look().await;
-            assert!(said.iter().any(|said| said.contains("keeps changing the status")), "{said:?}");
+            let messages = follower.look().await;
+            assert!(
+                messages.iter().any(|message| message.contains("keeps changing the status")),
+                "{messages:?}"
+            );
         }
         assert_eq!(server.state().writes(), minute);
         pass(WRITE_AGAIN).await;

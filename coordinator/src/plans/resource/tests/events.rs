@@ -49,8 +49,8 @@ async fn coordinator_ignores_a_failure_to_create_a_kubernetes_event() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("POST", refusal("403 Forbidden", "", "events is forbidden")));
     let mut follower = follower(&server);
-    let said = follower.look().await;
-    assert!(said.iter().all(|said| !said.contains("event")), "{said:?}");
+    let messages = follower.look().await;
+    assert!(messages.iter().all(|message| !message.contains("event")), "{messages:?}");
     follower.look().await;
     let state = server.state();
     assert_eq!((state.writes(), state.events.len()), (1, 0));
@@ -62,15 +62,15 @@ async fn coordinator_ignores_a_failure_to_create_a_kubernetes_event() {
 fn kubernetes_event_is_a_warning_if_an_operator_must_act() {
     let known = |phase, before: &Before| {
         let status = Status::of(&Acceptance::Started, Some(&rollout(phase, "w1: drain")), 3, before, NOW_MS);
-        let told = status.news(before).map(|news| (news.reason.to_owned(), news.is_warning));
-        (told, Before::read(Some(&serde_json::to_value(status).unwrap())))
+        let summary = status.news(before).map(|news| (news.reason.to_owned(), news.is_warning));
+        (summary, Before::read(Some(&serde_json::to_value(status).unwrap())))
     };
-    let (told, before) = known(v1::RolloutPhase::Running, &Before::default());
-    assert_eq!(told, Some(("Running".to_owned(), false)));
-    let (told, before) = known(v1::RolloutPhase::Running, &before);
-    assert_eq!(told, None, "progress of a node must not create an event");
-    let (told, before) = known(v1::RolloutPhase::Halted, &before);
-    assert_eq!(told, Some(("Halted".to_owned(), true)));
+    let (summary, before) = known(v1::RolloutPhase::Running, &Before::default());
+    assert_eq!(summary, Some(("Running".to_owned(), false)));
+    let (summary, before) = known(v1::RolloutPhase::Running, &before);
+    assert_eq!(summary, None, "progress of a node must not create an event");
+    let (summary, before) = known(v1::RolloutPhase::Halted, &before);
+    assert_eq!(summary, Some(("Halted".to_owned(), true)));
     assert_eq!(known(v1::RolloutPhase::Raised, &before).0, Some(("Raised".to_owned(), false)));
 
     let mut long = listed(&json!({"toVersion": "v1.20.2"}));
