@@ -78,7 +78,7 @@ impl PackageSource {
 
     /// Describes this source of packages in a few words: `apt`, `dnf, split by minor`,
     /// `files in /var/lib/liftlock/offline`.
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         let name = self.manager.name();
         match &self.directory {
             Some(directory) => format!("{name} in {directory}"),
@@ -128,9 +128,9 @@ mod tests {
     #[test]
     fn package_source_is_described_in_a_few_words() {
         let split = PackageSource { split_by_minor: true, ..PackageSource::default() };
-        assert_eq!(split.words(), "apt, split by minor");
+        assert_eq!(split.describe(), "apt, split by minor");
         let directory = Some("/srv/offline".to_owned());
         let files = PackageSource { manager: PackageManager::Files, directory, split_by_minor: false };
-        assert_eq!(files.words(), "files in /srv/offline");
+        assert_eq!(files.describe(), "files in /srv/offline");
     }
 }

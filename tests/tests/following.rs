@@ -34,22 +34,22 @@ impl Followed {
         let arguments = [["--identity", identity.as_str()].as_slice(), &arguments].concat();
         let apply = Process::start(binaries, &binaries.liftlock, &arguments, &[], &log)?;
         let mut followed = Self { fleet, apply, log };
-        followed.until_it_says("granted").await?;
+        followed.until_it_prints("granted").await?;
         Ok(followed)
     }
 
-    fn said(&self) -> String {
+    fn output(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    async fn until_it_says(&mut self, text: &str) -> Result<()> {
+    async fn until_it_prints(&mut self, text: &str) -> Result<()> {
         let end = tokio::time::Instant::now() + LIMIT;
-        while !self.said().contains(text) {
+        while !self.output().contains(text) {
             let waiting = self.apply.runs() && tokio::time::Instant::now() < end;
             ensure!(
                 waiting,
                 "`liftlock apply` did not print {text:?}: {}\n{}",
-                self.said(),
+                self.output(),
                 self.fleet.end_of_logs()
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -62,14 +62,15 @@ impl Followed {
 async fn apply_command_keeps_showing_progress_after_the_coordinator_restarts() {
     let mut followed = Followed::until_the_first_lease().await.unwrap();
     followed.fleet.kill_coordinator().unwrap();
-    followed.until_it_says("lost the connection to the coordinator").await.unwrap();
+    followed.until_it_prints("lost the connection to the coordinator").await.unwrap();
     followed.fleet.start_coordinator().await.unwrap();
     let code = followed.apply.ended(LIMIT).await.unwrap();
-    let said = followed.said();
-    assert_eq!(code, Some(0), "{said}\n{}", followed.fleet.end_of_logs());
+    let output = followed.output();
+    assert_eq!(code, Some(0), "{output}\n{}", followed.fleet.end_of_logs());
     assert!(
-        said.contains("reconnected to the coordinator") && said.contains("upgraded: every node runs v1.31.2"),
-        "{said}"
+        output.contains("reconnected to the coordinator")
+            && output.contains("upgraded: every node runs v1.31.2"),
+        "{output}"
     );
 }
 
@@ -78,9 +79,9 @@ async fn ctrl_c_stops_liftlock_apply_but_not_the_rollout() {
     let mut followed = Followed::until_the_first_lease().await.unwrap();
     followed.apply.signal(Signal::SIGINT).unwrap();
     let code = followed.apply.ended(LIMIT).await.unwrap();
-    let said = followed.said();
-    assert_eq!(code, Some(130), "{said}");
-    assert!(said.contains("The rollout continues") && !said.contains("every node runs"), "{said}");
+    let output = followed.output();
+    assert_eq!(code, Some(130), "{output}");
+    assert!(output.contains("The rollout continues") && !output.contains("every node runs"), "{output}");
     let mut operator = followed.fleet.operator().await.unwrap();
     let rollout = operator.watch_to_the_end(LIMIT).await.unwrap();
     assert_eq!(rollout.phase(), RolloutPhase::Raised, "{}", followed.fleet.end_of_logs());

@@ -166,7 +166,7 @@ fn check_journals(state: &State) {
     let folder = utf8(folder.path());
     let acknowledged = |what: &str, token: u64| {
         let wanted = format!("{what} {token}");
-        state.acknowledged.iter().filter(|said| **said == wanted).count()
+        state.acknowledged.iter().filter(|entry| **entry == wanted).count()
     };
     let highest = fence(folder).highest().0;
     let admitted = TOKENS.into_iter().filter(|token| acknowledged("fence", *token) > 0).max().unwrap_or(0);
@@ -280,7 +280,7 @@ fn write_unsynced_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
 /// accepts a new commit.
 fn store_is_whole(state: &State) -> Result<(), String> {
     let folder = state.restored().unwrap();
-    let acknowledged = state.acknowledged.iter().filter(|said| *said == "committed").count();
+    let acknowledged = state.acknowledged.iter().filter(|entry| *entry == "committed").count();
     let store = SledStore::open(folder.path()).map_err(|error| error.to_string())?;
     let entries = store.load().map_err(|error| error.to_string())?;
     let number = |bytes: &[u8]| std::str::from_utf8(bytes).ok()?.parse::<u32>().ok();
@@ -428,14 +428,14 @@ fn check_backup(state: &State) {
         let cx = context(&host, &snapshot);
         let proven = steps::runner(&snapshot, &Resources::default()).unwrap().check(&cx).await;
         let proven = proven.unwrap_or_else(|error| panic!("{name}: {error}"));
-        let acknowledged = state.acknowledged.iter().any(|said| said == snapshot.name());
+        let acknowledged = state.acknowledged.iter().any(|entry| entry == snapshot.name());
         assert!(
             proven == Observed::Done || !acknowledged,
             "{name}: the snapshot was acknowledged, but is {proven:?}"
         );
         found
     });
-    let acknowledged = state.acknowledged.iter().any(|said| said == back_up.name());
+    let acknowledged = state.acknowledged.iter().any(|entry| entry == back_up.name());
     assert!(found.is_some() || !acknowledged, "{name}: the backup is lost");
     for step in backup_steps() {
         carry(&host, &step);

@@ -147,7 +147,7 @@ async fn liftlock_explains_how_to_upgrade_old_agents_manually() -> Result<()> {
     let terms = Terms { agent: Some(released("liftlock-agent")?), ..Terms::default() };
     let fleet = Fleet::start_on(&Shape::new(1, 0), terms).await?;
     let refused = fleet.cli(&["upgrade-agents", "--dry-run"]).await?;
-    let has = |words: &str| refused.stdout.contains(words);
+    let has = |text: &str| refused.stdout.contains(text);
     ensure!(refused.code == 3 && has("the agent on cp1 is too old") && has("apt install"), "{refused:?}");
     Ok(())
 }

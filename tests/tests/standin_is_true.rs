@@ -105,13 +105,13 @@ impl RealShape {
     /// that start with `Error: `. The other lines on stderr are log messages.
     async fn compare_in(&self, folder: &Utf8Path, node: &str, transcript: &str) {
         let Transcript { name, argv, status, stdout, stderr } = Transcript::read(transcript).unwrap();
-        let (code, printed, said) = self.run_in(folder, node, &argv).await;
+        let (code, printed, actual_stderr) = self.run_in(folder, node, &argv).await;
         let errors = |text: &str| {
             text.lines().filter(|line| line.starts_with("Error: ")).collect::<Vec<_>>().join("\n")
         };
-        assert_eq!(code, status, "{name}: exit status; standard error: {said}");
+        assert_eq!(code, status, "{name}: exit status; standard error: {actual_stderr}");
         assert_eq!(printed, stdout, "{name}: standard output");
-        assert_eq!(errors(&said), errors(&stderr), "{name}: standard error");
+        assert_eq!(errors(&actual_stderr), errors(&stderr), "{name}: standard error");
     }
 
     async fn run(&self, node: &str, argv: &[String]) -> (i32, String, String) {
@@ -160,7 +160,7 @@ fn normalized(text: &str) -> Vec<String> {
         }
         // Remove the date, time and process ID that klog puts before a warning.
         let line = match line.split_once("] Warning: ") {
-            Some((start, words)) if start.starts_with('W') => words,
+            Some((start, warning)) if start.starts_with('W') => warning,
             _ => line,
         };
         let words: Vec<String> = line.trim_end().split(' ').map(normalized_word).collect();
@@ -266,7 +266,7 @@ async fn fake_kubeadm_and_kubelet_1_35_print_the_same_versions_and_images_as_the
 
 /// Returns the lines in which kubeadm reports a decision. Leaves out kubeadm's progress messages,
 /// because they differ from release to release.
-fn decisions(said: &str) -> BTreeSet<&str> {
+fn decisions(output: &str) -> BTreeSet<&str> {
     const DECISIONS: [&str; 7] = [
         "Skipping upgrade of addons",
         "Applied essential addon",
@@ -276,9 +276,10 @@ fn decisions(said: &str) -> BTreeSet<&str> {
         "doesn't match patterns",
         "couldn't create a Kubernetes client",
     ];
-    let decides = |line: &&str| DECISIONS.iter().any(|words| line.contains(words));
+    let decides = |line: &&str| DECISIONS.iter().any(|phrase| line.contains(phrase));
     let since = ["error: ", "error execution phase preflight: "];
-    said.lines()
+    output
+        .lines()
         .filter(decides)
         .map(|line| since.iter().fold(line.trim(), |line, start| line.trim_start_matches(start)))
         .collect()
@@ -388,14 +389,14 @@ async fn fake_apt_handles_packages_like_the_real_one() {
 /// Filters the output of dnf or rpm for comparison in a test. Keeps the errors and the table rows
 /// with package names and versions. All other lines only report progress. Removes the build number
 /// `150500.` from versions, because only the real packages have this number.
-fn said_by_dnf(stdout: &str, stderr: &str) -> Vec<String> {
+fn comparable_dnf_lines(stdout: &str, stderr: &str) -> Vec<String> {
     let rows = stdout.lines().filter(|line| line.contains('\t'));
-    let mut said: Vec<String> = rows
+    let mut lines: Vec<String> = rows
         .chain(stderr.lines().filter(|line| line.starts_with("Error: ")))
         .map(|line| line.replace("-150500.", "-"))
         .collect();
-    said.sort();
-    said
+    lines.sort();
+    lines
 }
 
 // Invariant: TEST-1
@@ -407,12 +408,12 @@ async fn fake_dnf_and_rpm_handle_packages_like_the_real_ones() {
     rpm::install_by_dnf(&tree, 30).unwrap();
     let compare = async |name: &str| {
         let transcript = Transcript::read(name).unwrap();
-        let argv: Vec<String> = transcript.argv.iter().map(|word| word.replace("-150500.", "-")).collect();
+        let argv: Vec<String> = transcript.argv.iter().map(|arg| arg.replace("-150500.", "-")).collect();
         let (status, stdout, stderr) = real.run("cp1", &argv).await;
         assert_eq!(status, transcript.status, "{name}: {stderr}");
         assert_eq!(
-            said_by_dnf(&stdout, &stderr),
-            said_by_dnf(&transcript.stdout, &transcript.stderr),
+            comparable_dnf_lines(&stdout, &stderr),
+            comparable_dnf_lines(&transcript.stdout, &transcript.stderr),
             "{name}: left is the stand-in's"
         );
     };
@@ -430,7 +431,10 @@ async fn fake_dnf_and_rpm_handle_packages_like_the_real_ones() {
     fs::write(tree.at(rpm::REPO_FILE), rpm::repo_file(33)).unwrap();
     let missing = Transcript::read("dnf/makecache-missing").unwrap();
     let (status, _, stderr) = real.run("cp1", &["dnf", "makecache"].map(str::to_owned)).await;
-    assert_eq!((status, said_by_dnf("", &stderr)), (missing.status, said_by_dnf("", &missing.stderr)));
+    assert_eq!(
+        (status, comparable_dnf_lines("", &stderr)),
+        (missing.status, comparable_dnf_lines("", &missing.stderr))
+    );
     fs::write(tree.at(rpm::REPO_FILE), rpm::repo_file(31)).unwrap();
     compare("dnf/install-led").await;
     assert_eq!(rpm::RpmDatabase::read(&tree).unwrap().of("kubeadm"), ["1.31.2-1.1"]);
@@ -467,8 +471,8 @@ async fn fake_zypper_handles_packages_like_the_real_one() {
         let argv: Vec<String> = transcript
             .argv
             .iter()
-            .map(|word| {
-                word.replace("-150500.", "-").replace("=/var/lib/", &format!("={}/", tree.at("/var/lib")))
+            .map(|arg| {
+                arg.replace("-150500.", "-").replace("=/var/lib/", &format!("={}/", tree.at("/var/lib")))
             })
             .collect();
         let (status, stdout, stderr) = real.run("cp1", &argv).await;
@@ -506,7 +510,8 @@ async fn fake_apt_handles_locks_like_the_real_apt() {
     let lock =
         fs::File::options().create(true).append(true).open(tree.at("/var/lib/dpkg/lock-frontend")).unwrap();
     lock.lock().unwrap();
-    let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "").replace("(another)", "(perl)");
+    let normalize =
+        |text: &str| text.replace(|c: char| c.is_ascii_digit(), "").replace("(another)", "(perl)");
     for (transcript, timeout) in
         [("apt/locked", None), ("apt/locked-with-timeout", Some("DPkg::Lock::Timeout=2"))]
     {
@@ -516,8 +521,8 @@ async fn fake_apt_handles_locks_like_the_real_apt() {
         let (status, stdout, stderr) = real.run("cp1", &argv).await;
         let recorded = Transcript::read(transcript).unwrap();
         assert_eq!(status, recorded.status, "{transcript}");
-        similar(transcript, &words(&stdout), &words(&recorded.stdout));
-        similar(transcript, &words(&stderr), &words(&recorded.stderr));
+        similar(transcript, &normalize(&stdout), &normalize(&recorded.stdout));
+        similar(transcript, &normalize(&stderr), &normalize(&recorded.stderr));
     }
     // apt fails immediately if its package list folder or its download folder is locked.
     for (transcript, folder) in
@@ -530,7 +535,7 @@ async fn fake_apt_handles_locks_like_the_real_apt() {
         let (status, _, stderr) = real.run("cp1", &recorded.argv).await;
         assert_eq!(status, recorded.status, "{transcript}");
         let recorded = recorded.stderr.replace("(python3)", "(perl)");
-        similar(transcript, &words(&stderr), &words(&recorded));
+        similar(transcript, &normalize(&stderr), &normalize(&recorded));
     }
 }
 
@@ -573,7 +578,7 @@ async fn fake_systemd_handles_units_like_the_real_one() {
     let show = async |name: &str, transcript: &str| {
         let Transcript { argv, stdout, .. } = Transcript::read(transcript).unwrap();
         let unit = format!("liftlock-x-{name}.service");
-        let named = |word: &String| if word.starts_with("liftlock-") { &unit } else { word }.clone();
+        let named = |arg: &String| if arg.starts_with("liftlock-") { &unit } else { arg }.clone();
         let argv: Vec<String> = argv.iter().map(named).collect();
         let states = |text: &str| -> BTreeSet<String> {
             let kept = ["LoadState", "ActiveState", "SubState", "Result", "ExecMainCode", "ExecMainStatus"];
@@ -658,14 +663,14 @@ async fn client(config: Kubeconfig) -> kube::Client {
 async fn same_answer(client: &kube::Client, transcript: &str) {
     let recorded = Transcript::read(transcript).unwrap();
     let after = |option: &str| {
-        let at = recorded.argv.iter().position(|word| word == option)?;
+        let at = recorded.argv.iter().position(|arg| arg == option)?;
         recorded.argv.get(at + 1).cloned()
     };
     let url: http::Uri = recorded.argv.last().unwrap().parse().unwrap();
     let mut request = http::Request::builder()
         .method(after("-X").as_deref().unwrap_or("GET"))
         .uri(url.path_and_query().unwrap().as_str());
-    for header in recorded.argv.iter().filter_map(|word| word.strip_prefix("Content-Type: ")) {
+    for header in recorded.argv.iter().filter_map(|arg| arg.strip_prefix("Content-Type: ")) {
         request = request.header(http::header::CONTENT_TYPE, header);
     }
     let body = after("-d").unwrap_or_default().into_bytes();

@@ -140,7 +140,7 @@ async fn packages(host: &Host) -> Check {
         HostResult::Ok(source)
     };
     match read.await {
-        Ok(source) => Check::passed(NAME, format!("the source of packages is {}", source.words())),
+        Ok(source) => Check::passed(NAME, format!("the source of packages is {}", source.describe())),
         Err(error) => Check::failed(NAME, format!("cannot read the installed packages: {error}"), ""),
     }
 }

@@ -15,7 +15,7 @@ pub fn as_json(facts: &NodeFacts) -> Value {
         "kubeadm_version": facts.kubeadm_version,
         "control_plane_version": facts.control_plane_version,
         "offered_versions": facts.offered_versions,
-        "packages": facts.packages.clone().map(|source| PackageSource::from(source).words()),
+        "packages": facts.packages.clone().map(|source| PackageSource::from(source).describe()),
         "agent_version": facts.agent_version,
         "agent_memory_bytes": facts.agent_memory_bytes,
         "boot_id": facts.boot_id,

@@ -55,11 +55,11 @@ pub struct ControlPlaneReport {
 pub type Fact<T> = Result<T, String>;
 
 /// The explanation to show if an agent's report lacks a fact.
-pub(crate) const UNSAID: &str = "the agent does not report this";
+pub(crate) const NOT_REPORTED: &str = "the agent does not report this";
 
 /// Returns the error value for a fact that the agent did not report.
-pub(crate) fn unsaid<T>() -> Fact<T> {
-    Err(UNSAID.to_owned())
+pub(crate) fn not_reported<T>() -> Fact<T> {
+    Err(NOT_REPORTED.to_owned())
 }
 
 /// Facts about the cluster. The agent on a control plane collects them.
@@ -110,11 +110,11 @@ pub struct LoneWebhook {
 impl Default for ClusterFindings {
     fn default() -> Self {
         Self {
-            etcd: unsaid(),
-            unready_workloads: unsaid(),
-            extra_arguments: unsaid(),
-            etcd_pin: unsaid(),
-            stored: unsaid(),
+            etcd: not_reported(),
+            unready_workloads: not_reported(),
+            extra_arguments: not_reported(),
+            etcd_pin: not_reported(),
+            stored: not_reported(),
             admission: None,
         }
     }
@@ -358,12 +358,12 @@ pub struct NodeFindings {
 impl Default for NodeFindings {
     fn default() -> Self {
         Self {
-            kubelet: unsaid(),
-            cgroup_v2: unsaid(),
-            swap: unsaid(),
-            kubelet_api_server: unsaid(),
-            expiring: unsaid(),
-            api_server: unsaid(),
+            kubelet: not_reported(),
+            cgroup_v2: not_reported(),
+            swap: not_reported(),
+            kubelet_api_server: not_reported(),
+            expiring: not_reported(),
+            api_server: not_reported(),
             addons: Ok(BTreeMap::new()),
             edits: None,
             rewritten: RewrittenFiles::new(),

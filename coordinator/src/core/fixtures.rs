@@ -12,7 +12,7 @@ use liftlock_proto::workers::{Place, PlannedPool, Workers};
 use crate::core::cluster::edits::RewrittenFiles;
 use crate::core::cluster::{
     Admission, AgentReport, ApiServer, ClusterFindings, ClusterReport, ControlPlaneReport, Etcd, EtcdMember,
-    EtcdPin, Kubelet, NodeFindings, NodeObject, NodeReport, Replicas, unsaid,
+    EtcdPin, Kubelet, NodeFindings, NodeObject, NodeReport, Replicas, not_reported,
 };
 use crate::core::etcdctl::CERTIFICATES;
 use crate::core::plan::refusal::Refusal;
@@ -163,7 +163,7 @@ impl ClusterReport {
     pub(super) fn use_external_etcd(&mut self) {
         let cluster = self.report_mut();
         (cluster.etcd_members, cluster.etcd_healthy_members) = (0, 0);
-        cluster.findings.etcd = unsaid();
+        cluster.findings.etcd = not_reported();
     }
 
     /// Upgrades these nodes to `version`. If one of them is a control plane, also sets `version` in

@@ -9,7 +9,7 @@ use crate::core::cluster::edits::{Edit, RewrittenFile, RewrittenFiles};
 use crate::core::cluster::{
     Addons, Admission, ApiServer, ClusterFindings, Etcd, EtcdMember, EtcdPin, ExpiringCertificate,
     ExtraArgument, Fact, Kubelet, LoneWebhook, NodeFindings, Replicas, RequestedApi, Setting, StoredKind,
-    Workload, unsaid,
+    Workload, not_reported,
 };
 
 /// Converts a fact from an agent's gRPC message to the type that the core uses. If the agent could
@@ -17,7 +17,7 @@ use crate::core::cluster::{
 /// error.
 macro_rules! fact {
     ($message:expr, $found:ident => $read:expr) => {
-        $message.as_ref().map_or_else(unsaid, |$found| unless(&$found.unread, $read))
+        $message.as_ref().map_or_else(not_reported, |$found| unless(&$found.unread, $read))
     };
 }
 

@@ -113,7 +113,7 @@ impl From<v1::NodeEntry> for NodeView {
             kubeadm_version: non_empty(facts.kubeadm_version),
             control_plane_version: non_empty(facts.control_plane_version),
             offered_versions: facts.offered_versions,
-            packages: facts.packages.map(|source| PackageSource::from(source).words()),
+            packages: facts.packages.map(|source| PackageSource::from(source).describe()),
             agent_version: non_empty(facts.agent_version),
             agent_memory_bytes: Some(facts.agent_memory_bytes).filter(|&bytes| bytes > 0),
             errors: facts.errors,

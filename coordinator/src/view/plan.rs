@@ -284,7 +284,7 @@ fn planned_node(node: PlannedNode, etcd_changes: bool) -> PlannedNodeView {
         zone: zone.flatten(),
         prepare: views(&node.prepare),
         steps: views(&node.steps),
-        packages: Some(node.packages.words()).filter(|_| !node.packages.is_default()),
+        packages: Some(node.packages.describe()).filter(|_| !node.packages.is_default()),
         name: node.name.into(),
         role: node.role,
     }

@@ -21,7 +21,7 @@ use liftlock_proto::approval::Signers;
 use liftlock_proto::encryption::SecretKey;
 use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
 use liftlock_proto::retention::Retention;
-use liftlock_proto::v1::agent_message::Message as Said;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::coordinator_message::Message as Order;
 use liftlock_proto::v1::{self, from_network, join_answer, to_network};
 use liftlock_proto::version::KubernetesVersion;
@@ -68,12 +68,12 @@ pub fn to_agent(bytes: &[u8]) -> Option<()> {
         }
         messages.push_back(message);
     }
-    let said = run(messages, needs_signature)?;
-    let has_started = said.iter().any(|said| matches!(said, Said::StepReport(_)));
+    let sent = run(messages, needs_signature)?;
+    let has_started = sent.iter().any(|message| matches!(message, FromAgent::StepReport(_)));
     assert!(!(needs_signature && has_started), "the agent has started a step without a signature");
     let is_end =
-        |said: &Said| matches!(said, Said::LeaseEnd(end) if needs_signature || end.failure.is_empty());
-    said.iter().any(is_end).then_some(())
+        |it: &FromAgent| matches!(it, FromAgent::LeaseEnd(end) if needs_signature || end.failure.is_empty());
+    sent.iter().any(is_end).then_some(())
 }
 
 /// Decodes a message from the agent's root half, just as the network half would. Opens no
@@ -85,13 +85,13 @@ fn to_network_half(bytes: &[u8]) -> Option<()> {
 }
 
 /// Runs an agent until it has processed the messages, and returns what the agent has sent.
-fn run(mut messages: VecDeque<v1::CoordinatorMessage>, needs_signature: bool) -> Option<Vec<Said>> {
+fn run(mut messages: VecDeque<v1::CoordinatorMessage>, needs_signature: bool) -> Option<Vec<FromAgent>> {
     let (version, offered) = (KubernetesVersion::new(1, 30, 4), KubernetesVersion::new(1, 31, 2));
     let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered });
     let outside = Outside::default();
     let (_stop, stopped) = watch::channel(false);
     let mut agent = open(&twin, &outside, needs_signature).now_or_never()??.run(stopped).boxed();
-    let (mut tasks, mut said) = (Vec::<BoxFuture<'static, ()>>::new(), Vec::new());
+    let (mut tasks, mut sent) = (Vec::<BoxFuture<'static, ()>>::new(), Vec::new());
     let mut context = Context::from_waker(Waker::noop());
     let mut idle_polls = 0;
     for poll in 1..=POLLS {
@@ -102,13 +102,13 @@ fn run(mut messages: VecDeque<v1::CoordinatorMessage>, needs_signature: bool) ->
             break;
         }
         tasks.append(&mut outside.state().started);
-        let sent_before = said.len();
+        let sent_before = sent.len();
         let mut state = outside.state();
-        while let Some(message) = state.said.as_mut().and_then(|said| said.try_recv().ok()) {
-            said.extend(message.message);
+        while let Some(message) = state.from_agent.as_mut().and_then(|receiver| receiver.try_recv().ok()) {
+            sent.extend(message.message);
         }
         drop(state);
-        idle_polls = if tasks.is_empty() && said.len() == sent_before { idle_polls + 1 } else { 0 };
+        idle_polls = if tasks.is_empty() && sent.len() == sent_before { idle_polls + 1 } else { 0 };
         if idle_polls > 2 {
             if messages.is_empty() {
                 break;
@@ -120,7 +120,7 @@ fn run(mut messages: VecDeque<v1::CoordinatorMessage>, needs_signature: bool) ->
             twin.world().advance();
         }
     }
-    Some(said)
+    Some(sent)
 }
 
 async fn open(twin: &Twin, outside: &Outside, needs_signature: bool) -> Option<Agent> {
@@ -159,7 +159,7 @@ struct Outside(Arc<Mutex<State>>);
 struct State {
     /// The messages that the agent can read now.
     next: VecDeque<v1::CoordinatorMessage>,
-    said: Option<mpsc::Receiver<v1::AgentMessage>>,
+    from_agent: Option<mpsc::Receiver<v1::AgentMessage>>,
     started: Vec<BoxFuture<'static, ()>>,
 }
 
@@ -185,9 +185,9 @@ impl Transport for Outside {
         &self,
         _: &CoordinatorUrl,
         _: &Identity,
-        said: mpsc::Receiver<v1::AgentMessage>,
+        from_agent: mpsc::Receiver<v1::AgentMessage>,
     ) -> Result<Heard, TransportError> {
-        self.state().said = Some(said);
+        self.state().from_agent = Some(from_agent);
         let outside = self.clone();
         let next = move || outside.state().next.pop_front();
         Ok(futures::stream::poll_fn(move |_| next().map_or(Poll::Pending, |it| Poll::Ready(Some(Ok(it)))))

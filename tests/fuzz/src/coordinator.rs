@@ -19,7 +19,7 @@ use liftlock_proto::enrollment::CertificateRequest;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::step::STEP_LIST_VERSION;
 use liftlock_proto::v1;
-use liftlock_proto::v1::agent_message::Message as Said;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::coordinator_message::Message as Order;
 use liftlock_proto::v1::operator_service_server::OperatorService as _;
 use prost::Message;
@@ -128,17 +128,17 @@ impl Coordinator {
     }
 
     fn hear(&mut self, message: v1::AgentMessage) -> Option<()> {
-        let (node, said) = (message.node.parse::<NodeName>().ok()?, message.message?);
-        if let Said::Hello(hello) = said {
+        let (node, payload) = (message.node.parse::<NodeName>().ok()?, message.message?);
+        if let FromAgent::Hello(hello) = payload {
             return self.open_session(node, v1::Hello { step_list_version: STEP_LIST_VERSION, ..hello });
         }
         let (session, last) = self.agents.get(&node)?;
-        last.send_modify(|last| match &said {
-            Said::Facts(facts) => last.facts.clone_from(facts),
-            Said::Answer(answer) => last.answer.clone_from(answer),
+        last.send_modify(|last| match &payload {
+            FromAgent::Facts(facts) => last.facts.clone_from(facts),
+            FromAgent::Answer(answer) => last.answer.clone_from(answer),
             _ => {}
         });
-        self.keeper.hear(&node, *session, said).ok().map(drop)
+        self.keeper.hear(&node, *session, payload).ok().map(drop)
     }
 
     fn open_session(&mut self, node: NodeName, hello: v1::Hello) -> Option<()> {
@@ -150,17 +150,17 @@ impl Coordinator {
         tokio::spawn(async move {
             while let Some(Ok(order)) = orders.recv().await {
                 let Last { facts, answer } = last.borrow().clone();
-                let said = match order {
+                let reply = match order {
                     // Answer a request for facts only if its `pause_ms` is 0. The coordinator sets
                     // a pause when it asks again after invalid facts. Answering that request with
                     // the same facts would cause an endless loop.
                     Order::FactsRequest(asked) if asked.pause_ms == 0 => {
-                        Said::Facts(Box::new(v1::NodeFacts { answers: asked.number, ..*facts }))
+                        FromAgent::Facts(Box::new(v1::NodeFacts { answers: asked.number, ..*facts }))
                     }
-                    Order::Question(question) => Said::Answer(v1::Answer { id: question.id, ..answer }),
+                    Order::Question(question) => FromAgent::Answer(v1::Answer { id: question.id, ..answer }),
                     _ => continue,
                 };
-                _ = keeper.hear(&node, session, said);
+                _ = keeper.hear(&node, session, reply);
             }
         });
         Some(())

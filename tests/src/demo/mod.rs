@@ -58,7 +58,7 @@ pub async fn main() -> ExitCode {
     // The fleet is dropped no matter how the demo ends. Dropping the fleet stops all its processes
     // and removes its folders.
     let ended = tokio::select! {
-        ended = story::tell(&narrator, tempo) => ended,
+        ended = story::run(&narrator, tempo) => ended,
         () = interrupted() => return was_interrupted(&narrator),
     };
     match ended {
@@ -122,7 +122,7 @@ async fn interrupted() {
     }
 }
 
-fn eprintln(words: &dyn std::fmt::Display) {
+fn eprintln(message: &dyn std::fmt::Display) {
     use std::io::Write as _;
-    _ = writeln!(std::io::stderr(), "{words}");
+    _ = writeln!(std::io::stderr(), "{message}");
 }

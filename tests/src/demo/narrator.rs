@@ -81,12 +81,12 @@ impl Narrator {
         self.column.set(start + step.len());
     }
 
-    /// Prints `words` at the end of the line that shows a node's progress.
-    pub(super) fn node_done(&self, words: &str) {
+    /// Prints `text` at the end of the line that shows a node's progress.
+    pub(super) fn node_done(&self, text: &str) {
         if self.column.replace(0) > 0 {
-            self.write(&format!("  {}\n", self.paint("32", words)));
+            self.write(&format!("  {}\n", self.paint("32", text)));
         } else {
-            self.relief(words);
+            self.relief(text);
         }
     }
 

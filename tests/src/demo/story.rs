@@ -31,7 +31,7 @@ struct Killed {
     token: u64,
 }
 
-pub(super) async fn tell(narrator: &Narrator, tempo: Tempo) -> Result<Report> {
+pub(super) async fn run(narrator: &Narrator, tempo: Tempo) -> Result<Report> {
     // Build the programs before the timer starts, so that the demo's reported duration excludes the
     // build.
     narrator.line("Building the programs, if they are not built yet");
@@ -113,7 +113,7 @@ pub(super) async fn tell(narrator: &Narrator, tempo: Tempo) -> Result<Report> {
 
 /// What the demo has printed so far.
 #[derive(Default)]
-struct Told {
+struct Progress {
     /// The number of nodes whose progress line was printed. The demo upgrades the nodes one after
     /// the other.
     nodes: usize,
@@ -126,7 +126,7 @@ struct Told {
 async fn follow(narrator: &Narrator, fleet: &mut Fleet, fault: &Fault) -> Result<(Rollout, Option<Killed>)> {
     let mut operator = fleet.operator().await?;
     let mut stream = operator.client.watch(GetRequest::default()).await?.into_inner();
-    let mut told = Told::default();
+    let mut progress = Progress::default();
     let mut looks = tokio::time::interval(Duration::from_millis(10));
     let mut last: Option<Rollout> = None;
     narrator
@@ -135,9 +135,9 @@ async fn follow(narrator: &Narrator, fleet: &mut Fleet, fault: &Fault) -> Result
         tokio::select! {
             message = stream.message() => {
                 let rollout = message?.context("the coordinator stopped reporting the rollout before its end")?;
-                tell_nodes(narrator, &mut told, &rollout)?;
+                print_nodes(narrator, &mut progress, &rollout)?;
                 match rollout.phase() {
-                    RolloutPhase::Raised => return Ok((rollout, told.killed)),
+                    RolloutPhase::Raised => return Ok((rollout, progress.killed)),
                     RolloutPhase::Halted | RolloutPhase::Aborted => bail!("the rollout halted: {}", rollout.reason),
                     _ => last = Some(rollout),
                 }
@@ -145,14 +145,14 @@ async fn follow(narrator: &Narrator, fleet: &mut Fleet, fault: &Fault) -> Result
             // At each tick, check whether a program has reached the injected fault. Do not move
             // this check into the branch's `if` guard: `select!` would then repeat the check only
             // when the coordinator sends a message.
-            _ = looks.tick(), if told.killed.is_none() => {
+            _ = looks.tick(), if progress.killed.is_none() => {
                 if !fault.was_reached() {
                     continue;
                 }
                 let node = last.iter().flat_map(|rollout| &rollout.nodes).find(|node| node.name == KILLED);
                 let node = node.context("the agent cannot be killed, because its node has no lease")?;
                 kill(narrator, fleet, node)?;
-                told.killed = Some(Killed { step: node.step.clone(), token: node.fencing_token });
+                progress.killed = Some(Killed { step: node.step.clone(), token: node.fencing_token });
                 fault.disarm()?;
                 fleet.start_agent(KILLED).await?;
                 narrator.relief("kubeadm continues in its own systemd unit. The restarted agent finds out which steps are complete, and continues.");
@@ -161,30 +161,30 @@ async fn follow(narrator: &Narrator, fleet: &mut Fleet, fault: &Fault) -> Result
     }
 }
 
-fn tell_nodes(narrator: &Narrator, told: &mut Told, rollout: &Rollout) -> Result<()> {
+fn print_nodes(narrator: &Narrator, progress: &mut Progress, rollout: &Rollout) -> Result<()> {
     let plan =
         Plan::try_from(rollout.plan.clone().context("the coordinator sent a rollout without its plan")?)?;
     for (index, (node, planned)) in rollout.nodes.iter().zip(&plan.nodes).enumerate() {
-        if index + 1 < told.nodes || node.step_number == 0 {
+        if index + 1 < progress.nodes || node.step_number == 0 {
             continue;
         }
-        if index == told.nodes {
-            if told.nodes == 0 {
+        if index == progress.nodes {
+            if progress.nodes == 0 {
                 narrator.line("  Then the nodes are upgraded one after the other, each under its own lease:");
             }
             narrator.node(&node.name);
-            (told.nodes, told.steps) = (index + 1, 0);
+            (progress.nodes, progress.steps) = (index + 1, 0);
         }
         let raised = node.phase() == NodePhase::Raised;
         let reached = if raised { planned.steps.len() } else { usize::try_from(node.step_number)? };
-        for step in planned.steps.iter().take(reached).skip(told.steps) {
+        for step in planned.steps.iter().take(reached).skip(progress.steps) {
             narrator.step(step.name());
         }
-        if raised && told.steps <= planned.steps.len() {
+        if raised && progress.steps <= planned.steps.len() {
             narrator.node_done(&format!("✔ {:.1} s", lease_seconds(node)));
-            told.steps = usize::MAX;
+            progress.steps = usize::MAX;
         }
-        told.steps = told.steps.max(reached);
+        progress.steps = progress.steps.max(reached);
     }
     Ok(())
 }

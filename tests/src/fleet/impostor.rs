@@ -106,7 +106,8 @@ impl AgentService for Service {
         &self,
         request: Request<Streaming<v1::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (victim, orders) = Victim::new(request.into_inner().filter_map(async |said| said.ok()).boxed());
+        let (victim, orders) =
+            Victim::new(request.into_inner().filter_map(async |message| message.ok()).boxed());
         self.0.send(victim).map_err(|_| Status::unavailable("the test has ended"))?;
         Ok(Response::new(orders.map(Ok).boxed()))
     }

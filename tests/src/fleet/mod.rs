@@ -235,13 +235,13 @@ impl Fleet {
     /// The last lines of every log, for the message of a failing test.
     pub fn end_of_logs(&self) -> String {
         let names = self.nodes().into_iter().chain(["coordinator".to_owned()]);
-        let words = names.map(|name| {
+        let sections = names.map(|name| {
             let log = self.log_of(&name);
             let lines: Vec<&str> = log.lines().rev().take(12).collect();
             let tail: Vec<&str> = lines.into_iter().rev().collect();
             format!("--- {name}\n{}\n", tail.join("\n"))
         });
-        words.collect()
+        sections.collect()
     }
 
     /// Starts the coordinator, and waits until it answers.
@@ -562,8 +562,8 @@ fn environment<'a>(identity: &'a Utf8Path, home: &'a Utf8Path) -> [(&'a str, &'a
 }
 
 /// The assignments in a line such as `A=1 B=2`.
-fn assignments(words: &str) -> impl Iterator<Item = (&str, &str)> {
-    words.split(' ').filter_map(|word| word.split_once('='))
+fn assignments(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    line.split(' ').filter_map(|word| word.split_once('='))
 }
 
 /// Finds a free port for the coordinator. The coordinator keeps this port after a restart, so that

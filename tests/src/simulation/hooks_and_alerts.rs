@@ -76,9 +76,9 @@ impl Outside {
             if call.failure.is_none() {
                 self.invariants.lock().leases.hook_ended_well(&about);
             }
-            let told = call.failure.filter(|_| self.sabotage != Some(Sabotage::HooksUnread));
-            let result = keeper.hook_ended(&call.order, told);
-            self.invariants.tell(|| format!("the hook {about} has ended: {told:?}, {result:?}"));
+            let reported_failure = call.failure.filter(|_| self.sabotage != Some(Sabotage::HooksUnread));
+            let result = keeper.hook_ended(&call.order, reported_failure);
+            self.invariants.log(|| format!("the hook {about} has ended: {reported_failure:?}, {result:?}"));
             return true;
         }
         let Some(terms) = self.around.hooks.as_ref().filter(|_| self.call.is_none()) else { return false };
@@ -91,7 +91,7 @@ impl Outside {
         let fails = self.called.get(&about).copied().unwrap_or_default() < terms.fails;
         let failure = fails.then_some(if terms.hangs { "it did not end" } else { "it ended with 1" });
         let takes = if fails && terms.hangs { order.limit() } else { terms.takes };
-        self.invariants.tell(|| format!("the hook {about} is called"));
+        self.invariants.log(|| format!("the hook {about} is called"));
         self.call = Some(Call { order, ends_at: now + takes, failure });
         true
     }
@@ -109,13 +109,13 @@ impl Outside {
         let since = now.saturating_sub(self.began);
         let goes_on = alarms.iter().find(|alarm| alarm.from <= since && since < alarm.until);
         let alert = || Alert { labels: [("alertname".to_owned(), "KubeAPIDown".to_owned())].into() };
-        let said = match goes_on.filter(|_| self.sabotage != Some(Sabotage::AlertsUnread)) {
+        let answer = match goes_on.filter(|_| self.sabotage != Some(Sabotage::AlertsUnread)) {
             None => Ok(Vec::new()),
             Some(alarm) if alarm.away => Err("connection refused".to_owned()),
             Some(_) => Ok(vec![alert()]),
         };
-        self.invariants.tell(|| format!("Prometheus answers: {said:?}"));
-        keeper.alerts_are(said);
+        self.invariants.log(|| format!("Prometheus answers: {answer:?}"));
+        keeper.alerts_are(answer);
         true
     }
 }

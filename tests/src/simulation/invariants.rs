@@ -31,7 +31,7 @@ pub(super) struct State {
     /// The fencing token of every lease that was ever in the store.
     committed: BTreeSet<u64>,
     /// A description of each lease that an agent has started, by fencing token.
-    begun: BTreeMap<u64, String>,
+    started_leases: BTreeMap<u64, String>,
     /// Whether every node is upgraded, according to the store.
     pub(super) raised: bool,
     /// For each node, the highest fencing token of any lease that has changed the node.
@@ -90,14 +90,14 @@ const STARTS_ANEW: Duration = Duration::from_secs(20);
 
 impl Invariants {
     /// Creates the invariant checks for one simulated run of `schedule`. The run starts at the time
-    /// `began`. If `tells` is true, the checks keep a log of the run.
-    pub(super) fn new(schedule: &Schedule, tells: bool, began: Duration) -> Self {
+    /// `began`. If `keep_log` is true, the checks keep a log of the run.
+    pub(super) fn new(schedule: &Schedule, keep_log: bool, began: Duration) -> Self {
         let invariants = Self::default();
         let mut state = invariants.lock();
         state.misfortunes.clone_from(&schedule.misfortunes);
         state.leases = LeaseInvariants::new(Bounds::of(schedule), began);
         state.wanted = Some(schedule.wanted.clone());
-        state.story = tells.then(Vec::new);
+        state.story = keep_log.then(Vec::new);
         drop(state);
         invariants
     }
@@ -114,8 +114,8 @@ impl Invariants {
     }
 
     /// Adds a line to the log of the run, if this log was requested.
-    pub(super) fn tell(&self, what: impl FnOnce() -> String) {
-        self.lock().tell(what);
+    pub(super) fn log(&self, what: impl FnOnce() -> String) {
+        self.lock().log(what);
     }
 
     /// Records the violation of an invariant.
@@ -139,7 +139,7 @@ impl Invariants {
         let mut state = self.lock();
         let until = state.now + ttl;
         state.node(node).held_until.insert(token, until);
-        state.tell(|| format!("{node} reads the grant of lease {token}"));
+        state.log(|| format!("{node} reads the grant of lease {token}"));
     }
 
     /// Records that an agent has received the renewal of its lease. `sent` is the time at which the
@@ -157,7 +157,7 @@ impl Invariants {
     /// change anything under this lease.
     pub(super) fn gives_up(&self, node: &str, token: u64) {
         let mut state = self.lock();
-        state.tell(|| format!("{node} reports the end of lease {token}"));
+        state.log(|| format!("{node} reports the end of lease {token}"));
         state.node(node).held_until.remove(&token);
     }
 
@@ -165,7 +165,7 @@ impl Invariants {
     /// stored this lease.
     pub(super) fn sends_lease(&self, node: &str, token: u64) {
         let mut state = self.lock();
-        state.tell(|| format!("the coordinator sends lease {token} to {node}"));
+        state.log(|| format!("the coordinator sends lease {token} to {node}"));
         if !state.committed.contains(&token) {
             let seen = format!("lease {token} of {node} was sent, but was never stored");
             state.broken(Invariant::LeaseDurable, seen);
@@ -178,8 +178,10 @@ impl Invariants {
     pub(super) fn leased(&self, leases: &BTreeMap<usize, u64>, before: &BTreeMap<usize, u64>) {
         let mut state = self.lock();
         for (node, token) in leases.iter().filter(|(node, token)| before.get(node) != Some(token)) {
-            state.tell(|| format!("the store contains lease {token} of {node}"));
-            if let Some((highest, lease)) = state.begun.last_key_value().filter(|(at, _)| *at >= token) {
+            state.log(|| format!("the store contains lease {token} of {node}"));
+            if let Some((highest, lease)) =
+                state.started_leases.last_key_value().filter(|(at, _)| *at >= token)
+            {
                 let seen =
                     format!("lease {token} is granted, although lease {highest} ({lease}) has started");
                 state.broken(Invariant::TokensRise, seen);
@@ -229,14 +231,14 @@ impl Invariants {
         let mut state = self.lock();
         let (token, plan) = (header.token.0, header.plan.to_string());
         let lease = format!("{:?} of {node} by {}", header.purpose, header.plan);
-        state.tell(|| format!("{node} starts the journal of lease {token}, {lease}"));
-        match state.begun.get(&token) {
+        state.log(|| format!("{node} starts the journal of lease {token}, {lease}"));
+        match state.started_leases.get(&token) {
             Some(earlier) if *earlier != lease => {
                 let seen = format!("token {token} belongs to two leases: {lease}, and {earlier}");
                 state.broken(Invariant::TokensRise, seen);
             }
             _ => {
-                state.begun.insert(token, lease);
+                state.started_leases.insert(token, lease);
             }
         }
         let seen = JournalSeen { token, plan, steps: header.steps, open: None, ended: false };
@@ -267,7 +269,7 @@ impl Invariants {
         if whole {
             state.node(node).backed_up = Some(plan);
         }
-        state.tell(|| {
+        state.log(|| {
             format!("{node} writes to the journal of lease {token}: {step} {} {failure}", event.name())
         });
     }
@@ -321,7 +323,7 @@ impl State {
         self.nodes.entry(node.to_owned()).or_default()
     }
 
-    fn tell(&mut self, what: impl FnOnce() -> String) {
+    fn log(&mut self, what: impl FnOnce() -> String) {
         let now = self.now;
         if let Some(story) = &mut self.story {
             story.push(format!("{:10.3} {}", now.as_secs_f64(), what()));
@@ -329,13 +331,13 @@ impl State {
     }
 
     fn broken(&mut self, invariant: Invariant, seen: String) {
-        self.tell(|| format!("VIOLATION {invariant:?}: {seen}"));
+        self.log(|| format!("VIOLATION {invariant:?}: {seen}"));
         self.violations.push(Violation { invariant, seen });
     }
 
     fn strikes(&mut self, misfortune: &Misfortune) {
         *self.struck.entry(misfortune.kind()).or_default() += 1;
-        self.tell(|| format!("fault: {misfortune:?}"));
+        self.log(|| format!("fault: {misfortune:?}"));
     }
 
     /// Kills a node's agent or stops its machine if a planned fault is due. The callback `now`
@@ -384,8 +386,8 @@ impl State {
             return;
         }
         let journal = invariants.journal.as_ref().filter(|journal| !journal.ended);
-        let begun = journal.is_some_and(|journal| journal.open.is_some());
-        if removes(change, BACKUPS) || removes(change, EXPORTS) && !begun {
+        let in_step = journal.is_some_and(|journal| journal.open.is_some());
+        if removes(change, BACKUPS) || removes(change, EXPORTS) && !in_step {
             if journal.is_some() || !raised {
                 self.broken(Invariant::BackupsStay, format!("{node}: {change}"));
             }
@@ -517,7 +519,7 @@ impl Watch for Invariants {
         if let Some(fault) = state.fault(node, child) {
             return Some(fault);
         }
-        state.tell(|| format!("{node}: {change}"));
+        state.log(|| format!("{node}: {change}"));
         state.check_change(world, node, change, child);
         if change == REPLACES_SYSTEM {
             state.ended.push((node.to_owned(), End::Power, STARTS_ANEW));

@@ -92,12 +92,12 @@ pub(super) struct Written {
     /// The new states of nodes, each with the node's position in the plan.
     pub(super) states: Vec<(usize, NodeState)>,
     /// The new state of the rollout as a whole, if it has changed.
-    pub(super) word: Option<Word>,
+    pub(super) rollout: Option<RolloutState>,
 }
 
 /// The state of a rollout as a whole.
 #[derive(Debug, Clone)]
-pub(super) struct Word {
+pub(super) struct RolloutState {
     pub(super) intent: Intent,
     /// The workers that were skipped because their drain was blocked.
     pub(super) passed_over: BTreeSet<String>,
@@ -201,7 +201,7 @@ impl LeaseInvariants {
                 granted.push((position, matches!(before, NodeState::Prepared), lease.granted_at_ms));
             }
         }
-        if let Some(Word { intent, passed_over }) = written.word {
+        if let Some(RolloutState { intent, passed_over }) = written.rollout {
             let goes_on = intent == Intent::Run;
             if goes_on && !self.goes_on {
                 self.owed.clear();
@@ -222,7 +222,7 @@ impl LeaseInvariants {
     /// Records that the coordinator's store was restored from a copy. `written` is the state of the
     /// rollout in that copy.
     pub(super) fn put_back(&mut self, now: Duration, written: Written) {
-        let goes_on = written.word.as_ref().is_none_or(|word| word.intent == Intent::Run);
+        let goes_on = written.rollout.as_ref().is_none_or(|rollout| rollout.intent == Intent::Run);
         self.hooked.clone_from(&self.ever_hooked);
         _ = self.written(now, written);
         if goes_on {

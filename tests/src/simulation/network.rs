@@ -15,8 +15,8 @@ use liftlock_agent::identity::Issuer;
 use liftlock_agent::session::{Heard, Transport, TransportError};
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
-use liftlock_proto::v1::agent_message::Message as Said;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use liftlock_proto::v1::{AgentMessage, CoordinatorMessage, EnrollRequest, EnrollResponse, HeldLease, Hello};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -68,8 +68,8 @@ type Renewals = Arc<Mutex<VecDeque<(u64, Duration)>>>;
 /// A stream between an agent and the coordinator.
 struct Connection {
     node: String,
-    said: mpsc::Receiver<AgentMessage>,
-    tell: mpsc::UnboundedSender<Result<CoordinatorMessage, Status>>,
+    from_agent: mpsc::Receiver<AgentMessage>,
+    to_agent: mpsc::UnboundedSender<Result<CoordinatorMessage, Status>>,
     renewals: Renewals,
     session: Option<Session>,
     /// The time at which the most recently sent message arrives at the coordinator. Later messages
@@ -85,15 +85,15 @@ struct Connection {
 /// The coordinator's side of a stream.
 struct Session {
     id: SessionId,
-    inbox: mpsc::Receiver<Result<Told, Status>>,
+    inbox: mpsc::Receiver<Result<ToAgent, Status>>,
 }
 
 /// A message in transit between an agent and the coordinator.
 enum Delivery {
     /// A message to the coordinator; `None` if the agent has closed the stream.
-    Up(Option<Box<Said>>),
+    Up(Option<Box<FromAgent>>),
     /// A message to the agent, or an error that ends the stream.
-    Down(Result<Told, Status>),
+    Down(Result<ToAgent, Status>),
 }
 
 /// A message that has arrived at the coordinator.
@@ -101,7 +101,7 @@ pub(super) struct Arrived {
     pub(super) connection: u64,
     pub(super) node: String,
     pub(super) session: Option<SessionId>,
-    pub(super) said: Option<Said>,
+    pub(super) message: Option<FromAgent>,
 }
 
 /// A node's side of the network.
@@ -138,7 +138,7 @@ impl Network {
         lock(&self.state).now = now;
     }
 
-    fn dial(&self, node: &str, said: mpsc::Receiver<AgentMessage>) -> Dialled {
+    fn dial(&self, node: &str, from_agent: mpsc::Receiver<AgentMessage>) -> Dialled {
         let mut state = lock(&self.state);
         if [Way::Up, Way::Down].into_iter().any(|way| state.cut_off_until(node, way).is_some()) {
             return Err((DIAL, "no answer"));
@@ -146,14 +146,14 @@ impl Network {
         if !state.listens {
             return Err((Duration::from_millis(2), "connection refused"));
         }
-        let (tell, heard) = mpsc::unbounded_channel();
+        let (to_agent, heard) = mpsc::unbounded_channel();
         let renewals = Renewals::default();
         state.numbers += 1;
         let (number, now) = (state.numbers, state.now);
         let connection = Connection {
             node: node.to_owned(),
-            said,
-            tell,
+            from_agent,
+            to_agent,
             renewals: Arc::clone(&renewals),
             session: None,
             last_up: now,
@@ -239,13 +239,18 @@ impl Network {
         let mut moved = false;
         let numbers: Vec<u64> = state.connections.keys().copied().collect();
         for number in numbers {
-            while let Some(mut heard) = state.connections.get_mut(&number).and_then(Connection::take_said) {
+            while let Some(mut heard) =
+                state.connections.get_mut(&number).and_then(Connection::take_from_agent)
+            {
                 moved = true;
-                if let (Some(Sabotage::NoTokenCheck), Some(Said::Hello(hello))) = (self.sabotage, &mut heard)
+                if let (Some(Sabotage::NoTokenCheck), Some(FromAgent::Hello(hello))) =
+                    (self.sabotage, &mut heard)
                 {
                     hello.highest_token = 0;
                 }
-                if self.sabotage == Some(Sabotage::EndsAreLost) && matches!(heard, Some(Said::LeaseEnd(_))) {
+                if self.sabotage == Some(Sabotage::EndsAreLost)
+                    && matches!(heard, Some(FromAgent::LeaseEnd(_)))
+                {
                     continue;
                 }
                 if let Some(heard) = &heard {
@@ -253,33 +258,34 @@ impl Network {
                 }
                 state.send(number, Delivery::Up(heard.map(Box::new)));
             }
-            while let Some(told) = state.connections.get_mut(&number).and_then(Connection::take_told) {
+            while let Some(message) = state.connections.get_mut(&number).and_then(Connection::take_to_agent) {
                 moved = true;
-                let unmarks = |told: &Told| matches!(told, Told::MarkNodes(order) if order.nodes.is_empty());
-                if self.sabotage == Some(Sabotage::MarksStay) && told.as_ref().is_ok_and(unmarks) {
+                let unmarks =
+                    |sent: &ToAgent| matches!(sent, ToAgent::MarkNodes(order) if order.nodes.is_empty());
+                if self.sabotage == Some(Sabotage::MarksStay) && message.as_ref().is_ok_and(unmarks) {
                     continue;
                 }
-                if let Ok(Told::Grant(grant)) = &told
+                if let Ok(ToAgent::Grant(grant)) = &message
                     && let Some(connection) = state.connections.get(&number)
                 {
                     self.invariants.sends_lease(&connection.node, grant.fencing_token);
                 }
-                state.send(number, Delivery::Down(told));
+                state.send(number, Delivery::Down(message));
             }
         }
         moved
     }
 
     /// Records an agent's messages about its lease, such as renewals.
-    fn note_heard(&self, state: &State, number: u64, heard: &Said) {
+    fn note_heard(&self, state: &State, number: u64, heard: &FromAgent) {
         let Some(connection) = state.connections.get(&number) else { return };
         match heard {
-            Said::RenewLease(renewal) => {
+            FromAgent::RenewLease(renewal) => {
                 let mut renewals = lock(&connection.renewals);
                 renewals.push_back((renewal.fencing_token, state.now));
             }
-            Said::LeaseEnd(ended)
-            | Said::Hello(Hello { held: Some(HeldLease { ended: Some(ended), .. }), .. }) => {
+            FromAgent::LeaseEnd(ended)
+            | FromAgent::Hello(Hello { held: Some(HeldLease { ended: Some(ended), .. }), .. }) => {
                 self.invariants.gives_up(&connection.node, ended.fencing_token);
             }
             _ => {}
@@ -305,31 +311,41 @@ impl Network {
                 return None;
             }
             let (number, delivery) = entry.remove();
-            let said = match delivery {
-                Delivery::Down(told) => {
-                    state.hand_down(number, told);
+            let message = match delivery {
+                Delivery::Down(message) => {
+                    state.hand_down(number, message);
                     continue;
                 }
-                Delivery::Up(said) => said,
+                Delivery::Up(message) => message,
             };
             let Some(connection) = state.connections.get(&number) else { continue };
             let node = connection.node.clone();
             if let Some(until) = state.cut_off_until(&node, Way::Up) {
                 let late = state.random.time(1..2_000);
-                state.send_at(number, until + late, Delivery::Up(said));
+                state.send_at(number, until + late, Delivery::Up(message));
                 continue;
             }
             let session = connection.session.as_ref().map(|session| session.id);
-            if said.is_none() {
+            if message.is_none() {
                 state.connections.remove(&number);
             }
-            return Some(Arrived { connection: number, node, session, said: said.map(|said| *said) });
+            return Some(Arrived {
+                connection: number,
+                node,
+                session,
+                message: message.map(|message| *message),
+            });
         }
         None
     }
 
     /// Stores the session that the coordinator has opened for a stream.
-    pub(super) fn opened(&self, connection: u64, id: SessionId, inbox: mpsc::Receiver<Result<Told, Status>>) {
+    pub(super) fn opened(
+        &self,
+        connection: u64,
+        id: SessionId,
+        inbox: mpsc::Receiver<Result<ToAgent, Status>>,
+    ) {
         if let Some(connection) = lock(&self.state).connections.get_mut(&connection) {
             connection.session = Some(Session { id, inbox });
         }
@@ -345,10 +361,10 @@ impl Network {
     }
 
     /// Sends a message to a node as if the coordinator had sent it.
-    pub(super) fn forge(&self, node: &str, told: &Told) {
+    pub(super) fn forge(&self, node: &str, message: &ToAgent) {
         let mut state = lock(&self.state);
         for number in state.of(node) {
-            state.send(number, Delivery::Down(Ok(told.clone())));
+            state.send(number, Delivery::Down(Ok(message.clone())));
         }
     }
 }
@@ -389,20 +405,20 @@ impl State {
         self.under_way.insert((*last, self.numbers), (number, delivery));
     }
 
-    fn hand_down(&mut self, number: u64, told: Result<Told, Status>) {
+    fn hand_down(&mut self, number: u64, item: Result<ToAgent, Status>) {
         let Some(connection) = self.connections.get(&number) else { return };
         let node = connection.node.clone();
         // Deliver errors even while the network is cut off. An error stands for a lost connection,
         // which a real agent notices by itself.
-        if told.is_ok()
+        if item.is_ok()
             && let Some(until) = self.cut_off_until(&node, Way::Down)
         {
             let late = self.random.time(1..2_000);
-            return self.send_at(number, until + late, Delivery::Down(told));
+            return self.send_at(number, until + late, Delivery::Down(item));
         }
-        let ends = told.is_err();
-        let message = told.map(|message| CoordinatorMessage { message: Some(message) });
-        let gone = connection.tell.send(message).is_err();
+        let ends = item.is_err();
+        let message = item.map(|message| CoordinatorMessage { message: Some(message) });
+        let gone = connection.to_agent.send(message).is_err();
         if ends || gone {
             if connection.session.is_some() || !connection.hung_up {
                 // The coordinator does not notice at once that the stream has ended. It notices
@@ -422,8 +438,8 @@ impl Connection {
     /// Takes the agent's next message. Returns `None` if no message is waiting, and `Some(None)` if
     /// the agent has just closed the stream.
     #[expect(clippy::option_option, reason = "there is no message yet, the end, or a message")]
-    fn take_said(&mut self) -> Option<Option<Said>> {
-        match self.said.try_recv() {
+    fn take_from_agent(&mut self) -> Option<Option<FromAgent>> {
+        match self.from_agent.try_recv() {
             Ok(message) => Some(message.message),
             Err(mpsc::error::TryRecvError::Empty) => None,
             Err(mpsc::error::TryRecvError::Disconnected) => {
@@ -433,10 +449,10 @@ impl Connection {
     }
 
     /// Takes the coordinator's next message to the agent.
-    fn take_told(&mut self) -> Option<Result<Told, Status>> {
+    fn take_to_agent(&mut self) -> Option<Result<ToAgent, Status>> {
         let session = self.session.as_mut()?;
         match session.inbox.try_recv() {
-            Ok(told) => Some(told),
+            Ok(message) => Some(message),
             Err(mpsc::error::TryRecvError::Empty) => None,
             Err(mpsc::error::TryRecvError::Disconnected) => {
                 self.session = None;
@@ -452,9 +468,9 @@ impl Transport for NodeTransport {
         &self,
         _: &CoordinatorUrl,
         _: &Identity,
-        said: mpsc::Receiver<AgentMessage>,
+        from_agent: mpsc::Receiver<AgentMessage>,
     ) -> Result<Heard, TransportError> {
-        match self.network.dial(&self.node, said) {
+        match self.network.dial(&self.node, from_agent) {
             Ok((heard, renewals)) => {
                 let (invariants, node) = (self.network.invariants.clone(), self.node.clone());
                 let heard = UnboundedReceiverStream::new(heard);
@@ -493,12 +509,12 @@ fn note_read(
     renewals: &Renewals,
     heard: &Result<CoordinatorMessage, Status>,
 ) {
-    let Ok(CoordinatorMessage { message: Some(told) }) = heard else { return };
-    match told {
-        Told::Grant(grant) => {
+    let Ok(CoordinatorMessage { message: Some(message) }) = heard else { return };
+    match message {
+        ToAgent::Grant(grant) => {
             invariants.granted(node, grant.fencing_token, Duration::from_millis(grant.ttl_ms.into()));
         }
-        Told::LeaseRenewed(renewed) => {
+        ToAgent::LeaseRenewed(renewed) => {
             let mut renewals = lock(renewals);
             while let Some((token, sent)) = renewals.pop_front() {
                 if token == renewed.fencing_token {

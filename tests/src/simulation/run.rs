@@ -18,8 +18,8 @@ use liftlock_proto::enrollment::Identity;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::retention::Retention;
 use liftlock_proto::v1;
-use liftlock_proto::v1::agent_message::Message as Said;
-use liftlock_proto::v1::coordinator_message::Message as Told;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -124,7 +124,7 @@ struct AtStop {
     pictures: BTreeMap<String, Picture>,
     /// True once the rollout for this stop has granted its first lease. From then on, the rollout
     /// may modify the nodes.
-    begun: bool,
+    started: bool,
 }
 
 struct Node {
@@ -174,15 +174,15 @@ impl CoordinatorClock for Wall {
     }
 }
 
-/// Runs one simulation with the faults in `schedule`. If `tells` is true, the result contains a log
-/// of everything that happened.
+/// Runs one simulation with the faults in `schedule`. If `keep_log` is true, the result contains a
+/// log of everything that happened.
 pub fn run(
     schedule: &Schedule,
     sabotage: Option<Sabotage>,
     authority: &Arc<Authority>,
-    tells: bool,
+    keep_log: bool,
 ) -> Ended {
-    let mut simulation = Simulation::new(schedule, sabotage, authority, tells);
+    let mut simulation = Simulation::new(schedule, sabotage, authority, keep_log);
     simulation.go_on();
     let Simulation { invariants, operator, events, .. } = simulation;
     let violation = invariants.first_violation();
@@ -202,7 +202,7 @@ impl<'a> Simulation<'a> {
         schedule: &'a Schedule,
         sabotage: Option<Sabotage>,
         authority: &'a Arc<Authority>,
-        tells: bool,
+        keep_log: bool,
     ) -> Self {
         let Schedule { control_planes, workers, .. } = *schedule;
         let twin = Twin::new(Shape { control_planes, workers, version: FROM, offered: TO });
@@ -223,7 +223,7 @@ impl<'a> Simulation<'a> {
                     world.cluster.add_pod("app", &node, |_| {});
                 }
             }
-            stand_in_pools(&mut world, schedule);
+            set_up_pools(&mut world, schedule);
             schedule.around.lay(&mut world);
             // Give the pods random grace periods, so that some drains take long enough to need a
             // renewal of the lease.
@@ -238,7 +238,7 @@ impl<'a> Simulation<'a> {
         };
         let mut names = schedule.nodes();
         names.retain(|node| schedule.wanted.dead() != Some(node));
-        let invariants = Invariants::new(schedule, tells, began);
+        let invariants = Invariants::new(schedule, keep_log, began);
         twin.world().watch(Arc::new(invariants.clone()));
         let node = |name: &String| {
             let disk = SimulatedDisk::new(name, &invariants, sabotage);
@@ -404,7 +404,7 @@ impl<'a> Simulation<'a> {
                 });
             }
         }
-        self.invariants.tell(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
+        self.invariants.log(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
     }
 
     /// Returns the most recently written or moved static pod manifest on the node `name`, or
@@ -457,7 +457,7 @@ impl<'a> Simulation<'a> {
         else {
             return;
         };
-        self.invariants.tell(|| format!("{name}: the agent starts"));
+        self.invariants.log(|| format!("{name}: the agent starts"));
         let (started, host) = (Started::default(), self.twin.host(name));
         let resources = self.twin.resources(name);
         let clock = Arc::clone(&host.clock);
@@ -493,7 +493,7 @@ impl<'a> Simulation<'a> {
             let Some(replacement) = resources.redeploy else { return };
             invariants.imports(&name, true);
             while let Err(error) = import(&host, &node_name, &replacement.store, None).await {
-                invariants.tell(|| format!("{name}: the import failed: {error}"));
+                invariants.log(|| format!("{name}: the import failed: {error}"));
                 host.clock.sleep(RESTART).await;
             }
             invariants.imports(&name, false);
@@ -502,7 +502,7 @@ impl<'a> Simulation<'a> {
     }
 
     fn start_coordinator(&mut self) {
-        self.invariants.tell(|| "the coordinator starts".to_owned());
+        self.invariants.log(|| "the coordinator starts".to_owned());
         self.store.coordinator_starts();
         let clock = Wall { twin: self.twin.clone(), ahead_ms: self.clock_ahead_ms };
         let keeper = Keeper::open(Box::new(self.store.clone()), Arc::clone(self.authority), Box::new(clock));
@@ -520,7 +520,7 @@ impl<'a> Simulation<'a> {
     }
 
     fn end_coordinator(&mut self, away: Duration) {
-        self.invariants.tell(|| format!("the coordinator has ended, and starts again after {away:?}"));
+        self.invariants.log(|| format!("the coordinator has ended, and starts again after {away:?}"));
         self.keeper = None;
         self.outside.end();
         self.network.listen(false);
@@ -570,15 +570,15 @@ impl<'a> Simulation<'a> {
 
     fn hear(&mut self, arrived: Arrived) {
         let Some(keeper) = &self.keeper else { return };
-        let Arrived { connection, node, session, said } = arrived;
+        let Arrived { connection, node, session, message } = arrived;
         let Ok(name) = node.parse::<NodeName>() else { return };
-        if self.listens_to_no(&node, said.as_ref()) {
+        if self.listens_to_no(&node, message.as_ref()) {
             return;
         }
-        match (said, session) {
+        match (message, session) {
             (None, Some(session)) => keeper.close_session(&name, session),
-            (Some(Said::Hello(hello)), None) => {
-                self.invariants.tell(|| {
+            (Some(FromAgent::Hello(hello)), None) => {
+                self.invariants.log(|| {
                     let held = hello.held.as_ref().map(|held| (held.fencing_token, held.ended.is_some()));
                     format!(
                         "{node} connects; its newest fencing token is {}, its lease is {held:?}",
@@ -596,7 +596,7 @@ impl<'a> Simulation<'a> {
             // The session has already ended, so ignore a closed stream or a late message from the
             // agent.
             (_, None) => {}
-            (Some(said), Some(session)) => match keeper.hear(&name, session, said) {
+            (Some(message), Some(session)) => match keeper.hear(&name, session, message) {
                 Ok(true) => {}
                 Ok(false) => self.network.refuse(connection, Status::aborted("the session has ended")),
                 Err(error) => {
@@ -627,13 +627,13 @@ impl<'a> Simulation<'a> {
     /// rolled back, the nodes must return to the state recorded for that stop.
     fn look_at_the_stop(&mut self) {
         let Some(stop) = self.store.newest().filter(|number| *number > 1) else { return };
-        let begun = !self.store.leases().is_empty();
-        if self.at_stops.get(&stop).is_some_and(|at_stop| at_stop.begun) {
+        let started = !self.store.leases().is_empty();
+        if self.at_stops.get(&stop).is_some_and(|at_stop| at_stop.started) {
             return;
         }
         let pictures =
             self.nodes.keys().filter_map(|node| Some((node.clone(), self.picture(node)?))).collect();
-        self.at_stops.insert(stop, AtStop { pictures, begun });
+        self.at_stops.insert(stop, AtStop { pictures, started });
     }
 
     /// Simulates the deliberate bug `Sabotage::TwoLeases`: while one node has a lease, the next
@@ -660,7 +660,7 @@ impl<'a> Simulation<'a> {
             known: Vec::new(),
             approval: None,
         };
-        self.network.forge(&node.name, &Told::Grant(grant));
+        self.network.forge(&node.name, &ToAgent::Grant(grant));
     }
 
     /// While the deliberate bug `Sabotage::OldFirst` is active, returns the name of the node that
@@ -693,15 +693,15 @@ impl<'a> Simulation<'a> {
     /// The deliberate bug `Sabotage::OldFirst` forges a lease. The coordinator must not see that
     /// lease's renewal requests, step reports or end. If the agent asks to renew the lease, this
     /// function answers in place of the coordinator.
-    fn listens_to_no(&self, node: &str, said: Option<&Said>) -> bool {
+    fn listens_to_no(&self, node: &str, message: Option<&FromAgent>) -> bool {
         if self.old_first() != Some(node) {
             return false;
         }
-        if let Some(Said::RenewLease(renewal)) = said {
+        if let Some(FromAgent::RenewLease(renewal)) = message {
             let renewed = v1::LeaseRenewed { fencing_token: renewal.fencing_token, ttl_ms: LEASE_TTL_MS };
-            self.network.forge(node, &Told::LeaseRenewed(renewed));
+            self.network.forge(node, &ToAgent::LeaseRenewed(renewed));
         }
-        matches!(said, Some(Said::RenewLease(_) | Said::StepReport(_) | Said::LeaseEnd(_)))
+        matches!(message, Some(FromAgent::RenewLease(_) | FromAgent::StepReport(_) | FromAgent::LeaseEnd(_)))
     }
 
     /// Carries out the faults whose time has come.
@@ -788,7 +788,7 @@ impl<'a> Simulation<'a> {
             Verb::Edit => return self.edit(),
         };
         let result = keeper.order(&order, "simulated");
-        self.invariants.tell(|| format!("an operator orders {verb:?}: {result:?}"));
+        self.invariants.log(|| format!("an operator orders {verb:?}: {result:?}"));
         let taken = result.is_ok();
         self.coordinator_lives_on();
         self.watch_grants();
@@ -809,7 +809,7 @@ impl<'a> Simulation<'a> {
             }
             _ => keeper.edit(&document.conducted(conduct), "simulated").map_err(|error| error.to_string()),
         };
-        self.invariants.tell(|| format!("an operator edits: {result:?}"));
+        self.invariants.log(|| format!("an operator edits: {result:?}"));
         if let (Ok(()), Ok(before), Ok(after)) = (&result, before, keeper.rollout(None)) {
             let sealed = |rollout: &v1::Rollout| rollout.plan.as_ref().map(|plan| plan.hash.clone());
             let ended = |rollout: &v1::Rollout| {
@@ -855,7 +855,7 @@ impl<'a> Simulation<'a> {
                 Err(refusals) => {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
                     self.operator.refused = why.join("; ");
-                    self.invariants.tell(|| format!("no plan is made: {}", self.operator.refused));
+                    self.invariants.log(|| format!("no plan is made: {}", self.operator.refused));
                     // The agents sent their facts at startup. If an outage affected those facts,
                     // every plan is refused. So if there is still no plan after 30 minutes, request
                     // new facts. (The real `liftlock plan` always requests new facts.)
@@ -866,7 +866,7 @@ impl<'a> Simulation<'a> {
                 }
             };
             let applied = keeper.apply_conducted(&path, &conduct, None, "simulated");
-            self.invariants.tell(|| format!("an operator applies the plan: {applied:?}"));
+            self.invariants.log(|| format!("an operator applies the plan: {applied:?}"));
             self.operator.applied = applied.is_ok();
             self.operator.ever_applied |= applied.is_ok();
             if self.sabotage == Some(Sabotage::OldFirst) && self.schedule.wanted.joins().is_some() {
@@ -916,7 +916,7 @@ impl<'a> Simulation<'a> {
     }
 
     fn ends(&mut self, outcome: Outcome) -> bool {
-        self.invariants.tell(|| format!("the rollout has ended: {outcome:?}"));
+        self.invariants.log(|| format!("the rollout has ended: {outcome:?}"));
         self.operator.rest.get_or_insert(outcome);
         self.operator.ended_at = Some(self.now);
         // The rollout has ended, so cancel the faults that have not occurred yet.
@@ -940,7 +940,7 @@ impl<'a> Simulation<'a> {
         self.operator.rests_since = None;
         if self.schedule.wanted.asks() && self.random.percent(50) {
             self.invariants
-                .tell(|| "an operator removes the disruption budget that blocks the drain".to_owned());
+                .log(|| "an operator removes the disruption budget that blocks the drain".to_owned());
             self.twin.world().cluster.budgets.clear();
         }
         let stuck = rollout.nodes.iter().find(|node| {
@@ -1033,10 +1033,10 @@ impl<'a> Simulation<'a> {
     /// the node as skipped.
     fn look_at_the_passed_over(&self, rollout: &v1::Rollout) {
         for name in self.invariants.passed_over() {
-            let told = rollout.nodes.iter().find(|node| node.name == name);
-            let told = told
+            let entry = rollout.nodes.iter().find(|node| node.name == name);
+            let is_reported = entry
                 .is_some_and(|node| node.phase() == v1::NodePhase::Quarantined && !node.failure.is_empty());
-            if !told {
+            if !is_reported {
                 self.invariants.broken(Invariant::PassedOver, format!("{name} was skipped without a report"));
             }
             let mut why =
@@ -1146,7 +1146,7 @@ impl<'a> Simulation<'a> {
 /// Gives the workers their labels and zones from the schedule. If the schedule says that a worker's
 /// drain is blocked, adds a disruption budget that blocks the drain. The schedule can also give
 /// this worker an annotation, which says how to handle the blocked drain.
-fn stand_in_pools(world: &mut World, schedule: &Schedule) {
+fn set_up_pools(world: &mut World, schedule: &Schedule) {
     let Some(pools) = schedule.wanted.pools() else { return };
     for (position, standing) in pools.workers.iter().enumerate() {
         let labels = pools.labels(position);
@@ -1157,7 +1157,7 @@ fn stand_in_pools(world: &mut World, schedule: &Schedule) {
     }
     let Some(blocked) = &pools.blocked else { return };
     if let Some(node) = world.cluster.nodes.get_mut(&blocked.node) {
-        node.on_blocked = blocked.annotation.map(|word| word.name().to_owned()).unwrap_or_default();
+        node.on_blocked = blocked.annotation.map(|setting| setting.name().to_owned()).unwrap_or_default();
     }
     world.cluster.add_pod("guarded", &blocked.node, |_| {});
     let budget = Budget { name: "guard".to_owned(), min_available: 1 };

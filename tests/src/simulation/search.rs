@@ -134,14 +134,14 @@ pub fn authority() -> Result<Arc<Authority>> {
 }
 
 /// Runs one simulation with the faults in `schedule`. A panic counts as a broken invariant. If
-/// `tells` is true, the result contains a log of everything that happened.
+/// `keep_log` is true, the result contains a log of everything that happened.
 pub(super) fn run_one(
     schedule: &Schedule,
     sabotage: Option<Sabotage>,
     authority: &Arc<Authority>,
-    tells: bool,
+    keep_log: bool,
 ) -> Ended {
-    let ended = catch_unwind(AssertUnwindSafe(|| run(schedule, sabotage, authority, tells)));
+    let ended = catch_unwind(AssertUnwindSafe(|| run(schedule, sabotage, authority, keep_log)));
     ended.unwrap_or_else(|_| Ended {
         violation: Some(Violation {
             invariant: Invariant::NoPanic,

@@ -11,7 +11,7 @@ use liftlock_proto::plan::PlannedNode;
 use serde::Deserialize;
 
 use super::invariants::Invariants;
-use super::lease_invariants::{Word, Written};
+use super::lease_invariants::{RolloutState, Written};
 use super::lock;
 use super::schedule::{Commit, Misfortune};
 
@@ -135,7 +135,7 @@ impl State {
         for (key, value) in records {
             let Some(rest) = key.strip_prefix(head.as_str()) else { continue };
             if rest.is_empty() {
-                written.word = serde_json::from_slice(value).ok().map(|head: Head| Word {
+                written.rollout = serde_json::from_slice(value).ok().map(|head: Head| RolloutState {
                     intent: head.intent,
                     passed_over: head.quarantined.into_keys().collect::<BTreeSet<_>>(),
                 });

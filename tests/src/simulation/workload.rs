@@ -210,12 +210,12 @@ fn pools(raise: Schedule, random: &mut Random) -> Schedule {
     };
     let mut standings: Vec<Standing> = (0..workers).map(|_| standing(random)).collect();
     leave_no_pool_empty(&mut standings, named);
-    let words = OnBlocked::ALL;
-    let word = |random: &mut Random| random.one(&words).copied().unwrap_or_default();
+    let settings = OnBlocked::ALL;
+    let pick_setting = |random: &mut Random| random.one(&settings).copied().unwrap_or_default();
     let blocked = random.percent(40).then(|| Blocked {
         node: format!("w{}", random.within(1..u64::try_from(workers + 1).unwrap_or(2))),
-        policy: word(random),
-        annotation: random.percent(30).then(|| word(random)),
+        policy: pick_setting(random),
+        annotation: random.percent(30).then(|| pick_setting(random)),
     });
     let failure_budget = u32::try_from(random.within(0..3)).unwrap_or_default();
     let windows = random.percent(20);

@@ -131,7 +131,7 @@ pub fn point(node: &NodeTree, point: &Point) -> Result<(), String> {
     };
     write_whole(&fault.reached, &std::process::id().to_string()).map_err(|error| error.to_string())?;
     match action {
-        Action::Fail(words) => Err(words),
+        Action::Fail(message) => Err(message),
         Action::Pause => {
             while fault.armed.exists() {
                 std::thread::sleep(Duration::from_millis(5));

@@ -165,8 +165,8 @@ impl Kubelet {
         let changed = noticed != self.noticed;
         self.noticed = noticed;
         let starting = self.static_pods.values().any(|running| running.since_ns.is_none());
-        let begun = self.report_at.is_some() || self.looks_at.is_some();
-        changed || starting || begun || !self.api_pods.is_empty()
+        let scheduled = self.report_at.is_some() || self.looks_at.is_some();
+        changed || starting || scheduled || !self.api_pods.is_empty()
     }
 
     /// Runs one iteration of the kubelet's loop. `api` is true if an API server can be reached.
@@ -234,10 +234,10 @@ impl Kubelet {
             (self.minor, self.looks_at) = (Some(own), None);
             return own;
         }
-        let begun = self.looks_at.filter(|(starts, _)| *starts == service.starts);
+        let pending = self.looks_at.filter(|(starts, _)| *starts == service.starts);
         let (_, at) = *self
             .looks_at
-            .insert(begun.unwrap_or((service.starts, now + self.facts.tempo.container_start * 4)));
+            .insert(pending.unwrap_or((service.starts, now + self.facts.tempo.container_start * 4)));
         if now >= at {
             (self.minor, self.looks_at) = (Some(own), None);
             return own;
@@ -257,7 +257,7 @@ impl Kubelet {
         });
         let items = Value::Array(items.collect());
         let key = self.own_answer();
-        if self.shared.objects.get(&key).is_none_or(|said| said["items"] != items) {
+        if self.shared.objects.get(&key).is_none_or(|stored| stored["items"] != items) {
             self.shared.objects.put(&key, json!({"kind": "PodList", "apiVersion": "v1", "items": items}));
         }
     }

@@ -107,7 +107,7 @@ impl UnitState {
 
 /// The answer to a request, or an error message. The answer is `Some` only if the request asked for
 /// a unit's state.
-pub type Told = Result<Option<UnitState>, String>;
+pub type Reply = Result<Option<UnitState>, String>;
 
 /// A node's systemd. Clones are cheap, and the units end when the last clone is dropped.
 #[derive(Debug, Clone)]
@@ -177,8 +177,8 @@ impl Systemd {
                     if tokio::io::BufReader::new(reader).read_line(&mut line).await.is_ok()
                         && let Ok(ask) = serde_json::from_str::<Ask>(&line)
                     {
-                        let told: Told = handle.answer(&node, ask).map_err(|error| error.to_string());
-                        if let Ok(answer) = serde_json::to_vec(&told) {
+                        let reply: Reply = handle.answer(&node, ask).map_err(|error| error.to_string());
+                        if let Ok(answer) = serde_json::to_vec(&reply) {
                             _ = writer.write_all(&answer).await;
                         }
                     }
@@ -380,7 +380,7 @@ pub fn ask(node: &Utf8Path, ask: &Ask) -> Result<Option<UnitState>> {
         .context("System has not been booted with systemd as init system (PID 1). Can't operate.")?;
     stream.write_all(&serde_json::to_vec(ask)?)?;
     stream.write_all(b"\n")?;
-    let mut told = String::new();
-    BufReader::new(stream).read_line(&mut told)?;
-    serde_json::from_str::<Told>(&told)?.map_err(anyhow::Error::msg)
+    let mut reply = String::new();
+    BufReader::new(stream).read_line(&mut reply)?;
+    serde_json::from_str::<Reply>(&reply)?.map_err(anyhow::Error::msg)
 }

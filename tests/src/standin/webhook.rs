@@ -19,14 +19,14 @@ use super::serve::{Running, bind};
 pub struct Webhook {
     /// The URL of the webhook, such as `http://127.0.0.1:8080/hooks/T0`.
     pub url: String,
-    told: watch::Receiver<Vec<Value>>,
+    received: watch::Receiver<Vec<Value>>,
     answer: Arc<AtomicU16>,
     _running: Running,
 }
 
 #[derive(Clone)]
 struct Ear {
-    told: Arc<watch::Sender<Vec<Value>>>,
+    received: Arc<watch::Sender<Vec<Value>>>,
     answer: Arc<AtomicU16>,
 }
 
@@ -35,14 +35,14 @@ impl Webhook {
     pub fn start() -> Result<Self> {
         let listener = bind(Ipv4Addr::LOCALHOST, 0)?;
         let url = format!("http://{}/hooks/T0", listener.local_addr()?);
-        let (sender, told) = watch::channel(Vec::new());
+        let (sender, received) = watch::channel(Vec::new());
         let answer = Arc::new(AtomicU16::new(200));
-        let ear = Ear { told: Arc::new(sender), answer: Arc::clone(&answer) };
+        let ear = Ear { received: Arc::new(sender), answer: Arc::clone(&answer) };
         let router = Router::new().route("/hooks/T0", post(hear)).with_state(ear);
         let running = Running::spawn(async move {
             let _ = axum::serve(listener, router).await;
         });
-        Ok(Self { url, told, answer, _running: running })
+        Ok(Self { url, received, answer, _running: running })
     }
 
     /// Answers with this status from now on.
@@ -53,19 +53,19 @@ impl Webhook {
     /// Waits until the webhook has received `times` notifications, and returns them. Notifications
     /// with the same id count as one, because a coordinator that is killed during a request may
     /// send the same notification again.
-    pub async fn told(&self, times: usize) -> Result<Vec<Value>> {
-        let mut told = self.told.clone();
-        let heard = told.wait_for(|told| told.len() >= times).await?;
+    pub async fn notifications(&self, times: usize) -> Result<Vec<Value>> {
+        let mut received = self.received.clone();
+        let heard = received.wait_for(|bodies| bodies.len() >= times).await?;
         Ok(heard.clone())
     }
 }
 
 async fn hear(State(ear): State<Ear>, Json(body): Json<Value>) -> (StatusCode, &'static str) {
-    ear.told.send_modify(|told| {
+    ear.received.send_modify(|received| {
         let is_known =
-            body.get("id").is_some_and(|id| told.iter().any(|earlier| earlier.get("id") == Some(id)));
+            body.get("id").is_some_and(|id| received.iter().any(|earlier| earlier.get("id") == Some(id)));
         if !is_known {
-            told.push(body);
+            received.push(body);
         }
     });
     let status = StatusCode::from_u16(ear.answer.load(Ordering::Relaxed)).unwrap_or_default();

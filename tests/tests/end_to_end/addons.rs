@@ -117,8 +117,8 @@ async fn plan_with_invalid_or_unsafe_add_ons_is_refused() {
     let theirs =
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {}, "spec": {"replicas": 9}});
     fleet.cluster.objects.put(&deployment(), theirs);
-    let refused = async |rule: &str, words: &str| {
-        fails(&fleet, 3, &PLAN).await.must_contain(&[rule, words]);
+    let refused = async |rule: &str, expected: &str| {
+        fails(&fleet, 3, &PLAN).await.must_contain(&[rule, expected]);
     };
     refused("addons-refused", "conflict with \"kubectl\": .spec.replicas").await;
     let file = tree(&fleet, "cp1").at("/etc/liftlock/addons/v1.31.2/all.yaml");

@@ -55,7 +55,7 @@ async fn invalid_plan_file_is_refused_with_line_and_column() {
         let refused = fails_with(&fleet, 2, &[verb, "-f", "-"], "kind: Pod\n").await;
         refused.must_contain(&["standard input", "UpgradePlan"]);
     }
-    for (content, words) in [
+    for (content, expected) in [
         (&b"kind: \xff"[..], "line 1, column 7: this is not UTF-8 text"),
         (b"kind: \"\\e[2J\\nPlan p-0: raised\"", "line 1, column 7: kind: "),
         (b"\"\\e[2J\": 1", "\\u{1b}[2J: unknown field"),
@@ -63,7 +63,7 @@ async fn invalid_plan_file_is_refused_with_line_and_column() {
         fs::write(&file, content).unwrap();
         let refused = fails(&fleet, 2, &["plan", "--file", file.as_str()]).await;
         let plain = !refused.contains('\u{1b}') && refused.trim_end().lines().count() == 1;
-        assert!(plain && refused.contains(words), "{refused:?}");
+        assert!(plain && refused.contains(expected), "{refused:?}");
     }
     let missing = fails(&fleet, 1, &["plan", "--file", "/no/such/plan.yaml"]).await;
     missing.must_contain(&["/no/such/plan.yaml"]);
@@ -90,9 +90,9 @@ async fn node_cannot_enrol_with_an_invalid_join_token() {
     let fleet = Fleet::without_agents(&Shape::new(1, 1)).await.unwrap();
     let token = fleet.token(&["--node", "w1"]).await.unwrap();
     let refused = async |what: &str, node: &str, token: &str, why: &str| {
-        let (code, words) = enrol(&fleet, node, token).await;
-        assert!(code != 0 && words.contains(why), "{what} was accepted: {words}");
-        words
+        let (code, output) = enrol(&fleet, node, token).await;
+        assert!(code != 0 && output.contains(why), "{what} was accepted: {output}");
+        output
     };
 
     refused("nonsense", "w1", "liftlock1.nonsense", "not a join token").await;
@@ -100,11 +100,11 @@ async fn node_cannot_enrol_with_an_invalid_join_token() {
     let parts: Vec<&str> = token.split('.').collect();
     let wrong = "0".repeat(64);
     refused("a wrong secret", "w1", &token.replace(parts[2], &wrong), "refused").await;
-    let words = refused("a foreign CA", "w1", &token.replace(parts[3], &wrong), "CA").await;
-    assert!(!words.contains(parts[2]), "the error shows a secret");
+    let output = refused("a foreign CA", "w1", &token.replace(parts[3], &wrong), "CA").await;
+    assert!(!output.contains(parts[2]), "the error shows a secret");
 
-    let (code, words) = enrol(&fleet, "w1", &token).await;
-    assert_eq!(code, 0, "the right token works after the failed attempts: {words}");
+    let (code, output) = enrol(&fleet, "w1", &token).await;
+    assert_eq!(code, 0, "the right token works after the failed attempts: {output}");
     refused("a used token", "w1", &token, "used").await;
 
     let revoked = fleet.token(&["--node", "cp1"]).await.unwrap();
@@ -158,7 +158,7 @@ async fn session(channel: Channel, messages: Vec<AgentMessage>) -> tonic::Status
     }
 }
 
-fn says(node: &str, message: agent_message::Message) -> AgentMessage {
+fn message_from(node: &str, message: agent_message::Message) -> AgentMessage {
     AgentMessage { node: node.to_owned(), message: Some(message) }
 }
 
@@ -176,12 +176,12 @@ async fn agent_that_claims_to_be_another_node_is_disconnected() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     fleet.kill_agent("w1").unwrap();
     let identity = identity_of(&fleet, "w1");
-    let first = session(channel(&fleet, &identity).await.unwrap(), vec![says("cp1", hello())]).await;
+    let first = session(channel(&fleet, &identity).await.unwrap(), vec![message_from("cp1", hello())]).await;
     assert_eq!(first.code(), Code::PermissionDenied, "{first}");
     assert!(first.message().contains("w1") && first.message().contains("cp1"), "{first}");
     let facts =
         agent_message::Message::Facts(Box::new(NodeFacts { control_plane: true, ..NodeFacts::default() }));
-    let later = vec![says("w1", hello()), says("cp1", facts)];
+    let later = vec![message_from("w1", hello()), message_from("cp1", facts)];
     let later = session(channel(&fleet, &identity).await.unwrap(), later).await;
     assert_eq!(later.code(), Code::PermissionDenied, "every message is checked: {later}");
 }
@@ -196,7 +196,7 @@ async fn agents_and_operators_cannot_use_each_others_grpc_service() {
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
 
     let operator = identity_in(&fleet.operator_identity());
-    let refused = session(channel(&fleet, &operator).await.unwrap(), vec![says("w1", hello())]).await;
+    let refused = session(channel(&fleet, &operator).await.unwrap(), vec![message_from("w1", hello())]).await;
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
 }
 
@@ -214,7 +214,7 @@ async fn certificate_issued_by_another_coordinator_is_refused() {
     let ca_pem = identity_of(&fleet, "w1").ca_pem;
     let identity = Identity { ca_pem, ..identity_in(&other.operator_identity()) };
     if let Ok(channel) = channel(&fleet, &identity).await {
-        let ended = session(channel, vec![says("w1", hello())]).await;
+        let ended = session(channel, vec![message_from("w1", hello())]).await;
         assert_ne!(ended.code(), Code::Ok, "a foreign certificate was accepted");
     }
     // The coordinator still answers an operator with a valid certificate.

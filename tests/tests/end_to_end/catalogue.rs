@@ -34,10 +34,10 @@ version = "v1.31.2"
 async fn only_versions_approved_in_the_catalogue_are_installed() {
     let shape = Shape { offered: vec![STOP, FROM, OTHER, TO], ..two_stops(1, 1) };
     let fleet = Fleet::start_on(&shape, Terms { catalogue: true, ..Terms::default() }).await.unwrap();
-    let consents = ["--accept", "api-outage", "--accept", "drain-only-node"];
-    let refused = async |version: &str, words: &[&str]| {
+    let accept_flags = ["--accept", "api-outage", "--accept", "drain-only-node"];
+    let refused = async |version: &str, expected: &[&str]| {
         for verb in [&["plan", version][..], &["apply", version, "--yes"]] {
-            fails(&fleet, 3, &[verb, &consents[..]].concat()).await.must_contain(words);
+            fails(&fleet, 3, &[verb, &accept_flags[..]].concat()).await.must_contain(expected);
         }
     };
     let write = |text: &str| fs::write(fleet.catalogue(), text).unwrap();
@@ -64,15 +64,15 @@ async fn only_versions_approved_in_the_catalogue_are_installed() {
     let status = operator.client.apply(apply.clone()).await.unwrap_err();
     status.message().must_contain(&["the catalogue approves none of the v1.30 releases"]);
     write(CATALOGUE);
-    let begun = operator.client.apply(apply).await.unwrap().into_inner();
-    assert_eq!((begun.stop, begun.onward.len()), (1, 1));
-    assert_ne!(begun.phase(), RolloutPhase::Halted);
+    let started = operator.client.apply(apply).await.unwrap().into_inner();
+    assert_eq!((started.stop, started.onward.len()), (1, 1));
+    assert_ne!(started.phase(), RolloutPhase::Halted);
     ends(&fleet, RolloutPhase::Raised).await;
     proofs::everything_runs(&fleet, TO).unwrap();
 
     let versions = run_json(&fleet, &["versions"]).await;
     let rows = versions["versions"].as_array().unwrap();
-    let told: Vec<_> = rows.iter().map(|row| (row["version"].as_str(), row["standing"].as_str())).collect();
+    let listed: Vec<_> = rows.iter().map(|row| (row["version"].as_str(), row["standing"].as_str())).collect();
     let expected = [
         ("v1.29.9", "off-catalogue"),
         ("v1.30.3", "approved"),
@@ -80,7 +80,7 @@ async fn only_versions_approved_in_the_catalogue_are_installed() {
         ("v1.31.1", "off-catalogue"),
         ("v1.31.2", "approved"),
     ];
-    assert_eq!(told, expected.map(|(version, standing)| (Some(version), Some(standing))));
+    assert_eq!(listed, expected.map(|(version, standing)| (Some(version), Some(standing))));
     assert_eq!(rows[4]["kubelets"], serde_json::json!(["cp1", "w1"]));
     assert_eq!(rows[4]["offered_by"], 2);
 }

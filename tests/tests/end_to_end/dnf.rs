@@ -118,18 +118,18 @@ async fn out_of_a_folder(install: fn(&NodeTree, u16) -> anyhow::Result<()>, pack
 }
 
 /// Makes dnf on every node report `version` as its own version.
-fn say_version(fleet: &Fleet, version: &str) {
+fn set_dnf_version(fleet: &Fleet, version: &str) {
     for machine in fleet.cluster.machines() {
-        let says = machine.tree.at(DNF_VERSION);
-        fs::create_dir_all(says.parent().unwrap()).unwrap();
-        fs::write(&says, version).unwrap();
+        let file = machine.tree.at(DNF_VERSION);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(&file, version).unwrap();
     }
 }
 
 #[tokio::test]
 async fn nodes_with_dnf_5_are_upgraded() {
     let fleet = fleet_of_dnf().await;
-    say_version(&fleet, "dnf5 version 5.2.6.2\ndnf5 plugin API version 2.0");
+    set_dnf_version(&fleet, "dnf5 version 5.2.6.2\ndnf5 plugin API version 2.0");
     apply(&fleet, policy()).await;
     raised(&fleet, TO).await;
     has(&fleet, TO);
@@ -139,7 +139,7 @@ async fn nodes_with_dnf_5_are_upgraded() {
 #[tokio::test]
 async fn plan_is_refused_if_the_version_of_dnf_is_not_supported() {
     let fleet = fleet_of_dnf().await;
-    say_version(&fleet, "dnf6 version 6.0.0");
+    set_dnf_version(&fleet, "dnf6 version 6.0.0");
     let refused =
         fleet.operator().await.unwrap().apply(&TO.to_string(), policy()).await.unwrap_err().to_string();
     refused.must_contain(&["w1", "dnf6 version 6.0.0", "dnf 4 and 5", "`path`"]);

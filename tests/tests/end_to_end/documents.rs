@@ -73,16 +73,16 @@ async fn exported_document_produces_the_same_plans_as_the_original() {
     let yaml = run(&fleet, &["get", "-o", "yaml"]).await;
     let json = run(&fleet, &["get", "-o", "json"]).await;
     assert!(yaml.starts_with("apiVersion: liftlock.dev/v1\nkind: UpgradePlan\n"), "{yaml}");
-    let told: Value = serde_json::from_str(&json).unwrap();
-    assert_eq!(told["spec"]["toVersion"], "v1.31.2", "the target is the last stop, not the first");
-    assert_eq!(told["status"]["plan"]["id"], planned[0].as_str());
+    let parsed: Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(parsed["spec"]["toVersion"], "v1.31.2", "the target is the last stop, not the first");
+    assert_eq!(parsed["status"]["plan"]["id"], planned[0].as_str());
     assert_eq!(
-        (&told["metadata"]["name"], &told["status"]["rollout"]["document"]),
+        (&parsed["metadata"]["name"], &parsed["status"]["rollout"]["document"]),
         (&"autumn".into(), &"autumn".into())
     );
     for verb in ["status", "history"] {
-        let told = run(&fleet, &[verb]).await;
-        assert!(told.contains("document autumn"), "{verb}: {told}");
+        let output = run(&fleet, &[verb]).await;
+        assert!(output.contains("document autumn"), "{verb}: {output}");
     }
     for document in [&yaml, &json] {
         run_with(&fleet, &["diff", "-f", "-"], document).await;

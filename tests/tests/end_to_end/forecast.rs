@@ -74,21 +74,21 @@ async fn forecast_reports_downtime_unschedulable_pods_and_unmanaged_pods() {
                 json!({"requests": {"cpu": "2500m", "memory": "1Gi"}});
         });
     }
-    let told = forecast(&fleet, &PLAN).await;
-    assert_eq!(kinds_and_nodes(&told), [("downtime", "w2")]);
+    let report = forecast(&fleet, &PLAN).await;
+    assert_eq!(kinds_and_nodes(&report), [("downtime", "w2")]);
     fleet.cluster.objects.update(&Key::new("nodes", "", "w1"), |node| {
         node["status"]["allocatable"]["cpu"] = json!("2");
     });
-    let told = forecast(&fleet, &PLAN).await;
-    assert_eq!(kinds_and_nodes(&told), [("downtime", "w2"), ("no-room", "w2")]);
-    let message = told["findings"][1]["message"].as_str().unwrap();
+    let report = forecast(&fleet, &PLAN).await;
+    assert_eq!(kinds_and_nodes(&report), [("downtime", "w2"), ("no-room", "w2")]);
+    let message = report["findings"][1]["message"].as_str().unwrap();
     message.must_contain(&["2.5 CPU and 1024 MiB, but no other suitable node has more than 2 CPU"]);
     fleet.cluster.add_unmanaged_pod("debug", "w1");
-    let told = forecast(&fleet, &PLAN).await;
-    assert_eq!(kinds_and_nodes(&told)[0], ("refused", "w1"));
-    assert_eq!(told["findings"][0]["workload"], "Pod default/debug");
-    let told = forecast(&fleet, &[&PLAN[..], &["--delete-unmanaged-pods"]].concat()).await;
-    assert_eq!(kinds_and_nodes(&told)[0], ("downtime", "w1"));
+    let report = forecast(&fleet, &PLAN).await;
+    assert_eq!(kinds_and_nodes(&report)[0], ("refused", "w1"));
+    assert_eq!(report["findings"][0]["workload"], "Pod default/debug");
+    let report = forecast(&fleet, &[&PLAN[..], &["--delete-unmanaged-pods"]].concat()).await;
+    assert_eq!(kinds_and_nodes(&report)[0], ("downtime", "w1"));
 }
 
 #[tokio::test]
@@ -97,8 +97,8 @@ async fn forecast_supports_v1beta1_disruption_budgets() {
     let fleet = fleet_between(from, to, Shape::new(1, 2)).await;
     workload_on(&fleet, "w2", "w1", 1).await;
     fleet.cluster.add_budget("shop", 1);
-    let told = forecast(&fleet, &["plan", "v1.20.2", "--accept", "api-outage"]).await;
-    assert_eq!(kinds_and_nodes(&told), [("blocked", "w2")]);
+    let report = forecast(&fleet, &["plan", "v1.20.2", "--accept", "api-outage"]).await;
+    assert_eq!(kinds_and_nodes(&report), [("blocked", "w2")]);
 }
 
 // Invariant: FORECAST-2
@@ -124,9 +124,9 @@ async fn forecast_includes_the_capacity_of_new_machines() {
     let online = fleet.cluster.machine("n2").unwrap().tree.at("/sys/devices/system/cpu/online");
     std::fs::write(online, "0\n").unwrap();
     fleet.cluster.add_budget("shop", 2);
-    let told = forecast(&fleet, &plan).await;
-    assert_eq!(kinds_and_nodes(&told), [("blocked", "w2"), ("no-room", "w2")]);
-    let message = told["findings"][1]["message"].as_str().unwrap();
+    let report = forecast(&fleet, &plan).await;
+    assert_eq!(kinds_and_nodes(&report), [("blocked", "w2"), ("no-room", "w2")]);
+    let message = report["findings"][1]["message"].as_str().unwrap();
     message.must_contain(&[
         "1 pod of Deployment default/shop will not fit elsewhere once w2 is drained",
         "no other suitable node has more than 1.5 CPU",
@@ -159,9 +159,9 @@ async fn forecast_says_that_a_pod_with_a_local_volume_is_down_until_its_node_is_
         },
     });
     fleet.cluster.objects.put(&Key::new("persistentvolumes", "", "pv-1"), volume);
-    let told = forecast(&fleet, &PLAN).await;
-    assert_eq!(kinds_and_nodes(&told), [("downtime", "w2"), ("no-room", "w2")]);
-    let message = told["findings"][1]["message"].as_str().unwrap();
+    let report = forecast(&fleet, &PLAN).await;
+    assert_eq!(kinds_and_nodes(&report), [("downtime", "w2"), ("no-room", "w2")]);
+    let message = report["findings"][1]["message"].as_str().unwrap();
     message.must_contain(&["a local volume", "until the node is back"]);
 }
 

@@ -10,7 +10,7 @@ use std::{env, fs, thread};
 use liftlock::core::approval::{Approved, Proposal, Received};
 use liftlock_proto::approval::{NAMESPACE, Signature, statement};
 use liftlock_proto::plan::Purpose;
-use liftlock_proto::v1::agent_message::Message as Said;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::asked::Kind as Asked;
 use liftlock_proto::v1::coordinator_message::Message as Order;
 use liftlock_proto::v1::{self, answer, from_network, join_answer};
@@ -77,30 +77,30 @@ fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply])
     fn frame(kind: u8, message: &impl Message) -> Vec<u8> {
         [vec![kind], message.encode_length_delimited_to_vec()].concat()
     }
-    let says = |node: &v1::NodeEntry, said| {
-        frame(0, &v1::AgentMessage { node: node.name.clone(), message: Some(said) })
+    let agent_frame = |node: &v1::NodeEntry, payload| {
+        frame(0, &v1::AgentMessage { node: node.name.clone(), message: Some(payload) })
     };
     let (plan_id, fencing_token) = (|| plan.id.clone(), 1);
     let mut frames = Vec::new();
     for node in nodes {
-        frames.push(says(node, Said::Hello(v1::Hello::default())));
-        frames.push(says(node, Said::Facts(Box::new(node.facts.clone().unwrap()))));
+        frames.push(agent_frame(node, FromAgent::Hello(v1::Hello::default())));
+        frames.push(agent_frame(node, FromAgent::Facts(Box::new(node.facts.clone().unwrap()))));
     }
     let outcome = replies.last().cloned().map(answer::Outcome::Reply);
-    frames.push(says(&nodes[0], Said::Answer(v1::Answer { id: 0, outcome })));
+    frames.push(agent_frame(&nodes[0], FromAgent::Answer(v1::Answer { id: 0, outcome })));
     let request =
         v1::MakePlanRequest { to_version: TO.to_string(), policy: plan.policy.clone(), conduct: None };
     frames.push(frame(2, &request));
-    let prepared = Said::PrepareReport(v1::PrepareReport { plan_id: plan_id(), failure: String::new() });
-    frames.extend(nodes.iter().map(|node| says(node, prepared.clone())));
+    let prepared = FromAgent::PrepareReport(v1::PrepareReport { plan_id: plan_id(), failure: String::new() });
+    frames.extend(nodes.iter().map(|node| agent_frame(node, prepared.clone())));
     let step =
         v1::StepReport { plan_id: plan_id(), fencing_token, state: 1, attempt: 1, ..Default::default() };
     let lease = [
-        Said::RenewLease(v1::RenewLease { plan_id: plan_id(), fencing_token }),
-        Said::StepReport(step),
-        Said::LeaseEnd(v1::LeaseEnd { plan_id: plan_id(), fencing_token, ..Default::default() }),
+        FromAgent::RenewLease(v1::RenewLease { plan_id: plan_id(), fencing_token }),
+        FromAgent::StepReport(step),
+        FromAgent::LeaseEnd(v1::LeaseEnd { plan_id: plan_id(), fencing_token, ..Default::default() }),
     ];
-    frames.extend(lease.map(|said| says(&nodes[0], said)));
+    frames.extend(lease.map(|payload| agent_frame(&nodes[0], payload)));
     frames.extend([1].into_iter().chain(3..28).map(|kind| frame(kind, &())));
     frames.concat()
 }

@@ -167,9 +167,9 @@ async fn obsolete_kubeadm_feature_gate_does_not_break_the_upgrade() {
 #[tokio::test]
 async fn upgrade_is_refused_if_a_node_cannot_run_the_target_version() {
     let fleet = small_fleet().await;
-    let refused_by = async |rule: &str, words: &[&str]| {
+    let refused_by = async |rule: &str, expected: &[&str]| {
         let refused = fails(&fleet, 3, &PLAN).await;
-        refused.must_contain(&[&[rule], words].concat());
+        refused.must_contain(&[&[rule], expected].concat());
         assert_eq!(refused.lines().count(), 2, "{refused}");
     };
 

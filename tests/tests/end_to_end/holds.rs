@@ -47,14 +47,14 @@ async fn rollout_still_waits_for_its_maintenance_window_after_a_coordinator_rest
         "fit into one window",
     ]);
     apply_document(&fleet, &document).await;
-    let said = "waits for the window that opens";
-    let held = until_reason(&fleet, said).await;
+    let reason = "waits for the window that opens";
+    let held = until_reason(&fleet, reason).await;
     assert_eq!(held.phase(), RolloutPhase::Running, "{}", held.reason);
     assert!(held.nodes.iter().all(|node| node.phase() == NodePhase::Prepared), "{held:?}");
     assert!(held.held_until_ms > 0);
     restart_coordinator(&mut fleet).await;
-    until_reason(&fleet, said).await;
-    run(&fleet, &["status"]).await.must_contain(&[&format!("On hold: {said}"), ", in "]);
+    until_reason(&fleet, reason).await;
+    run(&fleet, &["status"]).await.must_contain(&[&format!("On hold: {reason}"), ", in "]);
     raised(&fleet, TO).await;
     let granted: Vec<u64> = events(&fleet, "lease-granted").await.iter().map(|event| event.at_ms).collect();
     assert_eq!(granted.len(), 3);

@@ -96,9 +96,12 @@ async fn hook_interrupted_by_a_coordinator_crash_is_called_again() {
     restart_coordinator(&mut fleet).await;
     fs::remove_file(&hold).unwrap();
     raised(&fleet, TO).await;
-    let told = tokio::time::timeout(LIMIT, webhook.told(2)).await.unwrap().unwrap();
-    let moments: Vec<&str> = told.iter().filter_map(|told| told["moment"].as_str()).collect();
-    assert_eq!((moments, told[1]["outcome"].as_str()), (vec!["before-plan", "after-plan"], Some("raised")));
+    let received = tokio::time::timeout(LIMIT, webhook.notifications(2)).await.unwrap().unwrap();
+    let moments: Vec<&str> = received.iter().filter_map(|body| body["moment"].as_str()).collect();
+    assert_eq!(
+        (moments, received[1]["outcome"].as_str()),
+        (vec!["before-plan", "after-plan"], Some("raised"))
+    );
     let expected =
         ["cp1", "w1", "w2"].map(|node| [format!("before-node {node}"), format!("after-node {node}")]);
     let expected: Vec<String> =

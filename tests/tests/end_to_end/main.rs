@@ -198,10 +198,10 @@ async fn until(fleet: &Fleet, what: &str, condition: impl FnMut(&Rollout) -> boo
     }
 }
 
-/// Follows the rollout until its `reason` contains `words`. The reason says why the rollout waits
+/// Follows the rollout until its `reason` contains `text`. The reason says why the rollout waits
 /// or has halted.
-async fn until_reason(fleet: &Fleet, words: &str) -> Rollout {
-    until(fleet, &format!("the reason {words:?}"), |rollout| rollout.reason.contains(words)).await
+async fn until_reason(fleet: &Fleet, text: &str) -> Rollout {
+    until(fleet, &format!("the reason {text:?}"), |rollout| rollout.reason.contains(text)).await
 }
 
 /// Follows the rollout until a node is in this phase.
@@ -374,13 +374,13 @@ async fn status(fleet: &Fleet) -> String {
     status.stdout + &status.stderr
 }
 
-/// If `shown` is true, waits until `words` appear in `liftlock status`. Otherwise waits until they
-/// disappear.
-async fn until_status(fleet: &Fleet, words: &str, shown: bool) {
+/// If `shown` is true, waits until `text` appears in `liftlock status`. Otherwise waits until it
+/// disappears.
+async fn until_status(fleet: &Fleet, text: &str, shown: bool) {
     let end = tokio::time::Instant::now() + LIMIT;
-    while status(fleet).await.contains(words) != shown {
+    while status(fleet).await.contains(text) != shown {
         let in_time = tokio::time::Instant::now() < end;
-        assert!(in_time, "`status` shows {words:?}: {}\n{}", !shown, fleet.end_of_logs());
+        assert!(in_time, "`status` shows {text:?}: {}\n{}", !shown, fleet.end_of_logs());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

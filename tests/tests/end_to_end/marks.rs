@@ -74,15 +74,15 @@ async fn evicted_pods_move_to_upgraded_nodes() {
     assert_eq!(taints("w1"), None);
 
     // The pods that are evicted from w2 must move to w1, because w1 is already upgraded.
-    let mut begun = None;
+    let mut last_cordoned = None;
     for change in fleet.cluster.objects.changes_after(0) {
         let cordoned = change.object.pointer("/spec/unschedulable") == Some(&json!(true));
         match change.key.resource.as_str() {
-            "nodes" if cordoned => begun = Some(change.key.name.clone()),
+            "nodes" if cordoned => last_cordoned = Some(change.key.name.clone()),
             "pods" if change.kind == "MODIFIED" && change.key.name.starts_with("shop-") => {
                 let lands_on = text(&change.object, "/spec/nodeName").unwrap_or_default();
                 let starts = change.object.pointer("/status/phase") == Some(&json!("Pending"));
-                if begun.as_deref() == Some("w2") && starts {
+                if last_cordoned.as_deref() == Some("w2") && starts {
                     assert_eq!(lands_on, "w1", "{}", change.key.name);
                 }
             }

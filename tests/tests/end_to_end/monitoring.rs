@@ -151,8 +151,8 @@ async fn webhook_gets_each_event_once_even_if_the_coordinator_crashes() {
 
     fails_at_the_drain_of(&fleet, "w1").await;
     let events = async |count| {
-        let told = tokio::time::timeout(LIMIT, webhook.told(count)).await.unwrap().unwrap();
-        told.iter().map(|told| told["event"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+        let received = tokio::time::timeout(LIMIT, webhook.notifications(count)).await.unwrap().unwrap();
+        received.iter().map(|body| body["event"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(events(4).await, ["test", "test", "start", "halt"]);
     restart_coordinator(&mut fleet).await;

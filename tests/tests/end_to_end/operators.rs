@@ -46,14 +46,14 @@ async fn aborted_rollout_finishes_the_current_node_and_then_stops() {
 #[tokio::test]
 async fn retry_after_a_failed_step_skips_completed_steps() {
     let fleet = small_fleet().await;
-    let words = "[ERROR ImagePull]: the registry is on fire";
-    let failure = Action::Fail(words.to_owned());
+    let message = "[ERROR ImagePull]: the registry is on fire";
+    let failure = Action::Fail(message.to_owned());
     let fault = Fault::arm(&tree(&fleet, "cp1"), &Point::KubeadmStarted, &failure).unwrap();
     fails(&fleet, 4, &["apply", "v1.31.2", "--yes", "--accept", "api-outage"]).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
     let failed = node(&rollout, "cp1");
     assert_eq!(failed.phase(), NodePhase::Failed);
-    failed.failure.must_contain(&[words, "exit status 1"]);
+    failed.failure.must_contain(&[message, "exit status 1"]);
     assert_eq!(
         node(&rollout, "w1").phase(),
         NodePhase::Prepared,

@@ -92,16 +92,16 @@ async fn rollback_restores_the_package_repositories() {
 async fn full_disk_halts_the_rollout_before_any_node_gets_a_lease() {
     let fleet = small_fleet().await;
     let w1 = fleet.cluster.machine("w1").unwrap();
-    let words = "Failed to fetch kubelet: Error writing to file - write (28: No space left on device)";
+    let message = "Failed to fetch kubelet: Error writing to file - write (28: No space left on device)";
     let full = Fault::arm(
         &w1.tree,
         &Point::PackageDownloading("kubelet".to_owned()),
-        &Action::Fail(words.to_owned()),
+        &Action::Fail(message.to_owned()),
     )
     .unwrap();
     apply(&fleet, policy()).await;
     let halted = ends(&fleet, RolloutPhase::Halted).await;
-    halted.reason.must_contain(&["w1", words]);
+    halted.reason.must_contain(&["w1", message]);
     assert!(halted.nodes.iter().all(|node| node.fencing_token == 0), "a node got a lease");
     proofs::everything_runs(&fleet, FROM).unwrap();
     proofs::holds_are_back(&fleet).unwrap();

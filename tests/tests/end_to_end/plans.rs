@@ -44,13 +44,13 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     until_status(&fleet, "plan.yaml is refused: api-outage: ", true).await;
 
     let fault = pause_at(&fleet, "cp1", &Point::KubeadmImagePull);
-    let consenting = format!("{DOCUMENT}  policy: {{accepted: [api-outage]}}\n");
-    mount(&fleet, "2", &[("plan.yaml", &consenting)]);
+    let accepting = format!("{DOCUMENT}  policy: {{accepted: [api-outage]}}\n");
+    mount(&fleet, "2", &[("plan.yaml", &accepting)]);
     reached(&fleet, &fault).await;
     assert_eq!(appliers(&fleet).await, ["plans:plan.yaml"]);
     mount(&fleet, "3", &[("plan.yaml", DOCUMENT)]);
     until_status(&fleet, "plan.yaml waits until the rollout of plan p-", true).await;
-    mount(&fleet, "4", &[("plan.yaml", &consenting)]);
+    mount(&fleet, "4", &[("plan.yaml", &accepting)]);
     run(&fleet, &["abort"]).await;
     fault.disarm().unwrap();
     ends(&fleet, RolloutPhase::Aborted).await;
@@ -60,13 +60,13 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     restart_coordinator(&mut fleet).await;
     let nodes = fleet.nodes();
     fleet.operator().await.unwrap().wait_for_facts(&nodes, LIMIT).await.unwrap();
-    mount(&fleet, "5", &[("plan.yaml", &consenting), ("other.yaml", &consenting)]);
+    mount(&fleet, "5", &[("plan.yaml", &accepting), ("other.yaml", &accepting)]);
     until_status(&fleet, "keep exactly one and remove the others", true).await;
-    mount(&fleet, "6", &[("plan.yaml", &consenting)]);
+    mount(&fleet, "6", &[("plan.yaml", &accepting)]);
     until_status(&fleet, "keep exactly one", false).await;
     assert_eq!(appliers(&fleet).await.len(), 1);
 
-    mount(&fleet, "7", &[("plan.yaml", &consenting.replace("autumn", "autumn-once-more"))]);
+    mount(&fleet, "7", &[("plan.yaml", &accepting.replace("autumn", "autumn-once-more"))]);
     until_status(&fleet, "aborted", false).await;
     let rollout = raised(&fleet, TO).await;
     assert_eq!((rollout.started_by.as_str(), appliers(&fleet).await.len()), ("plans:plan.yaml", 2));

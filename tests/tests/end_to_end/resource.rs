@@ -129,17 +129,17 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
     until(&fleet, "same", "Succeeded", "True", "Raised").await;
     until(&fleet, "back", "Accepted", "False", "Downgrade").await;
     assert_eq!(appliers(&fleet).await, ["upgradeplan:autumn"]);
-    let is_told = |_: &Cluster| {
+    let has_last_events = |_: &Cluster| {
         let last = |name: &str| reasons(&fleet, name).pop();
-        let told = [last("autumn"), last("back"), last("same")];
-        told == ["Raised", "Downgrade", "Raised"].map(|reason| Some(reason.to_owned()))
+        let last_reasons = [last("autumn"), last("back"), last("same")];
+        last_reasons == ["Raised", "Downgrade", "Raised"].map(|reason| Some(reason.to_owned()))
     };
-    fleet.cluster.wait_for("the last event of each object", LIMIT, is_told).await.unwrap();
+    fleet.cluster.wait_for("the last event of each object", LIMIT, has_last_events).await.unwrap();
     for name in ["autumn", "back", "same", "misspelt"] {
-        let told = reasons(&fleet, name);
+        let recorded = reasons(&fleet, name);
         assert!(
-            told.windows(2).all(|two| two[0] != two[1]),
-            "two events in a row have the same reason: {told:?}"
+            recorded.windows(2).all(|two| two[0] != two[1]),
+            "two events in a row have the same reason: {recorded:?}"
         );
     }
     assert_eq!(reasons(&fleet, "misspelt").first().map(String::as_str), Some("Unreadable"));
@@ -208,8 +208,8 @@ async fn failure_to_write_the_status_of_an_upgradeplan_is_reported_only_once() {
         role["rules"].as_array_mut().unwrap().retain(|rule| rule["resources"][0] != "upgradeplans/status");
     });
     let fault = begin(&fleet).await;
-    let words = "the status of upgradeplan autumn cannot be written";
-    until_status(&fleet, words, true).await;
+    let message = "the status of upgradeplan autumn cannot be written";
+    until_status(&fleet, message, true).await;
     status(&fleet).await.must_contain(&["upgradeplans/status"]);
     run(&fleet, &["abort"]).await;
     fault.disarm().unwrap();
@@ -218,7 +218,7 @@ async fn failure_to_write_the_status_of_an_upgradeplan_is_reported_only_once() {
     fleet.cluster.objects.put(&role, granted);
     until(&fleet, "autumn", "Succeeded", "False", "Aborted").await;
     let log = fleet.log_of("coordinator");
-    assert_eq!(log.matches(words).count(), 1, "{log}");
+    assert_eq!(log.matches(message).count(), 1, "{log}");
     assert_eq!(appliers(&fleet).await, ["upgradeplan:autumn"]);
 
     // Remove the coordinator's permission to list `UpgradePlan` objects. It then cannot watch them,

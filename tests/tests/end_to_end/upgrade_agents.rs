@@ -81,8 +81,7 @@ async fn dry_run_lists_agents_that_were_not_installed_from_a_package() {
 async fn agents_are_upgraded_one_after_the_other() {
     let mut fleet = outdated_fleet().await;
     let printed = upgrade_agents(&mut fleet, &["w2", "w1"]).await;
-    let at =
-        |words: &str| printed.find(words).unwrap_or_else(|| panic!("{words:?} is missing in: {printed}"));
+    let at = |text: &str| printed.find(text).unwrap_or_else(|| panic!("{text:?} is missing in: {printed}"));
     assert!(at("w2: the agent is connected with version 0.2.0-1") < at("w1: installing"), "{printed}");
     assert_eq!(versions(&fleet), [OLD, NEW, NEW]);
     upgrade_agents(&mut fleet, &["w1"]).await.must_contain(&["The nodes found no newer package"]);

@@ -96,9 +96,9 @@ fn permit() -> Permit {
 
 /// Collects the lines that a command prints. A test can wait for one of them.
 #[derive(Clone, Default)]
-struct Said(Arc<Mutex<Vec<String>>>, Arc<tokio::sync::Notify>);
+struct OutputLines(Arc<Mutex<Vec<String>>>, Arc<tokio::sync::Notify>);
 
-impl Lines for Said {
+impl Lines for OutputLines {
     fn line(&self, line: &str) {
         self.0.lock().unwrap().push(line.to_owned());
         self.1.notify_one();
@@ -109,14 +109,14 @@ impl Lines for Said {
     }
 }
 
-impl Said {
+impl OutputLines {
     fn lines(&self) -> Vec<String> {
         self.0.lock().unwrap().clone()
     }
 
     async fn wait_for(&self, line: &str) {
         let heard = async {
-            while !self.lines().iter().any(|said| said == line) {
+            while !self.lines().iter().any(|printed| printed == line) {
                 self.1.notified().await;
             }
         };
@@ -126,8 +126,8 @@ impl Said {
     }
 }
 
-fn argv(words: &[&str]) -> Vec<String> {
-    words.iter().map(|&word| word.to_owned()).collect()
+fn argv(args: &[&str]) -> Vec<String> {
+    args.iter().map(|&arg| arg.to_owned()).collect()
 }
 
 /// A command that records its start, waits until the file `go` exists, and then exits with
@@ -140,15 +140,19 @@ fn child(folder: &Utf8Path, status: u8) -> Vec<String> {
 }
 
 /// Runs a command in the unit `liftlock-7-x`.
-async fn run(host: &Host, command: &[String], said: &Said) -> HostResult<()> {
-    host.commands.run(&permit(), "liftlock-7-x", &command.to_vec(), &LIMITS.into(), said).await
+async fn run(host: &Host, command: &[String], output: &OutputLines) -> HostResult<()> {
+    host.commands.run(&permit(), "liftlock-7-x", &command.to_vec(), &LIMITS.into(), output).await
 }
 
 /// Runs a [`child`] command in the background, and waits until the command prints `begun`.
-async fn begin(host: &Host, command: &[String], said: &Said) -> tokio::task::JoinHandle<HostResult<()>> {
-    let (host, command, heard) = (host.clone(), command.to_vec(), said.clone());
+async fn begin(
+    host: &Host,
+    command: &[String],
+    output: &OutputLines,
+) -> tokio::task::JoinHandle<HostResult<()>> {
+    let (host, command, heard) = (host.clone(), command.to_vec(), output.clone());
     let running = tokio::spawn(async move { run(&host, &command, &heard).await });
-    said.wait_for("begun").await;
+    output.wait_for("begun").await;
     running
 }
 
@@ -179,11 +183,11 @@ async fn assert_released(host: &Host, unit: &str) {
 async fn command_runs_in_a_systemd_unit_with_a_fixed_environment() {
     let place = Place::new(1, 0).await;
     let host = place.host("cp1");
-    let said = Said::default();
+    let output = OutputLines::default();
     let command =
         argv(&["sh", "-c", "echo $LIFTLOCK_ROOT; echo \"$HOME $LC_ALL $DEBIAN_FRONTEND [$KUBECONFIG]\" >&2"]);
-    run(&host, &command, &said).await.unwrap();
-    assert_eq!(said.lines(), [place.tree("cp1").root().as_str(), "/root C noninteractive []"]);
+    run(&host, &command, &output).await.unwrap();
+    assert_eq!(output.lines(), [place.tree("cp1").root().as_str(), "/root C noninteractive []"]);
     assert_released(&host, "liftlock-7-x").await;
 }
 
@@ -192,7 +196,7 @@ async fn command_runs_in_a_systemd_unit_with_a_fixed_environment() {
 async fn restarted_agent_waits_for_a_running_command_and_does_not_start_it_again() {
     let place = Place::new(1, 0).await;
     let (host, folder) = (place.host("cp1"), place.scratch("cp1"));
-    let (first, second) = (Said::default(), Said::default());
+    let (first, second) = (OutputLines::default(), OutputLines::default());
     let command = child(&folder, 0);
     let waiting = begin(&host, &command, &first).await;
     waiting.abort();
@@ -213,7 +217,7 @@ async fn restarted_agent_waits_for_a_running_command_and_does_not_start_it_again
 async fn node_counts_as_idle_only_after_the_commands_of_a_killed_agent_have_ended() {
     let place = Place::new(1, 0).await;
     let (host, folder) = (place.host("cp1"), place.scratch("cp1"));
-    let abandoned = begin(&host, &child(&folder, 0), &Said::default()).await;
+    let abandoned = begin(&host, &child(&folder, 0), &OutputLines::default()).await;
     abandoned.abort();
     assert!(abandoned.await.unwrap_err().is_cancelled());
 
@@ -233,18 +237,18 @@ async fn restarted_agent_reads_the_result_of_a_command_that_ended_while_the_agen
     for (status, well) in [(0, true), (3, false)] {
         let place = Place::new(1, 0).await;
         let (host, folder) = (place.host("cp1"), place.scratch("cp1"));
-        let (said, command) = (Said::default(), child(&folder, status));
-        let waiting = begin(&host, &command, &said).await;
+        let (output, command) = (OutputLines::default(), child(&folder, status));
+        let waiting = begin(&host, &command, &output).await;
         waiting.abort();
         assert!(waiting.await.is_err());
         fs::write(folder.join("go"), "").unwrap();
         place.until_idle("cp1").await;
 
-        let result = run(&host, &command, &said).await;
+        let result = run(&host, &command, &output).await;
         assert_eq!((result.is_ok(), starts(&folder)), (well, 1), "{result:?}");
         assert_released(&host, "liftlock-7-x").await;
         // The next attempt starts the command again.
-        let result = run(&host, &command, &said).await;
+        let result = run(&host, &command, &output).await;
         assert_eq!((result.is_ok(), starts(&folder)), (well, 2), "{result:?}");
     }
 }
@@ -254,7 +258,7 @@ async fn restarted_agent_removes_a_log_only_if_its_systemd_unit_is_gone() {
     let place = Place::new(1, 0).await;
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
     let folder = place.scratch("cp1");
-    let running = begin(&host, &child(&folder, 0), &Said::default()).await;
+    let running = begin(&host, &child(&folder, 0), &OutputLines::default()).await;
     let logs = tree.agent_state().join("run");
     fs::write(logs.join("liftlock-7-gone.log"), "lost in a power cut").unwrap();
     forget_lost_units(&tree).await;
@@ -270,14 +274,14 @@ async fn restarted_agent_stops_leftover_downloads() {
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
     let folder = place.scratch("cp1");
     for ended in [false, true] {
-        let (said, command) = (Said::default(), child(&folder, 0));
+        let (output, command) = (OutputLines::default(), child(&folder, 0));
         let download = {
-            let (host, said) = (host.clone(), said.clone());
+            let (host, output) = (host.clone(), output.clone());
             tokio::spawn(async move {
-                host.commands.run_undisturbing("liftlock-download-1.2", &command, LIMITS, &said).await
+                host.commands.run_undisturbing("liftlock-download-1.2", &command, LIMITS, &output).await
             })
         };
-        said.wait_for("begun").await;
+        output.wait_for("begun").await;
         download.abort();
         assert!(download.await.is_err());
         if ended {
@@ -303,7 +307,7 @@ async fn command_does_not_start_after_the_lease_was_lost() {
     let command = child(&folder, 0);
     let error = host
         .commands
-        .run(&permit, "liftlock-7-x", &command, &LIMITS.into(), &Said::default())
+        .run(&permit, "liftlock-7-x", &command, &LIMITS.into(), &OutputLines::default())
         .await
         .unwrap_err();
     assert!(matches!(error, HostError::LeaseLost(_)), "{error}");
@@ -320,7 +324,7 @@ async fn error_of_a_failed_command_includes_its_exit_status_and_output() {
         [("echo why >&2; exit 7", "exit status 7"), ("echo why; kill -9 $$", "signal 9 (SIGKILL)")]
     {
         let command = argv(&["sh", "-c", script]);
-        match run(&host, &command, &Said::default()).await.unwrap_err() {
+        match run(&host, &command, &OutputLines::default()).await.unwrap_err() {
             HostError::Command { argv, status, output }
             | HostError::CommandKilled { argv, signal: status, output } => {
                 assert_eq!((argv, status.as_str(), output.as_str()), (command, expected, "why"));
@@ -330,7 +334,7 @@ async fn error_of_a_failed_command_includes_its_exit_status_and_output() {
         assert_released(&host, "liftlock-7-x").await;
     }
     let missing = argv(&["no-such-program"]);
-    let error = run(&host, &missing, &Said::default()).await.unwrap_err();
+    let error = run(&host, &missing, &OutputLines::default()).await.unwrap_err();
     assert!(error.to_string().contains("there is no program"), "{error}");
     assert_released(&host, "liftlock-7-x").await;
 }
@@ -354,7 +358,7 @@ async fn command_is_stopped_when_it_exceeds_a_time_limit() {
         let command = argv(&["sh", "-c", script]);
         match host
             .commands
-            .run(&permit(), "liftlock-7-x", &command, &limits.into(), &Said::default())
+            .run(&permit(), "liftlock-7-x", &command, &limits.into(), &OutputLines::default())
             .await
             .unwrap_err()
         {
@@ -372,9 +376,9 @@ async fn command_is_stopped_when_it_exceeds_a_time_limit() {
 async fn command_is_refused_if_its_systemd_unit_already_runs_another_command() {
     let place = Place::new(1, 0).await;
     let (host, folder) = (place.host("cp1"), place.scratch("cp1"));
-    let said = Said::default();
-    let other = begin(&host, &child(&folder, 0), &said).await;
-    let error = run(&host, &argv(&["echo", "mine"]), &said).await.unwrap_err();
+    let output = OutputLines::default();
+    let other = begin(&host, &child(&folder, 0), &output).await;
+    let error = run(&host, &argv(&["echo", "mine"]), &output).await.unwrap_err();
     assert!(error.to_string().contains("it already runs another command"), "{error}");
     fs::write(folder.join("go"), "").unwrap();
     other.await.unwrap().unwrap();
@@ -385,19 +389,19 @@ async fn command_is_refused_if_its_systemd_unit_already_runs_another_command() {
 async fn package_hold_is_restored_after_an_installation() {
     let place = Place::new(1, 0).await;
     let packages = place.host("cp1").packages;
-    let said = Said::default();
+    let output = OutputLines::default();
     let held = packages.held().await.unwrap();
     assert_eq!(held, ["kubeadm", "kubectl", "kubelet"]);
-    packages.refresh(&said).await.unwrap();
+    packages.refresh(&output).await.unwrap();
     assert!(packages.offered().await.unwrap().contains(&TARGET));
-    packages.download(TARGET, &said).await.unwrap();
-    packages.install(&permit(), &["kubeadm"], TARGET, &held, &said).await.unwrap();
+    packages.download(TARGET, &output).await.unwrap();
+    packages.install(&permit(), &["kubeadm"], TARGET, &held, &output).await.unwrap();
     assert_eq!(packages.held().await.unwrap(), held);
     assert_eq!(packages.binary_version("kubeadm").await.unwrap(), TARGET);
     assert_eq!(packages.installed().await.unwrap()["kubeadm"], "1.31.2-1.1");
 
     let back = [("kubeadm".to_owned(), "1.30.4-1.1".to_owned())];
-    packages.reinstall(&permit(), &back, &held, &said).await.unwrap();
+    packages.reinstall(&permit(), &back, &held, &output).await.unwrap();
     assert_eq!(packages.binary_version("kubeadm").await.unwrap(), KubernetesVersion::new(1, 30, 4));
     assert_eq!(packages.held().await.unwrap(), held);
 }
@@ -406,8 +410,8 @@ async fn package_hold_is_restored_after_an_installation() {
 async fn installation_does_not_put_a_package_on_hold_unless_asked() {
     let place = Place::new(1, 0).await;
     let packages = place.host("cp1").packages;
-    packages.refresh(&Said::default()).await.unwrap();
-    packages.install(&permit(), &["kubeadm"], TARGET, &[], &Said::default()).await.unwrap();
+    packages.refresh(&OutputLines::default()).await.unwrap();
+    packages.install(&permit(), &["kubeadm"], TARGET, &[], &OutputLines::default()).await.unwrap();
     assert_eq!(
         packages.held().await.unwrap(),
         ["kubectl", "kubelet"],
@@ -420,14 +424,14 @@ async fn installation_does_not_put_a_package_on_hold_unless_asked() {
 async fn package_hold_is_restored_after_an_interrupted_installation() {
     let place = Place::new(1, 0).await;
     let (packages, tree) = (place.host("cp1").packages, place.tree("cp1"));
-    let said = Said::default();
+    let output = OutputLines::default();
     let held = packages.held().await.unwrap();
-    packages.refresh(&said).await.unwrap();
+    packages.refresh(&output).await.unwrap();
     // Hide apt-mark, so that the package is installed but not put on hold again. This simulates an
     // agent that died between these two actions.
     let (program, hidden) = (tree.programs().join("apt-mark"), tree.programs().join("apt-mark.hidden"));
     fs::rename(&program, &hidden).unwrap();
-    assert!(packages.install(&permit(), &["kubeadm"], TARGET, &held, &said).await.is_err());
+    assert!(packages.install(&permit(), &["kubeadm"], TARGET, &held, &output).await.is_err());
     fs::rename(&hidden, &program).unwrap();
 
     assert_eq!(packages.binary_version("kubeadm").await.unwrap(), TARGET);
@@ -436,7 +440,7 @@ async fn package_hold_is_restored_after_an_interrupted_installation() {
         "a package without its hold counts as incomplete"
     );
     assert_eq!(packages.held().await.unwrap(), held, "a hold that is still to be restored counts as a hold");
-    packages.repair(&permit(), &said).await.unwrap();
+    packages.repair(&permit(), &output).await.unwrap();
     assert_eq!(packages.installed().await.unwrap()["kubeadm"], "1.31.2-1.1");
     assert_eq!(packages.held().await.unwrap(), held);
 }
@@ -445,21 +449,21 @@ async fn package_hold_is_restored_after_an_interrupted_installation() {
 async fn interrupted_dpkg_run_is_finished_before_the_next_installation() {
     let place = Place::new(1, 0).await;
     let (packages, tree) = (place.host("cp1").packages, place.tree("cp1"));
-    let (said, held) = (Said::default(), packages.held().await.unwrap());
-    packages.refresh(&said).await.unwrap();
+    let (output, held) = (OutputLines::default(), packages.held().await.unwrap());
+    packages.refresh(&output).await.unwrap();
     let fault = Fault::arm(&tree, &Point::AptUnpacked("kubeadm".to_owned()), &Action::Die).unwrap();
-    let error = packages.install(&permit(), &["kubeadm"], TARGET, &held, &said).await.unwrap_err();
+    let error = packages.install(&permit(), &["kubeadm"], TARGET, &held, &output).await.unwrap_err();
     assert!(error.to_string().contains("signal 9 (SIGKILL)"), "{error}");
     assert!(fault.was_reached());
     fault.disarm().unwrap();
     assert!(!packages.installed().await.unwrap().contains_key("kubeadm"));
-    packages.repair(&permit(), &said).await.unwrap();
-    packages.install(&permit(), &["kubeadm"], TARGET, &held, &said).await.unwrap();
+    packages.repair(&permit(), &output).await.unwrap();
+    packages.install(&permit(), &["kubeadm"], TARGET, &held, &output).await.unwrap();
     assert_eq!(packages.installed().await.unwrap()["kubeadm"], "1.31.2-1.1");
     assert_eq!(packages.held().await.unwrap(), held);
-    let before = said.lines().len();
-    packages.repair(&permit(), &said).await.unwrap();
-    assert_eq!(said.lines().len(), before, "without anything to repair, no command runs");
+    let before = output.lines().len();
+    packages.repair(&permit(), &output).await.unwrap();
+    assert_eq!(output.lines().len(), before, "without anything to repair, no command runs");
 }
 
 #[tokio::test]
@@ -468,8 +472,8 @@ async fn list_of_images_comes_from_the_downloaded_kubeadm() {
     // A worker reads kubeadm-config with its kubelet's credentials.
     for node in ["cp1", "w1"] {
         let host = place.host(node);
-        host.packages.refresh(&Said::default()).await.unwrap();
-        host.packages.download(TARGET, &Said::default()).await.unwrap();
+        host.packages.refresh(&OutputLines::default()).await.unwrap();
+        host.packages.download(TARGET, &OutputLines::default()).await.unwrap();
         let images = host.packages.images_of(TARGET).await.unwrap();
         assert!(images.iter().any(|image| image.ends_with("/kube-apiserver:v1.31.2")), "{images:?}");
         let left = host.files.list(&host.layout.state_dir).await.unwrap();
@@ -481,8 +485,8 @@ async fn list_of_images_comes_from_the_downloaded_kubeadm() {
 async fn kubeadm_is_not_run_if_its_package_has_a_wrong_checksum() {
     let place = Place::new(1, 0).await;
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
-    host.packages.refresh(&Said::default()).await.unwrap();
-    host.packages.download(TARGET, &Said::default()).await.unwrap();
+    host.packages.refresh(&OutputLines::default()).await.unwrap();
+    host.packages.download(TARGET, &OutputLines::default()).await.unwrap();
     let apt_get = tree.programs().join("apt-get");
     fs::remove_file(&apt_get).unwrap();
     let package = tree.at("/tmp/kubeadm.deb");
@@ -642,7 +646,7 @@ async fn agent_lists_containers_and_pulls_missing_images() {
 #[tokio::test]
 async fn facts_include_an_error_if_something_cannot_be_read() {
     let place = Place::new(1, 1).await;
-    place.host("cp1").packages.refresh(&Said::default()).await.unwrap();
+    place.host("cp1").packages.refresh(&OutputLines::default()).await.unwrap();
     let report = facts::as_json(&facts::gather(&place.host("cp1"), &Resources::default()).await);
     assert_eq!(report["errors"], serde_json::json!([]));
     assert_eq!(report["control_plane_version"], "v1.30.4");

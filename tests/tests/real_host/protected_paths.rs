@@ -18,9 +18,9 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 use liftlock_tests::standin::node::NodeTree;
 
-use super::{Place, Said};
+use super::{OutputLines, Place};
 
-impl Reporter for Said {
+impl Reporter for OutputLines {
     fn line(&self, _: &str, line: &str) {
         self.0.lock().unwrap().push(line.to_owned());
     }
@@ -31,7 +31,7 @@ impl Reporter for Said {
 /// A test worker whose agent has already recorded the state of the protected paths.
 struct Sealed {
     place: Place,
-    said: Said,
+    output: OutputLines,
 }
 
 impl Sealed {
@@ -40,7 +40,7 @@ impl Sealed {
     async fn new(prepare: impl FnOnce(&NodeTree)) -> Self {
         let place = Place::new(1, 1).await;
         prepare(&place.tree("w1"));
-        let sealed = Self { place, said: Said::default() };
+        let sealed = Self { place, output: OutputLines::default() };
         for step in [Step::BackUpNode { role: Role::Worker }, Step::SealProtectedPaths {}] {
             sealed.run(&step).await.unwrap();
             assert_eq!(sealed.check(&step).await.unwrap(), Observed::Done, "{}", step.name());
@@ -60,7 +60,7 @@ impl Sealed {
             step: step.name(),
             lease: Arc::new(Lease::new(FencingToken(7), Duration::MAX)),
             captured: Arc::new(Captured::new()),
-            reporter: Arc::new(self.said.clone()),
+            reporter: Arc::new(self.output.clone()),
         }
     }
 

@@ -76,8 +76,8 @@ impl Forged {
         forged
     }
 
-    fn commit(&mut self, states: Vec<(usize, NodeState)>, word: Option<Word>) -> Vec<Invariant> {
-        let broken = self.leases.written(self.now, Written { states, word });
+    fn commit(&mut self, states: Vec<(usize, NodeState)>, rollout: Option<RolloutState>) -> Vec<Invariant> {
+        let broken = self.leases.written(self.now, Written { states, rollout });
         broken.into_iter().map(|violation| violation.invariant).collect()
     }
 
@@ -93,9 +93,9 @@ impl Forged {
         other.then(node, state)
     }
 
-    fn said(&mut self, intent: Intent, passed_over: &[&str]) -> Vec<Invariant> {
+    fn commit_rollout(&mut self, intent: Intent, passed_over: &[&str]) -> Vec<Invariant> {
         let passed_over = passed_over.iter().map(|name| (*name).to_owned()).collect();
-        self.commit(Vec::new(), Some(Word { intent, passed_over }))
+        self.commit(Vec::new(), Some(RolloutState { intent, passed_over }))
     }
 }
 
@@ -162,9 +162,9 @@ fn simulation_reports_a_violation_if_a_lease_is_granted_during_the_pause_between
         assert_eq!(forged.then(worker, raised()), []);
     }
     assert_eq!(forged.would(4, leased(2)), [Invariant::PauseKept]);
-    assert_eq!(forged.said(Intent::Pause, &[]), []);
+    assert_eq!(forged.commit_rollout(Intent::Pause, &[]), []);
     assert_eq!(forged.would(4, leased(2)), [Invariant::PauseKept]);
-    assert_eq!(forged.said(Intent::Run, &[]), []);
+    assert_eq!(forged.commit_rollout(Intent::Run, &[]), []);
     assert_eq!(forged.then(4, leased(2)), []);
 }
 
@@ -193,7 +193,7 @@ fn skipped_node_must_be_rolled_back_before_another_node_gets_a_lease() {
     assert_eq!(forged.then(1, leased(2)), []);
     let waits = NodeState::ToRollBack { lease: lease(2), progress: Progress::default() };
     assert_eq!(forged.then(1, waits), []);
-    assert_eq!(forged.said(Intent::Run, &["w1"]), []);
+    assert_eq!(forged.commit_rollout(Intent::Run, &["w1"]), []);
     assert_eq!(forged.would(2, leased(3)), [Invariant::PutBackFirst]);
     assert_eq!(forged.then(1, rolled_back()), []);
     assert_eq!(forged.leases.passed_over().collect::<Vec<_>>(), ["w1"]);

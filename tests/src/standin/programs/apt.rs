@@ -24,32 +24,32 @@ const RESTART: Duration = Duration::from_secs(10);
 /// apt-get's exit status after an error.
 const FAILED: u8 = 100;
 
-fn failed(words: &str) -> Error {
-    exit(FAILED, format_args!("E: {words}"))
+fn failed(message: &str) -> Error {
+    exit(FAILED, format_args!("E: {message}"))
 }
 
 pub(super) fn get(call: &Call) -> Result<()> {
-    let words = words(call);
-    match words.split_first() {
+    let operands = operands(call);
+    match operands.split_first() {
         Some((&"update", _)) => update(call),
         Some((&"install", packages)) => install(call, packages),
         Some((&"download", packages)) => print_uris(call, packages),
-        _ => Err(failed(&format!("Invalid operation {}", words.first().unwrap_or(&"")))),
+        _ => Err(failed(&format!("Invalid operation {}", operands.first().unwrap_or(&"")))),
     }
 }
 
 /// Returns the positional arguments. Skips options and the value of `-o`, as in `-o X=Y`.
-fn words(call: &Call) -> Vec<&str> {
-    let mut words = Vec::new();
+fn operands(call: &Call) -> Vec<&str> {
+    let mut operands = Vec::new();
     let mut arguments = call.arguments.iter();
     while let Some(argument) = arguments.next() {
         if argument == "-o" || argument == "--option" {
             arguments.next();
         } else if !argument.starts_with('-') {
-            words.push(argument.as_str());
+            operands.push(argument.as_str());
         }
     }
-    words
+    operands
 }
 
 fn update(call: &Call) -> Result<()> {
@@ -249,8 +249,8 @@ fn print_uris(call: &Call, packages: &[&str]) -> Result<()> {
 
 pub(super) fn cache(call: &Call) -> Result<()> {
     let lists = apt_sources::known(call)?;
-    let words = words(call);
-    match words.split_first() {
+    let operands = operands(call);
+    match operands.split_first() {
         Some((&"madison", packages)) => {
             for package in packages {
                 for version in lists.of(package) {
@@ -296,8 +296,8 @@ fn policy(dpkg: &Dpkg, lists: &Repository, name: &str) {
 
 pub(super) fn mark(call: &Call) -> Result<()> {
     let mut dpkg = Dpkg::read(&call.node)?;
-    let words = words(call);
-    let (action, packages) = words.split_first().ok_or_else(|| failed("No packages found"))?;
+    let operands = operands(call);
+    let (action, packages) = operands.split_first().ok_or_else(|| failed("No packages found"))?;
     if *action == "showhold" {
         for package in dpkg.iter().filter(|package| package.held) {
             if packages.is_empty() || packages.contains(&package.name.as_str()) {

@@ -16,26 +16,26 @@ use crate::standin::rpm::{DNF_VERSION, RpmDatabase};
 const FAILED: u8 = 1;
 
 pub(super) fn dnf(call: &Call) -> Result<()> {
-    let words = call.words();
-    match words.split_first() {
+    let operands = call.operands();
+    match operands.split_first() {
         None if call.has(&["--version"]) => {
-            out(says_version(call));
+            out(reported_version(call));
             Ok(())
         }
         Some((&"makecache", _)) => makecache(call),
         Some((&"repoquery", packages)) => repoquery(call, packages),
         Some((&"install", packages)) => install(call, packages, false),
         Some((&"reinstall", packages)) => install(call, packages, true),
-        _ => Err(exit(FAILED, format_args!("No such command: {}.", words.first().unwrap_or(&"")))),
+        _ => Err(exit(FAILED, format_args!("No such command: {}.", operands.first().unwrap_or(&"")))),
     }
 }
 
-fn says_version(call: &Call) -> String {
+fn reported_version(call: &Call) -> String {
     fs::read_to_string(call.node.at(DNF_VERSION)).unwrap_or_else(|_| "4.14.0".to_owned())
 }
 
 fn is_dnf_5(call: &Call) -> bool {
-    says_version(call).starts_with("dnf5 ")
+    reported_version(call).starts_with("dnf5 ")
 }
 
 fn setting<'a>(call: &'a Call, name: &str) -> Option<&'a str> {
@@ -95,7 +95,7 @@ fn known(call: &Call) -> Result<Repository> {
     // dnf 4 expects the word `all`. dnf 5 expects a pattern that matches all repository names.
     let all: &[&str] = if is_dnf_5(call) { &["*", "?*"] } else { &["all"] };
     let disabled = setting(call, "disable_excludes").unwrap_or_default();
-    if !disabled.split(',').any(|word| all.contains(&word)) {
+    if !disabled.split(',').any(|value| all.contains(&value)) {
         let excluded = lines.iter().filter_map(|line| line.strip_prefix("exclude="));
         let excluded: Vec<&str> = excluded.flat_map(|names| names.split(' ')).collect();
         known.packages.retain(|(name, _)| !excluded.contains(&name.as_str()));
@@ -123,7 +123,7 @@ fn repoquery(call: &Call, packages: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn install(call: &Call, words: &[&str], again: bool) -> Result<()> {
+fn install(call: &Call, packages: &[&str], again: bool) -> Result<()> {
     if is_dnf_5(call)
         && let Some(unknown) = call.arguments.iter().find(|argument| argument.starts_with("--downloaddir"))
     {
@@ -135,9 +135,9 @@ fn install(call: &Call, words: &[&str], again: bool) -> Result<()> {
             ),
         ));
     }
-    let wanted = selected(&known(call)?, words, '-').map_err(|word| {
-        out(format_args!("No match for argument: {word}"));
-        exit(FAILED, format_args!("Error: Unable to find a match: {word}"))
+    let wanted = selected(&known(call)?, packages, '-').map_err(|argument| {
+        out(format_args!("No match for argument: {argument}"));
+        exit(FAILED, format_args!("Error: Unable to find a match: {argument}"))
     })?;
     if call.has(&["--downloadonly"]) {
         let folder = call.value(&["--downloaddir"]).or_else(|| setting(call, "destdir"));

@@ -13,7 +13,7 @@ pub(super) fn dpkg(call: &Call) -> Result<()> {
     let mut status = Dpkg::read(&call.node)?;
     let unpacked: Vec<Package> = status.iter().filter(|package| !package.configured).cloned().collect();
     let arguments: Vec<&str> =
-        call.arguments().into_iter().filter(|word| !word.starts_with("--force-")).collect();
+        call.arguments().into_iter().filter(|argument| !argument.starts_with("--force-")).collect();
     match arguments.as_slice() {
         ["--audit" | "-C"] => {
             if !unpacked.is_empty() {
@@ -40,14 +40,14 @@ pub(super) fn dpkg(call: &Call) -> Result<()> {
 pub(super) fn query(call: &Call) -> Result<()> {
     let format = call.value(&["-f", "--showformat"]).unwrap_or("${Package}\\t${Version}\\n");
     let status = Dpkg::read(&call.node)?;
-    let words = call.words();
+    let patterns = call.operands();
     // The only supported wildcard is a `*` at the end of a package name.
-    let matches = |word: &str, package: &Package| match word.strip_suffix('*') {
+    let matches = |pattern: &str, package: &Package| match pattern.strip_suffix('*') {
         Some(start) => package.name.starts_with(start),
-        None => package.name == word,
+        None => package.name == pattern,
     };
     let mut found = String::new();
-    for package in status.iter().filter(|package| words.iter().any(|word| matches(word, package))) {
+    for package in status.iter().filter(|package| patterns.iter().any(|pattern| matches(pattern, package))) {
         found += &format
             .replace("${Package}", &package.name)
             .replace("${Version}", &package.version)
@@ -59,9 +59,9 @@ pub(super) fn query(call: &Call) -> Result<()> {
     if !found.is_empty() {
         out(found.trim_end_matches('\n'));
     }
-    let missing = words.iter().filter(|word| !status.iter().any(|package| matches(word, package)));
+    let missing = patterns.iter().filter(|pattern| !status.iter().any(|package| matches(pattern, package)));
     let missing: Vec<String> =
-        missing.map(|word| format!("dpkg-query: no packages found matching {word}")).collect();
+        missing.map(|pattern| format!("dpkg-query: no packages found matching {pattern}")).collect();
     if missing.is_empty() { Ok(()) } else { Err(exit(1, missing.join("\n"))) }
 }
 

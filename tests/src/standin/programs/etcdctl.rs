@@ -23,7 +23,7 @@ pub(super) fn etcdctl(call: &Call) -> Result<()> {
             Ok(())
         }
         ["snapshot", "restore", snapshot, ..] => restore(call, snapshot),
-        words => Err(failed(&format!("unknown command \"{}\" for \"etcdctl\"", words.join(" ")))),
+        unknown => Err(failed(&format!("unknown command \"{}\" for \"etcdctl\"", unknown.join(" ")))),
     }
 }
 
@@ -39,15 +39,15 @@ fn restore(call: &Call, snapshot: &str) -> Result<()> {
     folders.recursive(true).mode(0o700);
     folders.create(member.join("snap"))?;
     call.point(&Point::EtcdctlRestoring, 1)?;
-    let (database, said) = bytes
+    let (database, expected) = bytes
         .split_last_chunk::<32>()
         .ok_or_else(|| failed("snapshot missing hash but --skip-hash-check=false"))?;
     fs::write(member.join("snap/db"), database)?;
     let found = Sha256::digest(database);
-    if found.as_slice() != said {
+    if found.as_slice() != expected {
         // Format the bytes as Go does, for example `[203 189 18]`.
         let list = |bytes: &[u8]| format!("{bytes:?}").replace(',', "");
-        return Err(failed(&format!("expected sha256 {}, got {}", list(said), list(&found))));
+        return Err(failed(&format!("expected sha256 {}, got {}", list(expected), list(&found))));
     }
     Ok(folders.create(member.join("wal"))?)
 }

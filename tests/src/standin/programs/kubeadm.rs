@@ -64,7 +64,7 @@ fn run(call: &Call) -> Result<()> {
     }
     let own = call.release("kubeadm")?;
     let admin = call.node.at("/etc/kubernetes/admin.conf").exists();
-    match call.words().as_slice() {
+    match call.operands().as_slice() {
         ["version", ..] if call.value(&["-o", "--output"]) == Some("short") => out(own.0),
         ["version", ..] => out(serde_json::to_string_pretty(&json!({"clientVersion": version(own)}))?),
         ["config", "images", "list", ..] => list_images(call, own)?,
@@ -88,7 +88,7 @@ fn run(call: &Call) -> Result<()> {
             call.point(&Point::KubeadmStarted, 1)?;
             Run::new(call)?.carry_out(reset(admin))?;
         }
-        words => bail!("unknown command \"{}\" for \"kubeadm\"", words.join(" ")),
+        operands => bail!("unknown command \"{}\" for \"kubeadm\"", operands.join(" ")),
     }
     Ok(())
 }
@@ -231,11 +231,11 @@ fn join(call: &Call, own: Release) -> Result<()> {
     let path = call.value(&["--config"]).context("the stand-in joins with --config only")?;
     let file = fs::read(path).with_context(|| format!("unable to read config from {path}"))?;
     let joining: Value = serde_json::from_slice(&file)?;
-    let said = |pointer: &str| text(&joining, pointer).unwrap_or_default();
+    let join_field = |pointer: &str| text(&joining, pointer).unwrap_or_default();
     let control_plane = joining.get("controlPlane").is_some();
     let facts = NodeFacts { control_plane, ..call.node.facts()? };
-    let server = said("/discovery/bootstrapToken/apiServerEndpoint");
-    let api = Api::with_token(server, said("/discovery/bootstrapToken/token"))?;
+    let server = join_field("/discovery/bootstrapToken/apiServerEndpoint");
+    let api = Api::with_token(server, join_field("/discovery/bootstrapToken/token"))?;
     let map = api.get(CONFIG).context("couldn't validate the identity of the API Server")?;
     let configuration = text(&map, "/data/ClusterConfiguration").context("no configuration")?;
     let release = Release(setting(configuration, "kubernetesVersion").context("no version")?.parse()?);
@@ -263,7 +263,7 @@ fn join(call: &Call, own: Release) -> Result<()> {
     let mut members = Vec::new();
     if control_plane {
         let secret = api.get(CERTS).context("download-certs")?;
-        if text(&secret, "/data/key") != Some(said("/controlPlane/certificateKey")) {
+        if text(&secret, "/data/key") != Some(join_field("/controlPlane/certificateKey")) {
             bail!("download-certs: error decrypting secret data with provided key");
         }
         server.split(':').next().unwrap_or_default().clone_into(&mut run.etcd);

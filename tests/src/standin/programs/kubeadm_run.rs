@@ -77,7 +77,7 @@ impl<'a> Run<'a> {
         match action {
             Action::Say(line) => out(line),
             Action::Warn(line) => err(line),
-            Action::Fail(words) => bail!(words),
+            Action::Fail(message) => bail!(message),
             Action::PullImages(images) => {
                 for image in images {
                     let pulled = self.point(&Point::KubeadmImagePull);

@@ -49,7 +49,7 @@ impl Call {
     }
 
     /// The arguments that are not options.
-    fn words(&self) -> Vec<&str> {
+    fn operands(&self) -> Vec<&str> {
         self.arguments().into_iter().filter(|argument| !argument.starts_with('-')).collect()
     }
 
@@ -90,7 +90,7 @@ impl Call {
     /// Marks a point at which a test can inject a fault. If the fault makes the program fail, the
     /// program exits with `status`.
     fn point(&self, at: &Point, status: u8) -> Result<()> {
-        point(&self.node, at).map_err(|words| exit(status, words))
+        point(&self.node, at).map_err(|message| exit(status, message))
     }
 }
 
@@ -99,20 +99,20 @@ impl Call {
 struct Exit {
     status: u8,
     /// The program's last message on standard error. It may be empty.
-    words: String,
+    message: String,
 }
 
 impl Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.words)
+        f.write_str(&self.message)
     }
 }
 
 impl std::error::Error for Exit {}
 
-/// Returns an error that makes the program print `words` and exit with `status`.
-fn exit(status: u8, words: impl Display) -> Error {
-    Exit { status, words: words.to_string() }.into()
+/// Returns an error that makes the program print `message` and exit with `status`.
+fn exit(status: u8, message: impl Display) -> Error {
+    Exit { status, message: message.to_string() }.into()
 }
 
 /// Runs one stand-in program, such as kubeadm. The name by which this binary was called selects the
@@ -125,12 +125,12 @@ pub fn main() -> ExitCode {
     let program = Utf8PathBuf::from(arguments.next().unwrap_or_default());
     let arguments: Vec<String> = arguments.collect();
     let Err(error) = run(program, arguments) else { return ExitCode::SUCCESS };
-    let (status, words) = match error.downcast_ref::<Exit>() {
-        Some(Exit { status, words }) => (*status, words.clone()),
+    let (status, message) = match error.downcast_ref::<Exit>() {
+        Some(Exit { status, message }) => (*status, message.clone()),
         None => (98, format!("stand-in: {error:#}")),
     };
-    if !words.is_empty() {
-        err(words);
+    if !message.is_empty() {
+        err(message);
     }
     ExitCode::from(status)
 }

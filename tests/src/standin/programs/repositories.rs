@@ -56,19 +56,19 @@ pub(super) fn of_file(path: &str) -> Option<(String, String)> {
 /// with the first argument that matches no package.
 pub(super) fn selected<'a>(
     known: &Repository,
-    words: &[&'a str],
+    arguments: &[&'a str],
     separator: char,
 ) -> Result<Vec<(String, String)>, &'a str> {
-    let package = |word: &str| {
-        let (name, wanted) = word.split_once(separator)?;
+    let package = |argument: &str| {
+        let (name, wanted) = argument.split_once(separator)?;
         let fits = |version: &&str| {
             version.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
         };
         known.of(name).find(fits).map(|version| (name.to_owned(), version.to_owned()))
     };
-    let find = |word: &&'a str| {
-        let found = if word.starts_with('/') { of_file(word) } else { package(word) };
-        found.ok_or(*word)
+    let find = |argument: &&'a str| {
+        let found = if argument.starts_with('/') { of_file(argument) } else { package(argument) };
+        found.ok_or(*argument)
     };
-    words.iter().map(find).collect()
+    arguments.iter().map(find).collect()
 }

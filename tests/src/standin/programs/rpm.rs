@@ -10,7 +10,7 @@ use crate::standin::rpm::RpmDatabase;
 
 pub(super) fn rpm(call: &Call) -> Result<()> {
     let mut database = RpmDatabase::read(&call.node)?;
-    match call.words().as_slice() {
+    match call.operands().as_slice() {
         [pattern] if call.has(&["--query"]) => {
             let start = pattern.trim_end_matches('*');
             for (name, version) in database.packages.iter().filter(|(name, _)| name.starts_with(start)) {

@@ -8,8 +8,8 @@ use crate::standin::systemd::{Ask, Transient, UnitState, ask};
 
 pub(super) fn systemctl(call: &Call) -> Result<()> {
     let unit = |name: &str| if name.contains('.') { name.to_owned() } else { format!("{name}.service") };
-    match call.words().as_slice() {
-        ["daemon-reload"] => tell(call, &Ask::Reload, 1),
+    match call.operands().as_slice() {
+        ["daemon-reload"] => send(call, &Ask::Reload, 1),
         ["show", name, ..] => {
             if let Some(state) = ask(&call.root, &Ask::Show(unit(name)))? {
                 show(call, &unit(name), &state);
@@ -22,14 +22,14 @@ pub(super) fn systemctl(call: &Call) -> Result<()> {
             out(&active);
             if active == "active" { Ok(()) } else { Err(exit(3, "")) }
         }
-        ["stop", name] => tell(call, &Ask::Stop(unit(name)), 5),
-        ["reset-failed", name] => tell(call, &Ask::ResetFailed(unit(name)), 1),
-        ["restart" | "start", name] => tell(call, &Ask::Restart(unit(name)), 5),
-        words => Err(exit(1, format_args!("Unknown command verb {}.", words.first().unwrap_or(&"")))),
+        ["stop", name] => send(call, &Ask::Stop(unit(name)), 5),
+        ["reset-failed", name] => send(call, &Ask::ResetFailed(unit(name)), 1),
+        ["restart" | "start", name] => send(call, &Ask::Restart(unit(name)), 5),
+        operands => Err(exit(1, format_args!("Unknown command verb {}.", operands.first().unwrap_or(&"")))),
     }
 }
 
-fn tell(call: &Call, order: &Ask, failed: u8) -> Result<()> {
+fn send(call: &Call, order: &Ask, failed: u8) -> Result<()> {
     ask(&call.root, order).map(drop).map_err(|error| exit(failed, error))
 }
 
@@ -72,7 +72,7 @@ pub(super) fn systemd_run(call: &Call) -> Result<()> {
         };
         match argument.split_once('=').unwrap_or((argument, "")) {
             // As in a unit file, `$$` stands for a dollar sign.
-            ("--", _) => transient.argv = arguments.by_ref().map(|word| word.replace("$$", "$")).collect(),
+            ("--", _) => transient.argv = arguments.by_ref().map(|arg| arg.replace("$$", "$")).collect(),
             ("--unit", name) => transient.unit = format!("{}.service", name.trim_end_matches(".service")),
             ("--description", text) => text.clone_into(&mut transient.description),
             ("--property", property) => transient.properties.push(pair(property)),
@@ -90,7 +90,7 @@ pub(super) fn systemd_run(call: &Call) -> Result<()> {
         return Err(exit(1, format_args!("Failed to find executable {program}: No such file or directory")));
     }
     let unit = transient.unit.clone();
-    tell(call, &Ask::Run(transient), 1)?;
+    send(call, &Ask::Run(transient), 1)?;
     if !call.has(&["--quiet"]) {
         err(format_args!("Running as unit: {unit}"));
     }

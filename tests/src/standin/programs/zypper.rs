@@ -36,12 +36,12 @@ pub(super) fn zypper(call: &Call) -> Result<()> {
             return Err(exit(LOCKED, ""));
         }
     }
-    let words = call.words();
-    match words.split_first() {
+    let operands = call.operands();
+    match operands.split_first() {
         Some((&"refresh", _)) => refresh(call),
         Some((&"search", packages)) => search(call, packages),
         Some((&"install", packages)) => install(call, packages),
-        _ => Err(exit(2, format_args!("Unknown command '{}'", words.first().unwrap_or(&"")))),
+        _ => Err(exit(2, format_args!("Unknown command '{}'", operands.first().unwrap_or(&"")))),
     }
 }
 
@@ -113,10 +113,10 @@ fn search(call: &Call, packages: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn install(call: &Call, words: &[&str]) -> Result<()> {
-    let mut wanted = selected(&known(call)?, words, '=').map_err(|word| {
-        out(format_args!("'{word}' not found in package names. Trying capabilities."));
-        out(format_args!("No provider of '{word}' found."));
+fn install(call: &Call, packages: &[&str]) -> Result<()> {
+    let mut wanted = selected(&known(call)?, packages, '=').map_err(|argument| {
+        out(format_args!("'{argument}' not found in package names. Trying capabilities."));
+        out(format_args!("No provider of '{argument}' found."));
         exit(NOTHING_FOUND, "")
     })?;
     let installed = RpmDatabase::read(&call.node)?;

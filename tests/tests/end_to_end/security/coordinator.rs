@@ -32,8 +32,8 @@ async fn runs(victim: &mut Victim, lease: &Forged) {
     victim.grant(lease, None).await.unwrap().unwrap();
 }
 
-async fn refuses(victim: &mut Victim, lease: &Forged, words: &str) {
-    victim.grant(lease, None).await.unwrap().unwrap_err().must_contain(&[words]);
+async fn refuses(victim: &mut Victim, lease: &Forged, expected: &str) {
+    victim.grant(lease, None).await.unwrap().unwrap_err().must_contain(&[expected]);
 }
 
 fn foreign_ca() -> Vec<String> {

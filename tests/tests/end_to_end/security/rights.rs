@@ -74,9 +74,9 @@ async fn coordinator_ignores_cluster_facts_that_a_worker_reports() {
     let claim = NodeFacts { kubelet_version: "v1.30.0".to_owned(), ..facts_of(&mut operator, "cp1").await };
     fleet.kill_agent("w1").unwrap();
     let hello = Message::Hello(v1::Hello { step_list_version: STEP_LIST_VERSION, ..v1::Hello::default() });
-    let says = |message| AgentMessage { node: "w1".to_owned(), message: Some(message) };
-    let messages =
-        tokio_stream::iter([hello, Message::Facts(Box::new(claim))].map(says)).chain(tokio_stream::pending());
+    let from_w1 = |message| AgentMessage { node: "w1".to_owned(), message: Some(message) };
+    let messages = tokio_stream::iter([hello, Message::Facts(Box::new(claim))].map(from_w1))
+        .chain(tokio_stream::pending());
     let mut worker = AgentServiceClient::new(channel(&fleet, &identity_in(&identity_of(&fleet, "w1"))));
     let _session = worker.session(messages).await.unwrap();
     let end = tokio::time::Instant::now() + LIMIT;

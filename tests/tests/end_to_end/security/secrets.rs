@@ -15,8 +15,8 @@ use crate::{
     small_fleet, tree,
 };
 
-fn has(file: &camino::Utf8Path, words: &str) -> bool {
-    String::from_utf8_lossy(&fs::read(file).unwrap()).contains(words)
+fn has(file: &camino::Utf8Path, text: &str) -> bool {
+    String::from_utf8_lossy(&fs::read(file).unwrap()).contains(text)
 }
 
 // Invariant: BACKUP-7

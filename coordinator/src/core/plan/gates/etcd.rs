@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use liftlock_proto::etcd_release::EtcdRelease;
 
 use super::{Acceptable, Finding, Gate, Look, When};
-use crate::core::cluster::{ControlPlaneReport, Etcd, UNSAID};
+use crate::core::cluster::{ControlPlaneReport, Etcd, NOT_REPORTED};
 use crate::core::lists::{listed, listed_if_any};
 use crate::core::plan::etcd_minors::{pin_that_breaks, too_early};
 use crate::core::plan::sequence;
@@ -200,7 +200,7 @@ pub(super) static API_OUTAGE: Gate = Gate {
 /// The reason why the etcd members on the control planes did not answer. `None` for an external
 /// etcd, because agents do not query it.
 fn unasked(cluster: &ControlPlaneReport) -> Option<&str> {
-    let unread = cluster.findings.etcd.as_ref().err().filter(|why| *why != UNSAID);
+    let unread = cluster.findings.etcd.as_ref().err().filter(|why| *why != NOT_REPORTED);
     unread.filter(|_| cluster.etcd_members == 0).map(String::as_str)
 }
 

@@ -84,7 +84,7 @@ fn upgrade_is_refused_by_default_if_etcd_is_external() {
 #[test]
 fn etcd_upgrade_is_refused_if_the_agent_does_not_report_whether_etcd_is_pinned() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
-    report.report_mut().findings.etcd_pin = Err(crate::core::cluster::UNSAID.to_owned());
+    report.report_mut().findings.etcd_pin = Err(crate::core::cluster::NOT_REPORTED.to_owned());
     let against = refusals(&report, minor(34, 2));
     assert_eq!(rules(&against), ["etcd-version"]);
     assert!(against[0].message.contains("on every control plane"), "{against:?}");
