@@ -1,5 +1,22 @@
-//! The agent that runs on every node. ARCHITECTURE.md describes the source layout and how an
-//! upgrade proceeds.
+//! The agent that runs on every node. ARCHITECTURE.md follows one upgrade through these modules.
+//!
+//! | module | job |
+//! |---|---|
+//! | `network` | the agent's network half, and its socket to the root half |
+//! | `session` | talks to the coordinator: enrolment, orders, reports and questions |
+//! | `session::admission` | checks each order before it runs |
+//! | `engine` | runs steps, writes the journal, recovers from crashes; knows no Kubernetes |
+//! | `steps` | one file for each step |
+//! | `host` | traits for every access to the machine; `host::real` implements them |
+//! | `disk` | the agent's own files, such as the journal |
+//! | `kube`, `etcd`, `runtime`, `packages` | the clients that the steps use |
+//! | `facts` | collects the facts that gates and plans need |
+//! | `edits` | finds the operator's settings that kubeadm would overwrite |
+//! | `doctor` | answers `liftlock doctor` and `liftlock bundle` |
+//! | `backup`, `protect` | a node's backups and its protected paths |
+//! | `redeploy` | replaces a node's whole operating system |
+//! | `addons` | reads and previews the add-ons |
+//! | `twin` | simulates a node and its cluster in memory, for tests |
 
 pub mod addons;
 pub mod backup;
