@@ -131,8 +131,8 @@ fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
 async fn end(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "the etcd on this node has stopped, and the kubelet waits for an answer from this API server \
-             before it starts the new etcd",
+            "this API server cannot answer without etcd, and the kubelet waits for its answer before it \
+             starts the new etcd",
             Duration::ZERO,
         ),
         Useless::Replaced => ("the new API server starts only after the old one has stopped", GRACE),

@@ -198,8 +198,7 @@ impl Keeper {
             return Err(KeeperError::NotNow(format!(
                 "{subject} cannot get a new certificate yet: its certificates were revoked at {revoked}, \
                  and the coordinator's clock shows an earlier time. If the clock is wrong, correct it. \
-                 Otherwise wait until the clock reaches the time of the revocation, or create a token for \
-                 a different name"
+                 Otherwise wait until {revoked}, or create a token for a different name"
             )));
         }
         let from_s = now_s.max(after_revocation);

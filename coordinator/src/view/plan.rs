@@ -740,7 +740,7 @@ fn asks(step: &Step) -> Option<String> {
             release.image_tag()
         ),
         Step::SwitchRepository { version } => format!(
-            "switches this node's package repositories, which are split by minor version, to those of {}",
+            "switches this node to the package repositories of {}",
             version.minor_name()
         ),
         Step::MeasureSpace { .. } => "fails if there is not enough free space for packages and backups".to_owned(),
@@ -762,8 +762,8 @@ fn asks(step: &Step) -> Option<String> {
             "copies kubeconfigs, kubelet files and package versions into the backup folder".to_owned()
         }
         Step::SealProtectedPaths {} => {
-            "records the state of every protected path; if a small file must not change, also copies it \
-             into the backup folder".to_owned()
+            "records the state of every protected path, and backs up the small files that must not \
+             change".to_owned()
         }
         Step::VerifyControlPlane { version } => {
             format!("checks that the containers, this node's API server and kubeadm-config are at {version}")
@@ -803,8 +803,8 @@ fn asks(step: &Step) -> Option<String> {
             "removes the node and its etcd member from the cluster, and stops the remaining containers".to_owned()
         }
         Step::RemoveEtcdMember { node } => {
-            format!("removes the etcd member of {node} if it still exists and does not answer, and if the other \
-                members form a quorum")
+            format!("removes a leftover etcd member of {node}, but only if this member is down and the \
+                others have a quorum")
         }
         Step::DeleteNode { node, also } if also.is_empty() => format!("deletes the Node {node}"),
         Step::DeleteNode { node, also } => {
@@ -819,12 +819,11 @@ fn asks(step: &Step) -> Option<String> {
         }
         Step::ApplyAddons { version, digest } => format!(
             "applies this node's add-on manifests for {version} (SHA-256 {}…), waits until they are rolled out, and \
-             deletes objects that were in earlier manifests but are not in the new ones",
+             deletes the objects that the manifests no longer contain",
             digest.get(..12).unwrap_or(digest)
         ),
         Step::VerifyProtectedPaths {} => {
-            "checks every protected path, restores each changed file that must not change, and fails if \
-             it cannot restore one".to_owned()
+            "checks every protected path, undoes forbidden changes, and fails if it cannot undo one".to_owned()
         }
     })
 }

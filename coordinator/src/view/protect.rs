@@ -195,7 +195,7 @@ impl View for ProtectionVerdictView {
         for finding in &self.findings {
             let cure = match &finding.why_not {
                 None if finding.curable => Cell::plain("it would be restored"),
-                None => Cell::plain("the change would stay, as it does not come from the upgrade"),
+                None => Cell::plain("the change would be kept, because the upgrade did not cause it"),
                 Some(why) => Cell::new(Tone::Bad, format!("the rollout would halt: {why}")),
             };
             let differences = Cell::plain(finding.differences.join(", "));

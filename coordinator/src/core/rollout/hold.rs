@@ -210,8 +210,8 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
     let refusal = |role: Role| {
         let name = role.name();
         let known = match expected.leases(role) {
-            0 => "no node with this role was upgraded in this cluster yet, so the estimate is the drain's \
-                 time limit plus 30 min"
+            0 => "the drain's time limit plus 30 min, because no node with this role was upgraded in this \
+                cluster yet"
                 .to_owned(),
             1 => "measured in one earlier upgrade of a node with this role".to_owned(),
             leases => format!("measured in {leases} earlier upgrades of nodes with this role"),

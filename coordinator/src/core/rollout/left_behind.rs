@@ -109,8 +109,8 @@ impl Rollout {
                  more than before, and its quorum may need more healthy members; {leave}"
             )),
             (false, true) => Some(format!(
-                "{name} may have joined only partly: etcd may have a member {name} that counts for the \
-                 quorum but does not answer, so etcd tolerates fewer failures of other members; {leave}"
+                "{name} may have joined only partly. If its etcd member was added but does not answer, \
+                 etcd is closer to losing its quorum; {leave}"
             )),
             (false, false) => Some(format!("{name} may have joined only partly: {leave}")),
         }

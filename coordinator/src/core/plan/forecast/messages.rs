@@ -87,8 +87,8 @@ impl Display for Finding {
                     ),
                     Lack::Bound => write!(
                         f,
-                        "a local volume or a scheduling rule binds the pods to certain nodes, and {node} \
-                         is the only one of these nodes that accepts pods"
+                        "a local volume or a scheduling rule limits the pods to certain nodes, and only \
+                         {node} is available among them"
                     ),
                     Lack::Apart => f.write_str(
                         "the pods of this workload must not share a node, and every other suitable node \

@@ -49,7 +49,7 @@ pub(super) static JOB: Gate = Gate {
 /// could be created, not even a new pod of the webhook.
 pub(super) static LONE_WEBHOOK: Gate = Gate {
     name: "lone-webhook",
-    about: "every webhook runs on at least two nodes if its own pods cannot be created without it",
+    about: "every webhook that must approve its own pods runs on at least two nodes",
     acceptable: Acceptable::Always,
     when: When::Between,
     look: Look::Cluster(|situation, cluster| {

@@ -22,7 +22,7 @@ pub(super) static EXPIRED: Gate = Gate {
 /// renews a certificate only if kubeadm made the certificate and the CA's key is on the node.
 pub(super) static EXPIRING: Gate = Gate {
     name: "certificate-expiring",
-    about: "no certificate expires within 30 days, except those that the upgrade renews",
+    about: "every certificate that the upgrade does not renew is valid for 30 more days",
     acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Nodes(|_, node| {

@@ -188,9 +188,9 @@ pub(super) static API_OUTAGE: Gate = Gate {
                 Some(Finding::closed("etcd has 1 member: the API is unavailable while this member restarts"))
             }
             2 => Some(Finding::closed(
-                "etcd has 2 members, which is worse than 1: etcd needs both members for its quorum. So \
-                 the API is unavailable while either member restarts, and stays unavailable if a member \
-                 is lost; use 1 or 3 members",
+                "etcd has 2 members and needs both for its quorum. So the API is unavailable while either \
+                 member restarts, and stays unavailable if a member is lost. A single member is safer than \
+                 two: use 1 or 3 members",
             )),
             _ => None,
         }

@@ -61,7 +61,7 @@ pub(super) static SKEW: Gate = Gate {
 /// than the version skew policy of Kubernetes.
 pub(super) static KUBEADM_SKEW: Gate = Gate {
     name: "kubeadm-skew",
-    about: "no kubelet is so old that the target's kubeadm refuses to upgrade a control plane",
+    about: "every kubelet is new enough for the kubeadm of the target version",
     acceptable: Acceptable::Never,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
@@ -120,8 +120,7 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
 /// understand its requests.
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
-    about: "during the upgrade, the kubelets of control planes connect only to API servers that are new \
-        enough for them",
+    about: "no upgraded kubelet of a control plane will connect to an API server that is too old",
     acceptable: Acceptable::Always,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {

@@ -80,9 +80,9 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;
                 Some(Finding::closed(format!(
-                    "no node accepts pods, because all nodes without a taint are cordoned or not Ready: \
-                     pods that are evicted from {emptied} wait until a node accepts them; `kubectl \
-                     uncordon` lets a node accept pods"
+                    "no node accepts pods: every node is tainted, cordoned or not Ready. Pods that are \
+                     evicted from {emptied} would stay pending. To let a cordoned node accept pods, run \
+                     `kubectl uncordon`"
                 )))
             }
             _ => None,

@@ -361,7 +361,7 @@ fn refusal_says_that_two_etcd_members_are_worse_than_one() {
     set(&mut report, 1);
     assert_refused(&report, sequence::API_OUTAGE, &["1 member"], true);
     set(&mut report, 2);
-    assert_refused(&report, sequence::API_OUTAGE, &["which is worse than 1"], true);
+    assert_refused(&report, sequence::API_OUTAGE, &["needs both for its quorum"], true);
     set(&mut report, 3);
     assert_passes(&report);
 }

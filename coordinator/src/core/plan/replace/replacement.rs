@@ -217,10 +217,10 @@ pub(super) fn others(
         if let Some(old) = leaving.iter().find(|old| address(old).as_ref() == Some(server)) {
             refusals.push(refusal!(
                 "way-in",
-                "the kubelet of {name} connects to {server}, the API server of {old}, so the kubelet would \
-                 lose its connection when {old} leaves: first set `server` in /etc/kubernetes/kubelet.conf \
-                 on {name} to the address of a load balancer, and set controlPlaneEndpoint in \
-                 kubeadm-config to the same address"
+                "the kubelet of {name} connects to {server}, the API server of {old}. It would lose this \
+                 connection when {old} leaves. First set `server` in /etc/kubernetes/kubelet.conf on \
+                 {name} to the address of a load balancer. Then set controlPlaneEndpoint in kubeadm-config \
+                 to the same address"
             ));
         }
     }
@@ -420,8 +420,8 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
 pub fn lost(report: &ClusterReport, with: &NodeName) -> Option<String> {
     report.object(with).is_none().then(|| {
         format!(
-            "{with} has joined, but its Node was deleted. As a result, {with} cannot run pods, and no old \
-             node can leave the cluster: to create the Node again, run `systemctl restart kubelet` on \
+            "{with} has joined, but its Node was deleted. So {with} cannot run pods, and no old node can \
+             leave the cluster. To create the Node again, run `systemctl restart kubelet` on \
              {with}"
         )
     })
