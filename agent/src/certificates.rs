@@ -53,7 +53,7 @@ pub async fn leaves(host: &Host) -> HostResult<Vec<Certificate>> {
         let key = folder.join(format!("{authority}.key"));
         let missing_key = (!host.files.exists(&host.layout.at(key.as_str())).await?).then_some(key);
         for path in paths {
-            if let Some(ends) = end(host, &path).await? {
+            if let Some(ends) = read_expiry(host, &path).await? {
                 found.push(Certificate { path, ends, missing_key: missing_key.clone() });
             }
         }
@@ -67,13 +67,13 @@ pub async fn authorities(host: &Host) -> HostResult<Vec<(Utf8PathBuf, ASN1Time)>
     let mut found = Vec::new();
     for (authority, _) in AUTHORITIES {
         let path = folder.join(format!("{authority}.crt"));
-        found.extend(end(host, &path).await?.map(|ends| (path, ends)));
+        found.extend(read_expiry(host, &path).await?.map(|ends| (path, ends)));
     }
     Ok(found)
 }
 
 /// Returns the expiry time of the certificate in a file. `None` if the file has no certificate.
-pub async fn end(host: &Host, path: &Utf8Path) -> HostResult<Option<ASN1Time>> {
+pub async fn read_expiry(host: &Host, path: &Utf8Path) -> HostResult<Option<ASN1Time>> {
     let content = host.files.read(&host.layout.at(path.as_str())).await?;
     Ok(content.and_then(|content| match path.extension() {
         Some("conf") => match client_certificate(&content)? {

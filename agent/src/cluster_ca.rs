@@ -36,7 +36,7 @@ pub async fn own(host: &Host) -> HostResult<Vec<String>> {
 
 /// Returns the CA hashes in `offered` that are also in `known`. If `known` is empty, returns all
 /// hashes in `offered`.
-pub(crate) fn among(offered: &[String], known: &[String]) -> Vec<String> {
+pub(crate) fn filter_known(offered: &[String], known: &[String]) -> Vec<String> {
     offered.iter().filter(|hash| known.is_empty() || known.contains(hash)).cloned().collect()
 }
 

@@ -16,7 +16,7 @@ const ETCD_DATA: &str = "/var/lib/etcd";
 /// The agent finds kubeadm's certificate folder through these flags. Each entry is (static pod,
 /// flag, certificate file name). Two pods are listed, because one manifest may be missing while
 /// kubeadm replaces it.
-const WITNESSES: [(&str, &str, &str); 2] = [
+const CERTIFICATE_FLAGS: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),
 ];
@@ -28,13 +28,13 @@ const WITNESSES: [(&str, &str, &str); 2] = [
 /// Another folder would be unsafe: `kubeadm reset` empties the returned folder, and could then
 /// delete files that must stay.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
-    for (pod, flag, name) in WITNESSES {
+    for (pod, flag, name) in CERTIFICATE_FLAGS {
         let pod = manifest(files, layout, pod).await?;
         let certificate = pod.as_ref().and_then(|pod| pod.flag(flag)).map(Utf8Path::new);
         if let Some(certificate) = certificate.filter(|path| path.is_absolute() && path.ends_with(name))
             && let Some(folder) = certificate.parent()
         {
-            return Ok(plain(folder));
+            return Ok(normalize(folder));
         }
     }
     Ok(CERTIFICATES.into())
@@ -45,7 +45,7 @@ pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8
 pub async fn etcd_data(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     let etcd = manifest(files, layout, "etcd").await?;
     let folder = etcd.as_ref().and_then(|etcd| etcd.flag("data-dir")).map(Utf8Path::new);
-    Ok(plain(folder.filter(|path| path.is_absolute()).unwrap_or(Utf8Path::new(ETCD_DATA))))
+    Ok(normalize(folder.filter(|path| path.is_absolute()).unwrap_or(Utf8Path::new(ETCD_DATA))))
 }
 
 /// Reads a static pod's manifest. Returns `None` if the manifest is missing or invalid, for example
@@ -58,7 +58,7 @@ async fn manifest(files: &dyn Files, layout: &Layout, pod: &str) -> HostResult<O
 }
 
 /// Removes redundant slashes, such as one at the end.
-fn plain(path: &Utf8Path) -> Utf8PathBuf {
+fn normalize(path: &Utf8Path) -> Utf8PathBuf {
     path.components().collect()
 }
 

@@ -10,7 +10,11 @@ use crate::host::{HostResult, Layout, Trees};
 /// The file and the folders above it must have the same owner as `/`. Only this owner and the group
 /// of `/` may write to them. As an exception, anyone may write to a folder with the sticky bit. The
 /// file's path must not contain a symbolic link.
-pub async fn distrust(trees: &dyn Trees, layout: &Layout, place: &Utf8Path) -> HostResult<Option<String>> {
+pub async fn untrusted_reason(
+    trees: &dyn Trees,
+    layout: &Layout,
+    place: &Utf8Path,
+) -> HostResult<Option<String>> {
     let look = async |path: &Utf8Path| HostResult::Ok(trees.survey(Survey::at(path)).await?.root);
     // Find the owner of the node's root folder. If that folder is `/`, the lookup returns nothing,
     // because `/` has no parent folder. In that case, assume that the owner is `root`.
@@ -63,7 +67,9 @@ mod tests {
         }
         let layout = Layout { state_dir: root.join("state"), root: root.clone() };
         let trees = RealTrees::new(layout.clone());
-        let why = async |path: &str| distrust(&trees, &layout, &at(path)).await.unwrap().unwrap_or_default();
+        let why = async |path: &str| {
+            untrusted_reason(&trees, &layout, &at(path)).await.unwrap().unwrap_or_default()
+        };
         let file = "offline/v1.31.2/kubeadm";
         assert_eq!(why(file).await, "");
         for (path, wrong, right) in [
@@ -84,7 +90,7 @@ mod tests {
         symlink("/etc/passwd", at("offline/kubelet")).unwrap();
         assert!(why("offline/kubelet").await.contains("symbolic link"));
         symlink(at("offline"), at("elsewhere")).unwrap();
-        let through = distrust(&trees, &layout, &at("elsewhere/v1.31.2/kubeadm")).await;
+        let through = untrusted_reason(&trees, &layout, &at("elsewhere/v1.31.2/kubeadm")).await;
         assert!(format!("{through:?}").contains("symbolic link"), "{through:?}");
     }
 }

@@ -37,7 +37,7 @@ const RENEWED_KEY: &str = "renewed-key.pem";
 /// How long the agent may use one key, in milliseconds: 12 hours. Without this limit, the agent
 /// would keep its key for half of the certificate's lifetime. Older coordinators issue 30-day
 /// certificates, so the agent would keep the key for 15 days.
-const LONGEST_USE_MS: u64 = 12 * 3600 * 1000;
+const MAX_KEY_AGE_MS: u64 = 12 * 3600 * 1000;
 
 /// Asks the coordinator for a certificate, on a connection without a client certificate.
 #[async_trait]
@@ -151,7 +151,7 @@ impl IdentityStore {
         let trust = Trust::CaSha256(token.ca_sha256.clone());
         let response = issuer.request_certificate(coordinator, trust, request).await?;
         let identity = enrollment::pinned_identity(coordinator, &token, &key_pem, response)?;
-        let enrolled = self.keep(identity, coordinator, node)?;
+        let enrolled = self.validate_and_store(identity, coordinator, node)?;
         for used in [token_file, &self.folder.join(NEXT_KEY), &self.folder.join(RENEWED_KEY)] {
             self.disk.remove(used).map_err(io_error("remove", used))?;
         }
@@ -174,7 +174,7 @@ impl IdentityStore {
     }
 
     /// Stores an identity if it is valid and belongs to this node.
-    pub fn keep(
+    pub fn validate_and_store(
         &self,
         identity: Identity,
         coordinator: &CoordinatorUrl,
@@ -332,7 +332,7 @@ fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled,
     let ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
     let begins_at_ms = ms(certificate.validity().not_before.timestamp());
     let ends_at_ms = ms(certificate.validity().not_after.timestamp());
-    let renew_at_ms = begins_at_ms.midpoint(ends_at_ms).min(begins_at_ms.saturating_add(LONGEST_USE_MS));
+    let renew_at_ms = begins_at_ms.midpoint(ends_at_ms).min(begins_at_ms.saturating_add(MAX_KEY_AGE_MS));
     Ok(Enrolled { identity, coordinator, node, renew_at_ms, ends_at_ms })
 }
 
@@ -367,7 +367,7 @@ mod tests {
         let store = IdentityStore::new(Arc::new(disk.clone()), "/identity".into());
         let (key, identity) = identity("cp1");
         let coordinator = "https://10.0.0.5:7443".parse().unwrap();
-        let enrolled = store.keep(identity, &coordinator, &"cp1".parse().unwrap()).unwrap();
+        let enrolled = store.validate_and_store(identity, &coordinator, &"cp1".parse().unwrap()).unwrap();
         (disk, store, key, enrolled)
     }
 

@@ -176,7 +176,7 @@ impl Invitation {
         };
         let invitation = Self::try_from(message)?;
         // kubeadm trusts every listed hash, so remove the hashes that are not in `cluster_ca`.
-        let ca_cert_hashes = cluster_ca::among(&invitation.ca_cert_hashes, cluster_ca);
+        let ca_cert_hashes = cluster_ca::filter_known(&invitation.ca_cert_hashes, cluster_ca);
         if ca_cert_hashes.is_empty() {
             return Err(refused(format!(
                 "the credentials are for a cluster with the CA {}, but this machine may only join the cluster with the CA {}. To \

@@ -107,7 +107,7 @@ impl ClusterConfiguration {
     /// The extra flags of a component, in order. Each entry is a name and a value, such as
     /// `--feature-gates` and `A=true,B=false`. kubeadm's own flags are not included.
     pub fn arguments(&self, component: &str) -> Vec<(String, String)> {
-        let flag = |name: &str, value: &str| (format!("--{}", spelled(name)), value.to_owned());
+        let flag = |name: &str, value: &str| (format!("--{}", normalize_flag_name(name)), value.to_owned());
         match self.component(component).map(|component| &component.extra_args) {
             None => Vec::new(),
             Some(ExtraArgs::Map(map)) => map.iter().map(|(name, value)| flag(name, value)).collect(),
@@ -135,7 +135,7 @@ impl ClusterConfiguration {
 /// Replaces `_` with `-` in a flag's name, so that names can be compared. Kubernetes components
 /// treat `--log_dir` and `--log-dir` as the same flag (k8s.io/component-base, cli/flag/flags.go:
 /// `WordSepNormalizeFunc`).
-pub(crate) fn spelled(name: &str) -> String {
+pub(crate) fn normalize_flag_name(name: &str) -> String {
     name.replace('_', "-")
 }
 

@@ -20,7 +20,7 @@ use liftlock_agent::network::half;
 use liftlock_agent::network::relay::Relay;
 use liftlock_agent::redeploy::import::Imported;
 use liftlock_agent::session::enrolling;
-use liftlock_agent::session::{Agent, PINNED_CA, Threads, TlsTransport, Transport, Workplace};
+use liftlock_agent::session::{Agent, AgentContext, PINNED_CA, Threads, TlsTransport, Transport};
 use liftlock_agent::{cluster_ca, invitation, metrics, steps};
 use liftlock_proto::causes::causes;
 use liftlock_proto::enrollment::EnrollmentError;
@@ -35,7 +35,7 @@ use tracing_subscriber::prelude::*;
 
 /// How long the agent waits at startup for its previous process to exit. That process may have been
 /// killed only a moment ago.
-const LAST_MOMENTS: Duration = Duration::from_secs(3);
+const PREVIOUS_EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn main() -> ExitCode {
     let Cli { log_format, verb } = Cli::parse();
@@ -88,12 +88,12 @@ struct Start {
 impl Start {
     /// Makes sure that no other agent works on this node until the lock is dropped. Two agents with
     /// the same certificate would disconnect each other again and again.
-    async fn alone(&self) -> Result<InstanceLock> {
+    async fn acquire_instance_lock(&self) -> Result<InstanceLock> {
         let folder = self.config.layout().state_dir;
         if !folder.exists() {
             self.disk.create_folder(&folder).with_context(|| format!("cannot create {folder}"))?;
         }
-        if let Some(lock) = lock_instance_within(&folder, LAST_MOMENTS).await? {
+        if let Some(lock) = lock_instance_within(&folder, PREVIOUS_EXIT_TIMEOUT).await? {
             return Ok(lock);
         }
         let (process, shown) = match lock_holder(&folder) {
@@ -135,7 +135,7 @@ impl Start {
 
     /// Returns the stored identity if this node has already enrolled with the same coordinator.
     /// Returns `None` if it has not, or if the certificate has expired.
-    fn earlier(&self, node: &NodeName, clock: &dyn Clock) -> Option<Enrolled> {
+    fn reusable_identity(&self, node: &NodeName, clock: &dyn Clock) -> Option<Enrolled> {
         let earlier = self.store.load().ok()??;
         let is_same = self.config.coordinator().is_none_or(|coordinator| *coordinator == earlier.coordinator);
         (is_same && earlier.node == *node && clock.unix_ms() < earlier.ends_at_ms).then_some(earlier)
@@ -183,7 +183,7 @@ impl Start {
 async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     let start = Start::new(args)?;
     let mut stop = stop_signal()?;
-    let _alone = start.alone().await?;
+    let _alone = start.acquire_instance_lock().await?;
     notify(NotifyState::Ready);
     let clock = host::real::RealClock;
     let transport: Arc<dyn Transport> = if let Some(relay) = relay.clone() {
@@ -212,7 +212,7 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
                 without this key, the machine cannot join a cluster under a signed plan");
         }
     }
-    let place = Workplace {
+    let place = AgentContext {
         host,
         resources,
         node: enrolled.node.clone(),
@@ -226,7 +226,7 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     let (host, node) = (place.host.clone(), place.node.clone());
     let agent = Agent::open(place, start.store.clone(), enrolled).await?;
     if let Some(address) = start.config.metrics_listen() {
-        let source = metrics::Source { host, node, store: start.store, contact: agent.contact() };
+        let source = metrics::Source { host, node, store: start.store, contact: agent.connection_status() };
         tokio::spawn(metrics::serve(address, source, relay));
     }
     let result = agent.run(stop).await;
@@ -298,7 +298,7 @@ async fn join(args: JoinArgs) -> Result<()> {
     }
     let clock = host::real::RealClock;
     let enrolled = match start.enroll(&TlsTransport, &clock).await {
-        Err(error) if was_used(&error) => start.earlier(&own, &clock).ok_or(error),
+        Err(error) if was_used(&error) => start.reusable_identity(&own, &clock).ok_or(error),
         enrolled => enrolled,
     };
     if from_input {

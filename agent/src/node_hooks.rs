@@ -10,7 +10,7 @@ use liftlock_proto::lists::list_setting;
 use liftlock_proto::v1::HookFacts;
 use serde::Deserialize;
 
-use crate::file_trust::distrust;
+use crate::file_trust::untrusted_reason;
 use crate::host::clean;
 use crate::host::{Host, HostResult};
 
@@ -85,9 +85,9 @@ impl Hooks {
         if !host.files.exists(program).await? {
             return Ok(Some(format!("its program {program} is missing: install it")));
         }
-        match distrust(host.trees.as_ref(), &host.layout, &self.file).await? {
+        match untrusted_reason(host.trees.as_ref(), &host.layout, &self.file).await? {
             Some(why) => Ok(Some(why)),
-            None => distrust(host.trees.as_ref(), &host.layout, program).await,
+            None => untrusted_reason(host.trees.as_ref(), &host.layout, program).await,
         }
     }
 

@@ -27,7 +27,7 @@ const MAX_ANSWER: usize = 4096;
 
 /// A segment of a URL's path or query counts as a secret only if it has at least this many
 /// characters. Shorter segments may appear in error messages.
-const SECRET: usize = 6;
+const MIN_SECRET_CHARS: usize = 6;
 
 /// The maximum number of characters that are shown from the first line of an answer.
 const SHOWN: usize = 200;
@@ -167,7 +167,7 @@ pub(crate) async fn refusal(
 /// Liftlock must hide these parts if the server repeats them in its answer.
 fn secrets(request: &Request<String>) -> Vec<String> {
     let path = request.uri().path_and_query().map(PathAndQuery::as_str).unwrap_or_default();
-    let parts = path.split(['/', '?', '&', '=']).filter(|part| part.len() >= SECRET);
+    let parts = path.split(['/', '?', '&', '=']).filter(|part| part.len() >= MIN_SECRET_CHARS);
     let bearer = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = bearer.and_then(|bearer| bearer.split_once(' ')).map(|(_, token)| token);
     let mut secrets: Vec<String> = parts.chain(token).map(str::to_owned).collect();

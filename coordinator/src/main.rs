@@ -43,7 +43,7 @@ fn with(runtime: io::Result<Runtime>, run: impl FnOnce(Runtime) -> Exit) -> Exit
 }
 
 fn failed(error: &dyn Error) -> Exit {
-    cli::say_error(error, Paint::OFF);
+    cli::print_error(error, Paint::OFF);
     Exit::Error
 }
 

@@ -7,7 +7,7 @@ use liftlock_proto::strategy::Part;
 use liftlock_proto::v1;
 
 use crate::core::history::HistoryRecord;
-use crate::core::plan::forecast::{Budget, Finding, Forecast, What};
+use crate::core::plan::forecast::{Budget, Finding, FindingKind, Forecast};
 use crate::core::plan::gates::{Acceptable, Gate, Verdict, When};
 use crate::core::plan::membership::Membership;
 use crate::core::plan::refusal::Refusal;
@@ -80,7 +80,7 @@ pub fn rollout(
         Phase::Running => (v1::RolloutPhase::Running, None),
         Phase::Paused => {
             let after = rollout.paused_after.as_ref().map(|pool| format!("paused after pool {pool}"));
-            let reasons: Vec<String> = finishes_first(rollout).into_iter().chain(after).collect();
+            let reasons: Vec<String> = pause_note(rollout).into_iter().chain(after).collect();
             (v1::RolloutPhase::Paused, Some(reasons.join("; ")).filter(|reasons| !reasons.is_empty()))
         }
         Phase::Halted { reason } => (v1::RolloutPhase::Halted, Some(reason)),
@@ -137,7 +137,7 @@ pub fn accepted_orders(orders: AcceptedOrders) -> v1::AcceptedOrders {
 
 /// Makes a note for a paused rollout. The note names the nodes that hold a lease, because their
 /// upgrade continues despite the pause. `None` if no node holds a lease.
-fn finishes_first(rollout: &Rollout) -> Option<String> {
+fn pause_note(rollout: &Rollout) -> Option<String> {
     let names: Vec<&str> = rollout.leased().map(|(planned, _)| planned.name.as_str()).collect();
     match names.as_slice() {
         [] => None,
@@ -324,10 +324,10 @@ fn forecast_finding(finding: Finding) -> v1::ForecastFinding {
     let Finding { node, to_version, workload, pods, what } = finding;
     let nothing = || (OnBlocked::default(), Vec::new());
     let (kind, (on_blocked, budgets)) = match what {
-        What::Blocked { on_blocked, budgets } => (v1::ForecastKind::Blocked, (on_blocked, budgets)),
-        What::Refused(_) => (v1::ForecastKind::Refused, nothing()),
-        What::Downtime(_) => (v1::ForecastKind::Downtime, nothing()),
-        What::NoRoom { .. } => (v1::ForecastKind::NoRoom, nothing()),
+        FindingKind::Blocked { on_blocked, budgets } => (v1::ForecastKind::Blocked, (on_blocked, budgets)),
+        FindingKind::Refused(_) => (v1::ForecastKind::Refused, nothing()),
+        FindingKind::Downtime(_) => (v1::ForecastKind::Downtime, nothing()),
+        FindingKind::NoRoom { .. } => (v1::ForecastKind::NoRoom, nothing()),
     };
     v1::ForecastFinding {
         kind: kind.into(),
@@ -414,8 +414,8 @@ mod tests {
             what,
         };
         let mut findings: Vec<Finding> =
-            (0..1500).map(|number| finding(number, What::Downtime(Cause::OneReplica))).collect();
-        findings.push(finding(1500, What::Refused(Forbidden::EmptyDir)));
+            (0..1500).map(|number| finding(number, FindingKind::Downtime(Cause::OneReplica))).collect();
+        findings.push(finding(1500, FindingKind::Refused(Forbidden::EmptyDir)));
         let met = Forecast { findings, ..Forecast::default() };
         let message = forecast(Ok(met), Durations::default());
         assert_eq!((message.findings.len(), message.left_out), (1001, 500));

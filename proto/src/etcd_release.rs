@@ -39,7 +39,7 @@ impl EtcdRelease {
 
     /// Returns whether both releases have the same minor version. If so, each release can read the
     /// data of the other.
-    pub fn is_of_the_minor_of(self, other: Self) -> bool {
+    pub fn has_same_minor(self, other: Self) -> bool {
         (self.major, self.minor) == (other.major, other.minor)
     }
 }

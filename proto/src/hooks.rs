@@ -8,23 +8,23 @@ use crate::step::UNKNOWN_STEP;
 use crate::{named, same_fields};
 
 /// The maximum length of a hook's name, in characters.
-pub const LONGEST_NAME: u32 = 63;
+pub const MAX_NAME_LEN: u32 = 63;
 
 /// The pattern of a hook's name.
 pub const NAME_PATTERN: &str = "^[a-z0-9-]+$";
 
 /// The error for an invalid hook name. It contains this name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a hook name: write up to {LONGEST_NAME} lower-case letters, digits and dashes")]
+#[error("{0:?} is not a hook name: write up to {MAX_NAME_LEN} lower-case letters, digits and dashes")]
 pub struct InvalidHookName(String);
 
 /// Checks the name of a hook.
 ///
 /// # Errors
-/// If the name is empty, longer than [`LONGEST_NAME`], or does not match [`NAME_PATTERN`].
+/// If the name is empty, longer than [`MAX_NAME_LEN`], or does not match [`NAME_PATTERN`].
 pub fn check_name(name: &str) -> Result<(), InvalidHookName> {
     let fine = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let short = u32::try_from(name.len()).is_ok_and(|length| (1..=LONGEST_NAME).contains(&length));
+    let short = u32::try_from(name.len()).is_ok_and(|length| (1..=MAX_NAME_LEN).contains(&length));
     if short && name.bytes().all(fine) { Ok(()) } else { Err(InvalidHookName(name.to_owned())) }
 }
 

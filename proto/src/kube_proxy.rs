@@ -8,4 +8,4 @@
 /// larger cluster, replacing all pods can take longer than the upgrade itself: kubelets of 1.20 can
 /// need up to a minute for each pod. Waiting also matters less in a large cluster, because only a
 /// small share of its nodes is without a kube-proxy pod at any time.
-pub const FEW_NODES: u32 = 10;
+pub const MAX_NODES_TO_WAIT_FOR: u32 = 10;

@@ -14,7 +14,7 @@ pub const MACHINE_ID: &str = "/etc/machine-id";
 /// Hashes the content of [`MACHINE_ID`], and returns the hash in lower-case hexadecimal. Returns
 /// `None` if the file has no machine-id yet. The file is empty in system images, and contains
 /// `uninitialized` until systemd has created an id.
-pub fn mark(machine_id: &str) -> Option<String> {
+pub fn hash_machine_id(machine_id: &str) -> Option<String> {
     let id = machine_id.trim();
     let is_id = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_id.then(|| {
@@ -30,10 +30,13 @@ mod tests {
     #[test]
     fn hash_identifies_a_machine_without_revealing_its_machine_id() {
         let (one, other) = ("0123456789abcdef0123456789abcdef", "ffffffffffffffffffffffffffffffff");
-        let marked = mark(&format!("{one}\n")).unwrap();
-        assert_eq!(Some(&marked), mark(one).as_ref());
-        assert_ne!(Some(&marked), mark(other).as_ref());
+        let marked = hash_machine_id(&format!("{one}\n")).unwrap();
+        assert_eq!(Some(&marked), hash_machine_id(one).as_ref());
+        assert_ne!(Some(&marked), hash_machine_id(other).as_ref());
         assert!(!marked.contains(one) && marked.len() == 64);
-        assert_eq!([mark(""), mark("uninitialized\n"), mark("0123")], [None, None, None]);
+        assert_eq!(
+            [hash_machine_id(""), hash_machine_id("uninitialized\n"), hash_machine_id("0123")],
+            [None, None, None]
+        );
     }
 }

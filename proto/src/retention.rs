@@ -44,7 +44,7 @@ const SIZES: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("", 1)];
 
 /// Reads a whole number and a unit.
-fn amount(text: &str, units: &[(&str, u64)], what: &'static str) -> Result<u64, AmountError> {
+fn parse_amount(text: &str, units: &[(&str, u64)], what: &'static str) -> Result<u64, AmountError> {
     let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
     let number = text.strip_suffix(unit).and_then(|number| number.parse::<u64>().ok());
     let factor = units.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor);
@@ -53,7 +53,7 @@ fn amount(text: &str, units: &[(&str, u64)], what: &'static str) -> Result<u64, 
 }
 
 /// Formats an amount in the largest unit that divides it without a remainder.
-fn written(amount: u64, units: &[(&str, u64)]) -> String {
+fn format_amount(amount: u64, units: &[(&str, u64)]) -> String {
     let whole = units.iter().find(|(_, factor)| amount >= *factor && amount.is_multiple_of(*factor));
     whole.map_or_else(|| amount.to_string(), |(unit, factor)| format!("{}{unit}", amount / factor))
 }
@@ -63,7 +63,7 @@ impl FromStr for Age {
 
     fn from_str(text: &str) -> Result<Self, AmountError> {
         let what = "a duration: write a whole number and its unit, such as 30d, 12h or 90m";
-        amount(text, &AGES, what).map(|seconds| Self(Duration::from_secs(seconds)))
+        parse_amount(text, &AGES, what).map(|seconds| Self(Duration::from_secs(seconds)))
     }
 }
 
@@ -71,7 +71,8 @@ impl FromStr for Size {
     type Err = AmountError;
 
     fn from_str(text: &str) -> Result<Self, AmountError> {
-        amount(text, &SIZES, "a size: write a whole number and its unit, such as 5GiB or 500MiB").map(Self)
+        parse_amount(text, &SIZES, "a size: write a whole number and its unit, such as 5GiB or 500MiB")
+            .map(Self)
     }
 }
 
@@ -79,14 +80,14 @@ impl fmt::Display for Age {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.as_secs() {
             0 => f.pad("0s"),
-            seconds => f.pad(&written(seconds, &AGES)),
+            seconds => f.pad(&format_amount(seconds, &AGES)),
         }
     }
 }
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&written(self.0, &SIZES))
+        f.pad(&format_amount(self.0, &SIZES))
     }
 }
 

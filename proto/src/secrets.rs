@@ -32,11 +32,11 @@ const JSON_WEB_TOKEN: &str = "eyJ";
 
 /// The text at the start of a TOML parse error. Such an error quotes lines of the configuration
 /// file.
-const QUOTES: &str = "TOML parse error at line ";
+const TOML_ERROR_PREFIX: &str = "TOML parse error at line ";
 
 /// Returns the settings of a configuration file as JSON, for a bug report. Secrets are masked.
 /// `text` is the content of the file, or `None` if the file does not exist.
-pub fn described(file: &str, text: Option<&str>) -> String {
+pub fn masked_config(file: &str, text: Option<&str>) -> String {
     match text.map(toml::from_str::<Value>) {
         None => format!("{file} does not exist, so all settings have their defaults\n"),
         Some(Ok(settings)) => format!("{:#}\n", cleaned("", settings)),
@@ -51,7 +51,7 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     match value {
         Value::String(_) if is_secret(name) || VALUES.contains(&name) => MASK.into(),
         Value::String(text) => masked(&text).into(),
-        Value::Array(argv) if is_own_command(name, &argv) => {
+        Value::Array(argv) if is_operator_argv(name, &argv) => {
             argv.into_iter().take(1).chain([MASK.into()]).collect()
         }
         Value::Array(items) => items.into_iter().map(|item| cleaned(name, item)).collect(),
@@ -72,14 +72,14 @@ pub fn cleaned(name: &str, value: Value) -> Value {
 /// The field `command` always holds an operator's command. The field `commands` can also hold
 /// Liftlock's own commands. These start with a bare program name. An operator's command starts with
 /// an absolute path.
-fn is_own_command(name: &str, argv: &[Value]) -> bool {
+fn is_operator_argv(name: &str, argv: &[Value]) -> bool {
     let Some(program) = argv.first().and_then(Value::as_str) else { return false };
-    argv.len() > 1 && (name == "command" || (name == "commands" && is_operators_own(program)))
+    argv.len() > 1 && (name == "command" || (name == "commands" && is_operator_command(program)))
 }
 
 /// Masks the secrets in one message, which can have several lines.
 pub fn masked(message: &str) -> String {
-    let message = without_own_commands(&without_quoted_lines(&without_private_keys(message)));
+    let message = without_operator_commands(&without_quoted_lines(&without_private_keys(message)));
     message.split('\n').map(masked_line).collect::<Vec<_>>().join("\n")
 }
 
@@ -87,7 +87,7 @@ pub fn masked(message: &str) -> String {
 /// configured the command, all its arguments are masked.
 pub fn masked_command(command: &str) -> String {
     match command.split_once(' ') {
-        Some((program, _)) if is_operators_own(command) => format!("{program} {MASK}"),
+        Some((program, _)) if is_operator_command(command) => format!("{program} {MASK}"),
         _ => masked(command),
     }
 }
@@ -96,12 +96,12 @@ pub fn masked_command(command: &str) -> String {
 /// configuration, the whole output is masked, because such a command could print any kind of
 /// secret.
 pub fn masked_output(command: &str, output: &str) -> String {
-    if is_operators_own(command) { format!("{MASK}\n") } else { masked_lines(output, |_| true) }
+    if is_operator_command(command) { format!("{MASK}\n") } else { masked_lines(output, |_| true) }
 }
 
 /// Returns whether an operator configured this command. An operator's command starts with an
 /// absolute path. Liftlock's own commands start with just the program's name.
-pub fn is_operators_own(command: &str) -> bool {
+pub fn is_operator_command(command: &str) -> bool {
     command.starts_with('/')
 }
 
@@ -142,14 +142,14 @@ fn without_private_keys(text: &str) -> String {
 
 /// Cuts off an error message where it starts to quote lines from a configuration file.
 fn without_quoted_lines(message: &str) -> String {
-    let Some((before, after)) = message.split_once(QUOTES) else { return message.to_owned() };
+    let Some((before, after)) = message.split_once(TOML_ERROR_PREFIX) else { return message.to_owned() };
     let position = after.split(['\n', '\\', ':']).next().unwrap_or_default();
-    format!("{before}{QUOTES}{position} {MASK}")
+    format!("{before}{TOML_ERROR_PREFIX}{position} {MASK}")
 }
 
 /// Masks the arguments and the output of operator-configured commands in `message`. Any text in
 /// backticks that starts with `/` counts as such a command.
-fn without_own_commands(message: &str) -> String {
+fn without_operator_commands(message: &str) -> String {
     let mut parts = message.split('`');
     let mut shown = parts.next().unwrap_or_default().to_owned();
     let mut is_own = false;
@@ -412,12 +412,12 @@ mod tests {
     #[test]
     fn description_of_a_configuration_file_omits_comments_and_secrets() {
         let file = "coordinator.toml";
-        assert!(described(file, None).starts_with("coordinator.toml does not exist"));
+        assert!(masked_config(file, None).starts_with("coordinator.toml does not exist"));
         let text = "# pin 1234\nnames = [\"lift.example\"]\n[hooks.x]\ncommand = [\"/opt/x\", \"--pin\", \"1234\"]\n";
-        let shown = described(file, Some(text));
+        let shown = masked_config(file, Some(text));
         assert!(shown.contains("lift.example") && shown.contains("/opt/x"), "{shown}");
         assert!(!shown.contains("1234"), "{shown}");
-        assert_eq!(described(file, Some("pin = 1234 5678")), "coordinator.toml is not valid TOML\n");
+        assert_eq!(masked_config(file, Some("pin = 1234 5678")), "coordinator.toml is not valid TOML\n");
     }
 
     proptest! {

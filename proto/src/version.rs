@@ -25,7 +25,7 @@ pub struct KubernetesVersion {
 /// `v1.31.2`. Versions that Liftlock stores or sends are parsed strictly, as [`KubernetesVersion`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct TypedVersion(pub KubernetesVersion);
+pub struct LenientVersion(pub KubernetesVersion);
 
 /// The text is not a released Kubernetes version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -80,7 +80,7 @@ impl FromStr for KubernetesVersion {
 
 as_text!(KubernetesVersion);
 
-impl FromStr for TypedVersion {
+impl FromStr for LenientVersion {
     type Err = VersionError;
 
     fn from_str(text: &str) -> Result<Self, VersionError> {
@@ -89,7 +89,7 @@ impl FromStr for TypedVersion {
     }
 }
 
-impl TryFrom<String> for TypedVersion {
+impl TryFrom<String> for LenientVersion {
     type Error = VersionError;
 
     fn try_from(text: String) -> Result<Self, VersionError> {
@@ -135,11 +135,11 @@ mod tests {
     #[test]
     fn version_typed_by_a_user_may_have_surrounding_spaces_or_a_capital_v() {
         for text in ["v1.20.2", "V1.20.2", " v1.20.2 ", "\t1.20.2\n"] {
-            assert_eq!(text.parse(), Ok(TypedVersion(KubernetesVersion::new(1, 20, 2))), "{text:?}");
+            assert_eq!(text.parse(), Ok(LenientVersion(KubernetesVersion::new(1, 20, 2))), "{text:?}");
         }
         for text in ["", " ", "VV1.20.2", "v 1.20.2", "V1.20.2-RC.1"] {
             let refused = VersionError { text: text.to_owned() };
-            assert_eq!(text.parse::<TypedVersion>(), Err(refused), "the error shows what was typed");
+            assert_eq!(text.parse::<LenientVersion>(), Err(refused), "the error shows what was typed");
         }
     }
 

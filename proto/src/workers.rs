@@ -149,7 +149,7 @@ pub struct ShareError {
 impl Workers {
     /// Returns whether these settings affect the order of the workers or the number of workers that
     /// are upgraded at once. The field `nodes` is ignored, because it affects neither.
-    pub fn arranges(&self) -> bool {
+    pub fn affects_order_or_concurrency(&self) -> bool {
         *self != Self { nodes: self.nodes.clone(), ..Self::default() }
     }
 }

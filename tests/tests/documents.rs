@@ -122,9 +122,9 @@ fn agent_counts_the_objects_of_every_api_kind_that_kubernetes_removes() {
         .removed(0, u16::MAX, liftlock::core::plan::minors::Removed::Kind)
         .flat_map(|(_, removal)| removal.names.iter().map(String::as_str))
         .collect();
-    let counted = liftlock_agent::facts::VANISHING.map(|(kind, _)| kind);
+    let counted = liftlock_agent::facts::REMOVED_KINDS.map(|(kind, _)| kind);
     assert_eq!(vanishing, BTreeSet::from(counted));
-    for (kind, collections) in liftlock_agent::facts::VANISHING {
+    for (kind, collections) in liftlock_agent::facts::REMOVED_KINDS {
         let (resource, group) = kind.split_once('.').unwrap();
         for collection in collections {
             assert!(

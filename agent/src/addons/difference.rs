@@ -3,25 +3,25 @@
 use serde_json::Value;
 
 /// The fields of `metadata` that only the API server sets.
-pub const OF_THE_SERVER: [&str; 6] =
+pub const SERVER_SET_FIELDS: [&str; 6] =
     ["managedFields", "resourceVersion", "uid", "creationTimestamp", "generation", "selfLink"];
 
 /// The annotations that controllers and kubectl set.
-const OF_CONTROLLERS: [&str; 3] = [
+const CONTROLLER_ANNOTATIONS: [&str; 3] = [
     "deployment.kubernetes.io/revision",
     "deprecated.daemonset.template.generation",
     "kubectl.kubernetes.io/last-applied-configuration",
 ];
 
 /// Removes the fields that the API server and controllers add to an object.
-pub fn asked_for(mut object: Value) -> Value {
+pub fn without_generated_fields(mut object: Value) -> Value {
     if let Some(fields) = object.as_object_mut() {
         fields.remove("status");
     }
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.retain(|field, _| !OF_THE_SERVER.contains(&field.as_str()));
+        metadata.retain(|field, _| !SERVER_SET_FIELDS.contains(&field.as_str()));
         if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
-            annotations.retain(|annotation, _| !OF_CONTROLLERS.contains(&annotation.as_str()));
+            annotations.retain(|annotation, _| !CONTROLLER_ANNOTATIONS.contains(&annotation.as_str()));
             if annotations.is_empty() {
                 metadata.remove("annotations");
             }
@@ -81,6 +81,6 @@ mod tests {
                 "annotations": {"deployment.kubernetes.io/revision": "2"}},
             "spec": {}, "status": {"replicas": 1},
         });
-        assert_eq!(asked_for(object), json!({"metadata": {"name": "a"}, "spec": {}}));
+        assert_eq!(without_generated_fields(object), json!({"metadata": {"name": "a"}, "spec": {}}));
     }
 }

@@ -8,7 +8,7 @@ use crate::host::{Host, HostResult};
 
 /// The maximum number of add-on sets that the agent reports. This is enough for any upgrade,
 /// because each Kubernetes version on the upgrade path needs only one set.
-const MOST: usize = 32;
+const MAX_SETS: usize = 32;
 
 /// Describes this node's add-on manifests for each Kubernetes version; `None` if the node has none.
 pub async fn facts(host: &Host, addons: &Addons) -> Option<AddonFacts> {
@@ -21,7 +21,7 @@ pub async fn facts(host: &Host, addons: &Addons) -> Option<AddonFacts> {
 
 async fn sets(host: &Host, addons: &Addons) -> HostResult<Vec<AddonSet>> {
     let mut sets = Vec::new();
-    for name in names(host, addons).await?.into_iter().rev().take(MOST) {
+    for name in names(host, addons).await?.into_iter().rev().take(MAX_SETS) {
         let addon_set = match Set::read(host, addons, &name).await? {
             Ok(set) => AddonSet {
                 name,

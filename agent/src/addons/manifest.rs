@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::difference::OF_THE_SERVER;
+use super::difference::SERVER_SET_FIELDS;
 use super::{LABEL, record};
 use crate::host::objects::ObjectName;
 use crate::yaml;
@@ -53,7 +53,7 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
         .ok_or_else(|| format!("{place}: metadata is not a map; write the object's name as metadata.name"))?;
     // Remove the fields that only the API server sets. A manifest contains these fields if it was
     // exported from a cluster.
-    metadata.retain(|field, _| !OF_THE_SERVER.contains(&field.as_str()));
+    metadata.retain(|field, _| !SERVER_SET_FIELDS.contains(&field.as_str()));
     let labels = metadata.entry("labels").or_insert_with(|| Value::Object(Map::new()));
     if labels.is_null() {
         *labels = json!({});

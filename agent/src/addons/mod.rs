@@ -31,7 +31,7 @@ pub const LABEL: &str = "liftlock.dev/addons";
 
 /// Kinds of objects that Liftlock applies but never deletes. Deleting such an object would also
 /// delete other things: the content of a namespace, all objects of a kind, or data.
-const LEFT: [&str; 4] =
+const NEVER_DELETED_KINDS: [&str; 4] =
     ["Namespace", "CustomResourceDefinition", "PersistentVolume", "PersistentVolumeClaim"];
 
 /// The settings under `[addons]` in the agent's configuration.
@@ -58,8 +58,8 @@ fn directory<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Utf8PathBuf, 
 }
 
 /// Whether objects of this kind stay in the cluster after they are removed from the manifests.
-pub fn is_left(kind: &str) -> bool {
-    LEFT.contains(&kind)
+pub fn is_never_deleted(kind: &str) -> bool {
+    NEVER_DELETED_KINDS.contains(&kind)
 }
 
 /// Whether Liftlock has applied this object.

@@ -7,21 +7,21 @@ use liftlock_proto::v1::{AddonChange, AddonChangeKind, AddonPreview};
 use liftlock_proto::version::KubernetesVersion;
 
 use super::Addons;
-use super::difference::{asked_for, fields};
+use super::difference::{fields, without_generated_fields};
 use super::manifest::Manifest;
 use super::record::Record;
 use super::set::Set;
-use super::{is_left, is_ours, live, uid};
+use super::{is_never_deleted, is_ours, live, uid};
 use crate::host::objects::{Applied, ObjectName};
 use crate::host::{Host, HostResult};
 
 /// The preview lists at most this many changed fields for each object.
-const FIELDS: usize = 6;
-/// The largest number of characters in a field's path (`LONGEST_FIELD`) and in a message
-/// (`LONGEST_MESSAGE`). Longer texts are cut, because all changes in the preview must fit into one
-/// gRPC message.
-const LONGEST_FIELD: usize = 120;
-const LONGEST_MESSAGE: usize = 600;
+const MAX_FIELDS: usize = 6;
+/// The largest number of characters in a field's path (`MAX_FIELD_CHARS`) and in a message
+/// (`MAX_MESSAGE_CHARS`). Longer texts are cut, because all changes in the preview must fit into
+/// one gRPC message.
+const MAX_FIELD_CHARS: usize = 120;
+const MAX_MESSAGE_CHARS: usize = 600;
 
 /// Previews the add-on set of `version`. Returns what applying the set would change, or why the set
 /// cannot be applied. `digest` is the set's digest in the plan. This function only queries the API
@@ -45,13 +45,13 @@ pub async fn preview(
     let mut changes = Vec::new();
     let mut applied = Vec::new();
     for manifest in &set.manifests {
-        let (change, uid) = of_one(host, &set, manifest, version).await?;
+        let (change, uid) = preview_object(host, &set, manifest, version).await?;
         applied.extend(uid);
         changes.push(change);
     }
     let record = Record::read(host.objects.as_ref()).await?;
     for name in record.iter().flat_map(|record| &record.objects) {
-        changes.extend(of_pruned(host, &set, name, &applied).await?);
+        changes.extend(preview_pruned(host, &set, name, &applied).await?);
     }
     Ok(Ok(AddonPreview { changes }))
 }
@@ -68,7 +68,7 @@ pub fn changed_since(set: &Set, digest: &str) -> String {
 
 /// Returns how applying the add-ons would change one object. If the object exists, also returns its
 /// uid.
-async fn of_one(
+async fn preview_object(
     host: &Host,
     set: &Set,
     manifest: &Manifest,
@@ -79,7 +79,7 @@ async fn of_one(
         kind: kind.into(),
         object: name.to_string(),
         file: file.clone(),
-        message: cut(message, LONGEST_MESSAGE),
+        message: cut(message, MAX_MESSAGE_CHARS),
         ..AddonChange::default()
     };
     let Some(resource) = host.objects.resource(&name.api_version, &name.kind).await? else {
@@ -103,12 +103,17 @@ async fn of_one(
         Applied::Is(wanted) => match &live {
             None => new_change(AddonChangeKind::Created, String::new()),
             Some(live) => {
-                let fields = fields(&asked_for(live.clone()), &asked_for(wanted));
+                let fields =
+                    fields(&without_generated_fields(live.clone()), &without_generated_fields(wanted));
                 let kind =
                     if fields.is_empty() { AddonChangeKind::Unchanged } else { AddonChangeKind::Changed };
-                let more = fields.len().saturating_sub(FIELDS);
+                let more = fields.len().saturating_sub(MAX_FIELDS);
                 AddonChange {
-                    fields: fields.into_iter().take(FIELDS).map(|field| cut(field, LONGEST_FIELD)).collect(),
+                    fields: fields
+                        .into_iter()
+                        .take(MAX_FIELDS)
+                        .map(|field| cut(field, MAX_FIELD_CHARS))
+                        .collect(),
                     more_fields: u32::try_from(more).unwrap_or(u32::MAX),
                     ..new_change(kind, String::new())
                 }
@@ -133,7 +138,7 @@ async fn of_one(
 ///
 /// Returns `None` if the object no longer exists or no longer has Liftlock's label. Also returns
 /// `None` if a manifest still contains the object, even with another API version.
-async fn of_pruned(
+async fn preview_pruned(
     host: &Host,
     set: &Set,
     name: &ObjectName,
@@ -144,7 +149,7 @@ async fn of_pruned(
     }
     let live = live(host.objects.as_ref(), name).await?;
     let goes = live.is_some_and(|live| is_ours(&live) && !applied.iter().any(|one| one == uid(&live)));
-    let kind = if is_left(&name.kind) { AddonChangeKind::Left } else { AddonChangeKind::Pruned };
+    let kind = if is_never_deleted(&name.kind) { AddonChangeKind::Left } else { AddonChangeKind::Pruned };
     let change = AddonChange { kind: kind.into(), object: name.to_string(), ..AddonChange::default() };
     Ok(goes.then_some(change))
 }

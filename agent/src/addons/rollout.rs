@@ -7,7 +7,7 @@ use serde_json::Value;
 ///
 /// Also returns `None` for objects that have no rollout to wait for. These are other kinds of
 /// objects, a paused Deployment, and a `DaemonSet` whose pods are replaced by hand (`OnDelete`).
-pub fn missing(object: &Value) -> Option<String> {
+pub fn incomplete_reason(object: &Value) -> Option<String> {
     let number = |pointer: &str| object.pointer(pointer).and_then(Value::as_i64).unwrap_or_default();
     let seen = number("/status/observedGeneration") >= number("/metadata/generation");
     let (wanted, updated, available, all) = match object["kind"].as_str() {
@@ -45,7 +45,7 @@ mod tests {
     #[test]
     fn deployment_is_complete_when_all_pods_are_new_and_available() {
         let deployment = |status: Value| {
-            missing(
+            incomplete_reason(
                 &json!({"kind": "Deployment", "metadata": {"generation": 2}, "spec": {"replicas": 2}, "status": status}),
             )
         };
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn agent_waits_for_a_daemon_set_only_if_its_update_strategy_is_rolling_update() {
         let set = |strategy: &str, updated: u8| {
-            missing(&json!({
+            incomplete_reason(&json!({
                 "kind": "DaemonSet", "metadata": {"generation": 1}, "spec": {"updateStrategy": {"type": strategy}},
                 "status": {"observedGeneration": 1, "desiredNumberScheduled": 3, "updatedNumberScheduled": updated,
                     "numberAvailable": 3},
@@ -73,6 +73,6 @@ mod tests {
         assert_eq!(set("RollingUpdate", 3), None);
         assert!(set("RollingUpdate", 2).is_some());
         assert_eq!(set("OnDelete", 0), None);
-        assert_eq!(missing(&json!({"kind": "ConfigMap"})), None);
+        assert_eq!(incomplete_reason(&json!({"kind": "ConfigMap"})), None);
     }
 }

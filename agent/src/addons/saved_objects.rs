@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::difference::asked_for;
+use super::difference::without_generated_fields;
 use super::record::{Record, union};
 use super::set::Set;
 use super::{live, order};
@@ -20,25 +20,25 @@ use crate::host::{HostError, HostResult};
 /// before the plan applied its first add-on.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Earlier {
+pub struct SavedObjects {
     /// The record of the add-ons that earlier plans applied; `None` if there were none.
     pub record: Option<Record>,
     /// The earlier state of every object that the plan may apply or delete. The list is in the
     /// order in which the objects are applied.
-    pub objects: Vec<EarlierObject>,
+    pub objects: Vec<SavedObject>,
 }
 
 /// The state of a Kubernetes object before the plan applied any add-on.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct EarlierObject {
+pub struct SavedObject {
     /// The object's name.
     pub name: ObjectName,
     /// The object without the fields that the server sets; `None` if it did not exist.
     pub object: Option<Value>,
 }
 
-impl Earlier {
+impl SavedObjects {
     /// Reads `addons.json` from the backup; `None` if it does not exist. In that case the plan has
     /// not applied any add-on yet.
     pub async fn read(cx: &Context, backup: &Backup) -> HostResult<Option<Self>> {
@@ -58,8 +58,8 @@ impl Earlier {
         names.sort_by_key(|name| order::rank(&name.kind));
         let mut objects = Vec::new();
         for name in names {
-            let object = live(cx.host.objects.as_ref(), &name).await?.map(asked_for);
-            objects.push(EarlierObject { name, object });
+            let object = live(cx.host.objects.as_ref(), &name).await?.map(without_generated_fields);
+            objects.push(SavedObject { name, object });
         }
         let earlier = Self { record, objects };
         let path = backup.folder.path().join(ADDONS);

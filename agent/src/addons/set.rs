@@ -9,18 +9,18 @@ use sha2::{Digest, Sha256};
 use super::Addons;
 use super::manifest::{self, Manifest};
 use super::{crd, order};
-use crate::file_trust::distrust;
+use crate::file_trust::untrusted_reason;
 use crate::host::objects::ObjectName;
 use crate::host::trees::{Kind, Survey};
 use crate::host::{Host, HostResult};
 
 /// The maximum total size of the add-on manifest files for one Kubernetes version, in bytes. The
 /// size is limited because the agent keeps all objects from these files in memory.
-const LARGEST: u64 = 8 << 20;
+const MAX_SET_BYTES: u64 = 8 << 20;
 /// The maximum number of objects in the add-on manifests for one Kubernetes version. There are two
 /// reasons for this limit. The names of all objects must fit into one `ConfigMap`. The list of
 /// changes to the objects must fit into one gRPC message.
-const MOST: usize = 500;
+const MAX_OBJECTS: usize = 500;
 /// The extensions of manifest files. Files with other extensions are ignored.
 const ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];
 
@@ -40,18 +40,18 @@ pub struct Set {
 }
 
 /// An add-on set, or an error message that says why the set cannot be applied and what to do.
-pub type Trusted = Result<Set, String>;
+pub type SetResult = Result<Set, String>;
 
 impl Set {
     /// Reads the add-on manifests in the subfolder `name` of the add-on folder.
-    pub async fn read(host: &Host, addons: &Addons, name: &str) -> HostResult<Trusted> {
+    pub async fn read(host: &Host, addons: &Addons, name: &str) -> HostResult<SetResult> {
         let folder = directory(host, addons).join(name);
-        if let Some(why) = distrust(host.trees.as_ref(), &host.layout, &folder).await? {
+        if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, &folder).await? {
             return Ok(Err(why));
         }
         let mut names = host.files.list(&folder).await?;
         names.retain(|name| ENDINGS.iter().any(|ending| name.ends_with(ending)));
-        let mut room = LARGEST;
+        let mut room = MAX_SET_BYTES;
         let mut files = Vec::new();
         for name in names {
             match file(host, &folder.join(&name), &mut room).await? {
@@ -68,7 +68,7 @@ impl Set {
         host: &Host,
         addons: &Addons,
         version: KubernetesVersion,
-    ) -> HostResult<Option<Trusted>> {
+    ) -> HostResult<Option<SetResult>> {
         let there = names(host, addons).await?;
         let wanted = [version.to_string(), version.minor_name()];
         match wanted.into_iter().find(|name| there.contains(name)) {
@@ -79,7 +79,7 @@ impl Set {
 
     /// Creates an add-on set from the files of a folder. `files` contains the name and the content
     /// of each file, sorted by name.
-    fn of(folder: &Utf8Path, files: &[(String, String)], take_over: bool) -> Trusted {
+    fn of(folder: &Utf8Path, files: &[(String, String)], take_over: bool) -> SetResult {
         let mut digest = Sha256::new();
         // `take_over` changes how objects are applied, so it is part of the digest.
         digest.update([u8::from(take_over)]);
@@ -108,9 +108,9 @@ impl Set {
                  this folder. If Liftlock should not touch the add-ons, remove the folder"
             ));
         }
-        if manifests.len() > MOST {
+        if manifests.len() > MAX_OBJECTS {
             return Err(format!(
-                "the folder {folder} contains {} objects, but only {MOST} are allowed; remove some of them",
+                "the folder {folder} contains {} objects, but only {MAX_OBJECTS} are allowed; remove some of them",
                 manifests.len()
             ));
         }
@@ -158,7 +158,7 @@ fn is_name(name: &str) -> bool {
 /// function subtracts the file's size from `room`. It refuses the file if the file is larger than
 /// `room`, or if users other than root can write to it.
 async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result<String, String>> {
-    if let Some(why) = distrust(host.trees.as_ref(), &host.layout, path).await? {
+    if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, path).await? {
         return Ok(Err(why));
     }
     let Some(entry) = host.trees.survey(Survey::at(path)).await?.root else {
@@ -171,7 +171,7 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "cannot use {path}: the add-on files for one Kubernetes version must not exceed {LARGEST} \
+            "cannot use {path}: the add-on files for one Kubernetes version must not exceed {MAX_SET_BYTES} \
              bytes in total"
         )));
     };
@@ -186,7 +186,7 @@ mod tests {
 
     const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a, namespace: x}\n";
 
-    fn set(files: &[(&str, &str)], take_over: bool) -> Trusted {
+    fn set(files: &[(&str, &str)], take_over: bool) -> SetResult {
         let files: Vec<(String, String)> =
             files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
         Set::of("/addons/v1.20.2".into(), &files, take_over)

@@ -30,10 +30,10 @@ const LEAF: u16 = 0x02;
 const IS_BUCKET: u32 = 0x01;
 /// The largest accepted depth of a B+ tree in the database. No valid tree is this deep. If each
 /// branch page has four children, even a tree of 2^64 pages is only 32 levels deep.
-const DEEPEST: usize = 40;
+const MAX_DEPTH: usize = 40;
 /// The size limit for a page, including its overflow pages, in bytes. Valid pages are much smaller,
 /// because etcd limits each request to 1.5 MiB by default.
-const LONGEST: u64 = 1 << 30;
+const MAX_PAGE_BYTES: u64 = 1 << 30;
 
 /// A summary of an etcd database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -202,7 +202,7 @@ impl<'a> Database<'a> {
         last: &mut Option<Vec<u8>>,
         visit: &mut Visit<'_>,
     ) -> Result<(), String> {
-        if depth > DEEPEST {
+        if depth > MAX_DEPTH {
             return Err(format!("page {id} is nested too deeply in the database's B+ tree"));
         }
         let bytes = self.page(id)?;
@@ -253,7 +253,7 @@ impl<'a> Database<'a> {
             return Ok(first);
         }
         let length = (further + 1).saturating_mul(self.page_size);
-        if id + further >= self.end || length > LONGEST {
+        if id + further >= self.end || length > MAX_PAGE_BYTES {
             return Err(flaw(&format!(
                 "the page header has an impossible number of overflow pages ({further})"
             )));

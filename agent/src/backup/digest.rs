@@ -39,7 +39,7 @@ impl FileDigest {
     }
 
     /// Describes how this digest of a file differs from `listed`, the digest in the backup's index.
-    pub(super) fn unlike(&self, listed: &Self) -> String {
+    pub(super) fn describe_mismatch(&self, listed: &Self) -> String {
         format!(
             "it has {} bytes and SHA-256 {}, but the index lists {} bytes and SHA-256 {}",
             self.size, self.sha256, listed.size, listed.sha256
@@ -86,13 +86,13 @@ impl ChunkSink for FileHasher {
 /// everything before them. etcdctl checks this hash only during a restore, and by then it is too
 /// late to replace a damaged snapshot.
 #[derive(Default)]
-pub struct SnapshotProof {
+pub struct SnapshotVerifier {
     size: u64,
     body: Sha256,
     tail: Vec<u8>,
 }
 
-impl SnapshotProof {
+impl SnapshotVerifier {
     fn update(&mut self, bytes: &[u8]) {
         self.size += bytes.len() as u64;
         self.tail.extend_from_slice(bytes);
@@ -120,7 +120,7 @@ impl SnapshotProof {
 }
 
 #[async_trait]
-impl ChunkSink for SnapshotProof {
+impl ChunkSink for SnapshotVerifier {
     async fn chunk(&mut self, bytes: &[u8]) -> HostResult<()> {
         self.update(bytes);
         Ok(())
@@ -130,13 +130,13 @@ impl ChunkSink for SnapshotProof {
 /// Writes a snapshot to a file, and checks it at the same time.
 pub struct SnapshotWriter {
     file: Box<dyn NewFile>,
-    proof: SnapshotProof,
+    proof: SnapshotVerifier,
 }
 
 impl SnapshotWriter {
     /// Creates a writer for this new file.
     pub fn new(file: Box<dyn NewFile>) -> Self {
-        Self { file, proof: SnapshotProof::default() }
+        Self { file, proof: SnapshotVerifier::default() }
     }
 
     /// Saves the file under its final name if the snapshot is complete. Otherwise returns an error
@@ -175,7 +175,7 @@ mod tests {
     }
 
     fn prove(bytes: &[u8], chunk: usize) -> Result<FileDigest, String> {
-        let mut proof = SnapshotProof::default();
+        let mut proof = SnapshotVerifier::default();
         for chunk in bytes.chunks(chunk) {
             proof.update(chunk);
         }

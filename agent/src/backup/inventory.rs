@@ -57,7 +57,7 @@ impl Inventory {
             if let Ok(backup) = name.parse::<BackupName>()
                 && backup.node == *node
             {
-                inventory.backups.push(Stored::look(host, backup).await?);
+                inventory.backups.push(Stored::load(host, backup).await?);
             } else if let Some(name) = removed_name(&name) {
                 inventory.half_removed.push(name.to_owned());
             } else if is_kubeadms(&name) {
@@ -89,7 +89,7 @@ impl Stored {
         let mut names: Vec<BackupName> = names.filter(|name| name.node == *node).collect();
         names.sort_by_key(|name| Reverse(name.taken_at_ms()));
         for name in names {
-            let stored = Self::look(host, name).await?;
+            let stored = Self::load(host, name).await?;
             if stored.index.is_ok() {
                 return Ok(Some(stored));
             }
@@ -97,7 +97,7 @@ impl Stored {
         Ok(None)
     }
 
-    async fn look(host: &Host, name: BackupName) -> HostResult<Self> {
+    async fn load(host: &Host, name: BackupName) -> HostResult<Self> {
         let folder = Folder::of(host, &name);
         let bytes = host.files.size_of_tree(folder.path()).await?;
         let index = match Index::read(host, &folder).await {

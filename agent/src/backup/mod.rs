@@ -71,7 +71,7 @@ pub const ADDONS: &str = "addons.json";
 /// The name prefix of the folders for modified protected files. Before the agent restores a
 /// protected file, it saves the modified copy in such a folder. The folders are inside the backup.
 /// They are created after the backup's index is written.
-pub const FOUND: &str = "found-";
+pub const MODIFIED_FILES_PREFIX: &str = "found-";
 
 /// A backup folder. It may be incomplete.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -254,7 +254,7 @@ impl Backup {
             match found {
                 None => return Err(malformed(&path, "it is missing".to_owned())),
                 Some(found) if found != entry.digest => {
-                    return Err(malformed(&path, found.unlike(&entry.digest)));
+                    return Err(malformed(&path, found.describe_mismatch(&entry.digest)));
                 }
                 Some(_) => {}
             }
@@ -289,7 +289,7 @@ impl Backup {
 
     /// Restores a file from the backup if the file on the node is different or missing. Returns
     /// whether it was restored.
-    pub async fn put_back(&self, cx: &Context, path: &str, entry: &Entry) -> Result<bool, StepFailure> {
+    pub async fn restore_file(&self, cx: &Context, path: &str, entry: &Entry) -> Result<bool, StepFailure> {
         let target = cx.host.layout.at(path);
         if FileDigest::of_file(&cx.host, &target).await?.as_ref() == Some(&entry.digest) {
             return Ok(false);

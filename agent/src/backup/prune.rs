@@ -12,7 +12,7 @@ use crate::host::{Host, HostResult};
 
 /// A request to remove backups.
 #[derive(Debug, Clone, Copy)]
-pub struct Wish {
+pub struct PruneOptions {
     /// The limits that determine which backups are kept.
     pub retention: Retention,
     /// Whether to also remove the folders that kubeadm has left next to Liftlock's backups.
@@ -28,7 +28,7 @@ pub async fn prune(
     host: &Host,
     node: &NodeName,
     idle: &Idle,
-    wish: Wish,
+    wish: PruneOptions,
 ) -> HostResult<(Vec<PrunedBackup>, usize)> {
     let inventory = Inventory::take(host, node).await?;
     let mut pruned = surplus(&inventory.backups, wish.retention, host.clock.unix_ms());
@@ -93,7 +93,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::host::idle::Turn;
+    use crate::host::idle::WorkLock;
     use crate::twin::Outcome;
     use crate::twin::backups::{DAY_MS, NODE, NOW_MS, node_with_backups};
 
@@ -108,8 +108,8 @@ mod tests {
     fn left(backups: &[(u64, bool)], retention: Retention, dry_run: bool) -> Vec<u64> {
         let twin = node_with_backups(backups);
         let host = twin.host(NODE);
-        let idle = Turn::default().idle().unwrap();
-        let wish = Wish { retention, kubeadm_leftovers: false, dry_run };
+        let idle = WorkLock::default().idle().unwrap();
+        let wish = PruneOptions { retention, kubeadm_leftovers: false, dry_run };
         let node = NODE.parse().unwrap();
         let Outcome::Done(pruned) = twin.drive(prune(&host, &node, &idle, wish)) else { panic!() };
         let (pruned, kept) = pruned.unwrap();
@@ -163,9 +163,10 @@ mod tests {
         kubeadms.into_iter().for_each(put);
         let others = ["liftlock-p-0123456789ab-cp2-20261121T150007Z", "notes", "kubeadm-init-dryrun1"];
         others.into_iter().for_each(put);
-        let idle = Turn::default().idle().unwrap();
+        let idle = WorkLock::default().idle().unwrap();
         let names = |kubeadm_leftovers| {
-            let wish = Wish { retention: limits(Some(1), None, Some(0)), kubeadm_leftovers, dry_run: false };
+            let wish =
+                PruneOptions { retention: limits(Some(1), None, Some(0)), kubeadm_leftovers, dry_run: false };
             let node = NODE.parse().unwrap();
             let (pruned, _) = twin.drive(prune(&host, &node, &idle, wish)).done().unwrap().unwrap();
             pruned.into_iter().map(|pruned| pruned.name).collect::<Vec<_>>()

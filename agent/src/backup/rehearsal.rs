@@ -24,10 +24,10 @@ use crate::host::{Clearance, Host, HostError, HostResult, Limits, Lines, inspect
 /// folder.
 pub const SCRATCH: &str = "rehearsal";
 /// The time limit for asking a tool for its version.
-const VERSION: Duration = Duration::from_secs(10);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limits of a trial restore. They are long enough to restore an 8 GB database on a slow
 /// disk. 8 GB is the maximum size that etcd recommends.
-const RESTORE: Limits = Limits { time: Duration::from_mins(15), silence: Duration::from_mins(15) };
+const RESTORE_LIMITS: Limits = Limits { time: Duration::from_mins(15), silence: Duration::from_mins(15) };
 
 /// A snapshot that passed its trial restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,19 +60,19 @@ pub async fn rehearse<C: Clearance>(
         return Ok(Rehearsal { contents, with: "liftlock".to_owned() });
     };
     let scratch = folder.path().join(SCRATCH);
-    let restore = argv::etcd_rehearse(tool.program, path.as_str(), scratch.as_str());
+    let restore = argv::etcd_test_restore(tool.program, path.as_str(), scratch.as_str());
     if host.files.exists(&scratch).await? {
         // The temporary folder is left over from an interrupted trial restore, whose command may
         // still be running. Wait for that command before removing the folder.
         //
         // `run_undisturbing` waits for the command if it is still running, and otherwise starts it
         // again. A second run is harmless: it fails at once, because the folder exists.
-        if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE, lines).await {
+        if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE_LIMITS, lines).await {
             tracing::debug!(%error, "a trial restore was interrupted and cannot be completed; the agent starts the trial again");
         }
     }
     host.files.remove_tree(&clear()?, &scratch).await?;
-    let restored = host.commands.run_undisturbing(unit, &restore, RESTORE, lines).await;
+    let restored = host.commands.run_undisturbing(unit, &restore, RESTORE_LIMITS, lines).await;
     let found = match restored {
         Ok(()) => read(host, &scratch.join("member/snap/db")).await,
         Err(error) => Err(error),
@@ -100,7 +100,7 @@ pub async fn rehearse<C: Clearance>(
 /// the program's name and version. Returns `None` if there is no such program. Also returns `None`
 /// if etcdctl is missing, because a real restore needs etcdctl too.
 pub async fn tool(host: &Host, etcd: Option<&str>) -> Option<String> {
-    host.commands.read(&argv::etcd_tool_version("etcdctl"), VERSION).await.ok()?;
+    host.commands.read(&argv::etcd_tool_version("etcdctl"), VERSION_TIMEOUT).await.ok()?;
     Tool::find(host, etcd).await.map(|tool| tool.name())
 }
 
@@ -130,7 +130,8 @@ impl Tool {
     /// another API.
     async fn find(host: &Host, etcd: Option<&str>) -> Option<Self> {
         for (program, from, to) in [("etcdutl", 5, u32::MAX), ("etcdctl", 4, 5)] {
-            let Ok(output) = host.commands.read(&argv::etcd_tool_version(program), VERSION).await else {
+            let Ok(output) = host.commands.read(&argv::etcd_tool_version(program), VERSION_TIMEOUT).await
+            else {
                 continue;
             };
             let version =

@@ -2,11 +2,11 @@
 
 use camino::{Utf8Path, Utf8PathBuf};
 
-use super::digest::{FileDigest, SnapshotProof};
+use super::digest::{FileDigest, SnapshotVerifier};
 use super::index::{self, Index};
 use super::inventory::Stored;
 use super::snapshot::{self, SnapshotFacts};
-use super::{ADDONS, CLOSED, FOUND, Folder, SNAPSHOT};
+use super::{ADDONS, CLOSED, Folder, MODIFIED_FILES_PREFIX, SNAPSHOT};
 use crate::host::{Host, HostResult};
 
 /// The result of reading a whole backup.
@@ -47,7 +47,7 @@ impl Verdict {
         let Some(known) = &index.snapshot else {
             return Ok(());
         };
-        let mut proof = SnapshotProof::default();
+        let mut proof = SnapshotVerifier::default();
         let there = host.files.stream(&snapshot::path(folder), &mut proof).await?;
         match proof.finish() {
             Ok(found) => self.compare(Utf8Path::new(SNAPSHOT), Some(found), known),
@@ -70,7 +70,7 @@ impl Verdict {
         let files = host.files.files_below(folder.path()).await?;
         let named = |file: &Utf8PathBuf| {
             ours.contains(file)
-                || file.as_str().starts_with(FOUND)
+                || file.as_str().starts_with(MODIFIED_FILES_PREFIX)
                 || index.entries.binary_search_by(|entry| entry.path.cmp(file)).is_ok()
         };
         let foreign = files.into_iter().filter(|file| !named(file));
@@ -87,7 +87,7 @@ impl Verdict {
         self.files += 1;
         self.bytes += found.size;
         if found != *known {
-            self.findings.push(format!("{path} is damaged: {}", found.unlike(known)));
+            self.findings.push(format!("{path} is damaged: {}", found.describe_mismatch(known)));
         }
     }
 }

@@ -16,12 +16,12 @@ use crate::identity::IdentityStore;
 use crate::steps::missing_space;
 
 /// How long systemd may take to answer.
-const ASKING: Duration = Duration::from_secs(10);
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `liftlock doctor` warns if the agent's certificate expires within this time, in milliseconds.
 /// The agent renews a certificate after 12 of its 24 hours. So a certificate gets this close to its
 /// expiry only if several renewals have failed.
-const LATE_MS: u64 = 6 * 3600 * 1000;
+const EXPIRY_WARNING_MS: u64 = 6 * 3600 * 1000;
 
 /// Runs all checks on this machine.
 pub(crate) async fn check(host: &Host, node: &NodeName, disk: &Arc<dyn Disk>) -> Checkup {
@@ -56,7 +56,7 @@ fn certificate(host: &Host, node: &NodeName, disk: &Arc<dyn Disk>) -> Check {
     };
     let end = i64::try_from(end_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let end = end.unwrap_or_default().strftime("%Y-%m-%d %H:%M UTC");
-    if end_ms.saturating_sub(host.clock.unix_ms()) < LATE_MS {
+    if end_ms.saturating_sub(host.clock.unix_ms()) < EXPIRY_WARNING_MS {
         return Check::warning(
             NAME,
             format!("the agent's certificate expires on {end}, and the agent could not renew it"),
@@ -100,7 +100,7 @@ async fn machine(host: &Host, node: &NodeName) -> Vec<Check> {
 
 /// Checks a systemd service. Returns `None` if the machine has no such service.
 async fn service(host: &Host, service: &str, node: &NodeName) -> Option<Check> {
-    match host.commands.read(&systemctl_show_service(service), ASKING).await {
+    match host.commands.read(&systemctl_show_service(service), SYSTEMD_TIMEOUT).await {
         Ok(shown) => Check::of_service(service, &shown, &format!("on {node}")),
         Err(error) => Some(Check::failed(&format!("{service}.service"), error.to_string(), "")),
     }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{Compared, Patch, PatchType, edit, pod};
 
 /// The first Kubernetes minor version in which kubeadm can patch the `CoreDNS` Deployment.
-const PATCHED: u16 = 32;
+const FIRST_PATCHABLE_MINOR: u16 = 32;
 
 /// The fields of the `CoreDNS` pod template that the agent checks for manual edits. The agent skips
 /// this check if kubeadm is too old to patch the Deployment, because such old versions write
@@ -17,7 +17,7 @@ const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologyS
 
 /// The values that kubeadm writes into the Deployment of `CoreDNS`
 /// (cmd/kubeadm/app/phases/addons/dns/manifests.go).
-fn made() -> Value {
+fn generated() -> Value {
     let dns = json!({"matchExpressions": [{"key": "k8s-app", "operator": "In", "values": ["kube-dns"]}]});
     let apart = json!({"labelSelector": dns, "topologyKey": "kubernetes.io/hostname"});
     json!({
@@ -40,14 +40,14 @@ pub(super) fn compare(deployment: &Value, kubeadm: u16) -> Compared {
     let pods = deployment.pointer("/spec/template/spec").unwrap_or(&Value::Null);
     let mut containers = pods.get("containers").and_then(Value::as_array).into_iter().flatten();
     let own = containers.find(|container| container["name"] == "coredns").unwrap_or(&Value::Null);
-    let made = made();
+    let made = generated();
     let mut changes = Vec::new();
     let mut change = |found: &Value, field: &str| {
         let before = made.get(field).unwrap_or(&Value::Null);
         pod::difference(before, found.get(field)?, field, &mut changes)
     };
     let mut of_pods = serde_json::Map::new();
-    for field in FIELDS.into_iter().filter(|_| kubeadm >= PATCHED) {
+    for field in FIELDS.into_iter().filter(|_| kubeadm >= FIRST_PATCHABLE_MINOR) {
         of_pods.extend(change(pods, field).map(|change| (field.to_owned(), change)));
     }
     let resources = change(own, "resources");
@@ -56,7 +56,7 @@ pub(super) fn compare(deployment: &Value, kubeadm: u16) -> Compared {
     if changes.is_empty() {
         return Compared::default();
     }
-    if kubeadm < PATCHED {
+    if kubeadm < FIRST_PATCHABLE_MINOR {
         let lost = |(field, value): (String, Value)| {
             let instead = made.pointer(&format!("/{}", field.replace('.', "/")));
             edit(&field, &value, EditFate::Lost, instead.unwrap_or(&Value::Null))
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn no_edit_is_found_in_an_unchanged_coredns_deployment() {
-        let Compared { edits, patches } = compare(&real(), PATCHED);
+        let Compared { edits, patches } = compare(&real(), FIRST_PATCHABLE_MINOR);
         assert!(edits.is_empty() && patches.is_empty(), "{edits:?}");
     }
 
@@ -93,7 +93,7 @@ mod tests {
         pods["containers"][0]["resources"]["limits"]["memory"] = json!("1Gi");
         pods["tolerations"].as_array_mut().unwrap().push(json!({"operator": "Exists"}));
         let tolerations = pods["tolerations"].clone();
-        let Compared { edits, patches } = compare(&found, PATCHED);
+        let Compared { edits, patches } = compare(&found, FIRST_PATCHABLE_MINOR);
         let settings: Vec<&str> = edits.iter().map(|edit| edit.setting.as_str()).collect();
         assert_eq!(settings, ["tolerations", "resources.limits.memory"]);
         let container = json!({"name": "coredns", "resources": {"limits": {"memory": "1Gi"}}});
@@ -106,9 +106,9 @@ mod tests {
     fn custom_coredns_memory_limit_is_lost_if_kubeadm_cannot_patch_coredns() {
         let recorded = include_str!("../../../tests/fixtures/real/api/deployment-coredns/stdout");
         let mut found: Value = serde_json::from_str(recorded).unwrap();
-        assert!(compare(&found, PATCHED - 1).edits.is_empty());
+        assert!(compare(&found, FIRST_PATCHABLE_MINOR - 1).edits.is_empty());
         found["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]["memory"] = json!("1Gi");
-        let Compared { edits, patches } = compare(&found, PATCHED - 1);
+        let Compared { edits, patches } = compare(&found, FIRST_PATCHABLE_MINOR - 1);
         let limit = edit("resources.limits.memory", &json!("1Gi"), EditFate::Lost, &json!("170Mi"));
         assert_eq!((edits, patches), (vec![limit], Vec::new()));
     }

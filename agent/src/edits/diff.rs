@@ -33,7 +33,7 @@ pub struct Difference {
 /// The check compares them with the manifests that kubeadm would write. So kubeadm must have the
 /// same minor version as the running API server. Otherwise, differences between the versions would
 /// look like an operator's edits.
-pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
+pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
     (kubeadm.minor != running.minor).then(|| {
         format!(
             "its kubeadm is {kubeadm}, but its API server runs {running}. To find changes in the manifests, kubeadm \
@@ -54,7 +54,7 @@ pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<
 pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Difference>> {
     let mut found = match host.commands.read(&argv::kubeadm_upgrade_diff(running), LIMIT).await {
         Err(HostError::Command { output, .. }) if output.contains(CRI_SOCKET) => {
-            return Err(without_runtime(host).await?);
+            return Err(missing_cri_socket_error(host).await?);
         }
         diff => parse(&diff?),
     };
@@ -67,7 +67,7 @@ pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Dif
 /// Builds the error for a Node whose CRI socket annotation is missing. kubeadm versions before 1.35
 /// need this annotation. A Node loses the annotation if somebody deletes the Node and the kubelet
 /// registers it again.
-async fn without_runtime(host: &Host) -> HostResult<HostError> {
+async fn missing_cri_socket_error(host: &Host) -> HostResult<HostError> {
     let (node, runtime) = (host.kube.node().await?.name, host.runtime.endpoint().await?.url);
     Ok(HostError::Malformed {
         what: format!("the Node {node}"),
@@ -125,11 +125,11 @@ mod tests {
     #[test]
     fn manifests_are_not_compared_if_kubeadm_and_the_api_server_differ_in_minor_version() {
         let [older, newer] = ["v1.30.4", "v1.31.2"].map(|version| version.parse().unwrap());
-        let why = unseen(newer, older).unwrap();
+        let why = uncheckable_reason(newer, older).unwrap();
         for part in ["its kubeadm is v1.31.2", "runs v1.30.4", "install kubeadm v1.30 again"] {
             assert!(why.contains(part), "{part}: {why}");
         }
-        assert_eq!(unseen(newer, KubernetesVersion::new(1, 31, 0)), None);
+        assert_eq!(uncheckable_reason(newer, KubernetesVersion::new(1, 31, 0)), None);
     }
 
     #[test]

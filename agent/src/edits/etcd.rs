@@ -48,7 +48,7 @@ const VOLUMES: [&str; 2] = ["etcd-certs", "etcd-data"];
 /// The operator's changes in etcd's manifest.
 pub(super) fn compare(found: &Value, configuration: &ClusterConfiguration) -> Compared {
     let configured = configuration.arguments("etcd");
-    pod::compare("etcd", &made(found, &configured, &configuration.variables("etcd")), found, &configured)
+    pod::compare("etcd", &generated(found, &configured, &configuration.variables("etcd")), found, &configured)
 }
 
 /// The changes that the operator has made to etcd's manifest, in the format of `kubeadm upgrade
@@ -71,7 +71,7 @@ pub(super) async fn difference(host: &Host) -> HostResult<Option<Difference>> {
 /// Returns etcd's manifest as kubeadm would write it, without the operator's changes. `found` is
 /// the current manifest. `configured` and `variables` are the etcd flags and environment variables
 /// from kubeadm-config.
-fn made(found: &Value, configured: &[(String, String)], variables: &[&str]) -> Value {
+fn generated(found: &Value, configured: &[(String, String)], variables: &[&str]) -> Value {
     let mut made = found.clone();
     let is_ours = |item: &Value| VOLUMES.iter().any(|name| item["name"] == *name);
     if let Some(volumes) = made.pointer_mut("/spec/volumes").and_then(Value::as_array_mut) {

@@ -10,7 +10,7 @@ use super::{Compared, edit, pod};
 
 /// The values that kubeadm writes into the `DaemonSet` of kube-proxy, plus the defaults that the
 /// API server adds. kubeadm's values come from cmd/kubeadm/app/phases/addons/proxy/manifests.go.
-fn made() -> (Value, Value) {
+fn generated() -> (Value, Value) {
     let name = json!({"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}});
     let pods =
         json!({"nodeSelector": {"kubernetes.io/os": "linux"}, "tolerations": [{"operator": "Exists"}]});
@@ -31,7 +31,7 @@ pub(super) fn compare(daemon_set: &Value) -> Compared {
     let pods = daemon_set.pointer("/spec/template/spec").unwrap_or(&Value::Null);
     let mut containers = pods.get("containers").and_then(Value::as_array).into_iter().flatten();
     let own = containers.find(|container| container["name"] == "kube-proxy").unwrap_or(&Value::Null);
-    let (made_pods, made_own) = made();
+    let (made_pods, made_own) = generated();
     let mut changes = Vec::new();
     for (made, found) in [(&made_pods, pods), (&made_own, own)] {
         for (field, before) in made.as_object().into_iter().flatten() {

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::{Compared, Patch, PatchType, edit};
 
 /// The fields that kubeadm sets separately on each node.
-const KUBEADMS: [&str; 3] = ["apiVersion", "containerRuntimeEndpoint", "kind"];
+const PER_NODE_FIELDS: [&str; 3] = ["apiVersion", "containerRuntimeEndpoint", "kind"];
 
 /// The patch target for the kubelet's configuration. kubeadm looks for this word in the names of
 /// patch files.
@@ -23,7 +23,7 @@ const RESOLVED: (&str, &str) = ("resolvConf", "/run/systemd/resolve/resolv.conf"
 /// writes the cluster's value.
 pub(super) fn compare(cluster: &Value, node: &Value) -> Compared {
     let mut edits = Vec::new();
-    let own = own(cluster, node, "", &mut edits);
+    let own = collect_own_settings(cluster, node, "", &mut edits);
     let patch = |content| Patch { target: TARGET.to_owned(), kind: PatchType::Merge, content };
     let patches = if own.is_empty() { Vec::new() } else { vec![patch(Value::Object(own))] };
     Compared { edits, patches }
@@ -45,21 +45,26 @@ pub(super) fn changed(earlier: &Value, node: &Value) -> Value {
 
 /// Returns this node's own kubelet settings: those that the cluster's configuration does not set.
 pub(super) fn own_settings(cluster: &Value, node: &Value) -> Value {
-    Value::Object(own(cluster, node, "", &mut Vec::new()))
+    Value::Object(collect_own_settings(cluster, node, "", &mut Vec::new()))
 }
 
-fn own(cluster: &Value, node: &Value, above: &str, edits: &mut Vec<Edit>) -> Map<String, Value> {
+fn collect_own_settings(
+    cluster: &Value,
+    node: &Value,
+    above: &str,
+    edits: &mut Vec<Edit>,
+) -> Map<String, Value> {
     let mut own = Map::new();
     for (name, value) in node.as_object().into_iter().flatten() {
         let is_kubeadms = above.is_empty()
-            && (KUBEADMS.contains(&name.as_str()) || (name == RESOLVED.0 && value == RESOLVED.1));
+            && (PER_NODE_FIELDS.contains(&name.as_str()) || (name == RESOLVED.0 && value == RESOLVED.1));
         let given = cluster.get(name).unwrap_or(&Value::Null);
         if is_kubeadms || value == given || is_unset(value) {
             continue;
         }
         let setting = format!("{above}{name}");
         if value.is_object() && given.is_object() {
-            let inner = self::own(given, value, &format!("{setting}."), edits);
+            let inner = self::collect_own_settings(given, value, &format!("{setting}."), edits);
             if !inner.is_empty() {
                 own.insert(name.clone(), Value::Object(inner));
             }

@@ -45,10 +45,10 @@ pub const REWRITTEN: [&str; 5] = [
 ];
 
 /// A file that exists only on control planes. Its presence shows that a node is a control plane.
-const OF_CONTROL_PLANES: &str = "/etc/kubernetes/controller-manager.conf";
+const CONTROL_PLANE_MARKER: &str = "/etc/kubernetes/controller-manager.conf";
 
 /// The largest number of characters in the reported value of a setting. Longer values are cut.
-const LENGTH: usize = 2000;
+const MAX_VALUE_CHARS: usize = 2000;
 
 /// An operator's changes to the files and objects that kubeadm overwrites, and the patches that
 /// preserve these changes.
@@ -224,7 +224,7 @@ pub fn facts(found: HostResult<Option<Edits>>) -> Option<EditFacts> {
 
 /// Returns the cluster-wide kubelet settings and this node's own kubelet settings. kubeadm will
 /// write the kubelet's configuration from both. `None` if the node has no configuration yet.
-pub async fn kubelet_to_come(host: &Host) -> HostResult<Option<(Value, Value)>> {
+pub async fn kubelet_settings_after_upgrade(host: &Host) -> HostResult<Option<(Value, Value)>> {
     let found = kubelet_configurations(host).await?;
     Ok(found.map(|(cluster, node)| {
         let own = kubelet::own_settings(&cluster, &node);
@@ -249,7 +249,7 @@ async fn kubelet_configurations(host: &Host) -> HostResult<Option<(Value, Value)
 /// that cannot be read. An empty file is not an error: a power cut can leave a file empty, and the
 /// agent restores such a file during the next lease.
 pub async fn unreadable(host: &Host) -> Vec<HostError> {
-    let is_control_plane = host.files.exists(&host.layout.at(OF_CONTROL_PLANES)).await.unwrap_or_default();
+    let is_control_plane = host.files.exists(&host.layout.at(CONTROL_PLANE_MARKER)).await.unwrap_or_default();
     let mut errors = Vec::new();
     for path in REWRITTEN.into_iter().take(if is_control_plane { REWRITTEN.len() } else { 1 }) {
         let read = match host.files.read(&host.layout.at(path)).await {
@@ -323,7 +323,7 @@ fn display_value(value: &Value) -> String {
         Value::String(text) => without_passwords(text),
         other => without_passwords(&other.to_string()),
     };
-    match text.char_indices().nth(LENGTH) {
+    match text.char_indices().nth(MAX_VALUE_CHARS) {
         Some((at, _)) => format!("{}…", text.get(..at).unwrap_or_default()),
         None => text,
     }
@@ -402,7 +402,7 @@ mod tests {
 
     #[test]
     fn long_value_is_cut_without_splitting_a_character() {
-        let shown = display_value(&json!("ä".repeat(LENGTH + 1)));
-        assert_eq!((shown.chars().count(), shown.ends_with("ä…")), (LENGTH + 1, true));
+        let shown = display_value(&json!("ä".repeat(MAX_VALUE_CHARS + 1)));
+        assert_eq!((shown.chars().count(), shown.ends_with("ä…")), (MAX_VALUE_CHARS + 1, true));
     }
 }

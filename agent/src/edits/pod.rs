@@ -8,7 +8,7 @@ use liftlock_proto::v1::{Edit, EditFate};
 use serde_json::{Map, Value, json};
 
 use super::{Compared, Patch, PatchType, display_value, edit};
-use crate::kubeadm_config::spelled;
+use crate::kubeadm_config::normalize_flag_name;
 
 /// The lists in a pod that a strategic merge patch merges item by item. Each entry has the list's
 /// name and the field that identifies its items (`patchMergeKey` in k8s.io/api, core/v1/types.go).
@@ -54,7 +54,8 @@ pub(super) fn compare(
 ) -> Compared {
     let mut edits = Vec::new();
     let (mut made, mut found) = (made.clone(), found.clone());
-    let (ours, theirs) = (own_container(component, &mut made), own_container(component, &mut found));
+    let (ours, theirs) =
+        (take_command_and_image(component, &mut made), take_command_and_image(component, &mut found));
     let added = compare_flags(&ours, &theirs, configured, &mut edits);
     if ours.image != theirs.image {
         edits.push(edit("image", &theirs.image, EditFate::Lost, &ours.image));
@@ -78,18 +79,18 @@ pub(super) fn compare(
 /// The command and the image of a control plane component's container. kubeadm rewrites both in
 /// every upgrade.
 #[derive(Default)]
-struct Own {
+struct CommandAndImage {
     command: Vec<String>,
     image: Value,
 }
 
-fn own_container(component: &str, manifest: &mut Value) -> Own {
+fn take_command_and_image(component: &str, manifest: &mut Value) -> CommandAndImage {
     let containers = manifest.pointer_mut("/spec/containers").and_then(Value::as_array_mut);
     let own = containers.into_iter().flatten().find(|container| container["name"] == component);
-    let Some(own) = own.and_then(Value::as_object_mut) else { return Own::default() };
+    let Some(own) = own.and_then(Value::as_object_mut) else { return CommandAndImage::default() };
     let args = own.remove("command");
     let args = args.as_ref().and_then(Value::as_array).into_iter().flatten();
-    Own {
+    CommandAndImage {
         command: args.filter_map(Value::as_str).map(str::to_owned).collect(),
         image: own.remove("image").unwrap_or_default(),
     }
@@ -100,7 +101,7 @@ fn flags(command: &[String]) -> BTreeMap<String, Vec<String>> {
     let mut flags = BTreeMap::<_, Vec<_>>::new();
     for arg in command.iter().filter(|arg| arg.starts_with("--")) {
         let (name, value) = arg.split_once('=').unwrap_or((arg, "true"));
-        flags.entry(spelled(name)).or_default().push(value.to_owned());
+        flags.entry(normalize_flag_name(name)).or_default().push(value.to_owned());
     }
     flags
 }
@@ -111,8 +112,8 @@ fn flags(command: &[String]) -> BTreeMap<String, Vec<String>> {
 /// Returns the flags that a patch must append to the component's command. These flags preserve the
 /// operator's changes.
 fn compare_flags(
-    made: &Own,
-    found: &Own,
+    made: &CommandAndImage,
+    found: &CommandAndImage,
     configured: &[(String, String)],
     edits: &mut Vec<Edit>,
 ) -> Vec<String> {

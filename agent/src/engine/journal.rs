@@ -184,7 +184,7 @@ pub struct Journal {
 }
 
 /// The content of a journal that was opened read-only.
-pub(crate) struct Reading {
+pub(crate) struct JournalContents {
     pub(crate) header: Header,
     pub(crate) state: State,
     /// The total size of the complete records in the file, in bytes.
@@ -204,7 +204,7 @@ impl Journal {
     /// Opens a journal after a restart. Removes the last record if it is incomplete, because that
     /// write never succeeded. Any other invalid record is an error.
     pub fn open(disk: &dyn Disk, path: Utf8PathBuf) -> Result<Self, JournalError> {
-        let Reading { header, state, length } = read(disk, &path)?;
+        let JournalContents { header, state, length } = read(disk, &path)?;
         let file = disk.append_to(&path, length as u64).map_err(failed("open the journal", &path))?;
         Ok(Self { path, header, state, file, length, usable: true })
     }
@@ -238,7 +238,7 @@ impl Journal {
 }
 
 /// Reads a journal. Returns an error if any complete record is invalid.
-pub(crate) fn read(disk: &dyn Disk, path: &Utf8Path) -> Result<Reading, JournalError> {
+pub(crate) fn read(disk: &dyn Disk, path: &Utf8Path) -> Result<JournalContents, JournalError> {
     scan(disk, path, |_| {})
 }
 
@@ -251,7 +251,11 @@ pub fn records(disk: &dyn Disk, path: &Utf8Path) -> Result<(Header, Vec<(u64, Ev
     Ok((reading.header, records))
 }
 
-fn scan(disk: &dyn Disk, path: &Utf8Path, mut each: impl FnMut(Entry)) -> Result<Reading, JournalError> {
+fn scan(
+    disk: &dyn Disk,
+    path: &Utf8Path,
+    mut each: impl FnMut(Entry),
+) -> Result<JournalContents, JournalError> {
     let bytes = disk.read(path).map_err(failed("read the journal", path))?;
     let bytes = bytes.ok_or_else(|| failed("read the journal", path)(ErrorKind::NotFound.into()))?;
     let damaged = |offset, why: &dyn std::fmt::Display| JournalError::Damaged {
@@ -283,7 +287,7 @@ fn scan(disk: &dyn Disk, path: &Utf8Path, mut each: impl FnMut(Entry)) -> Result
         each(entry);
         length = end;
     }
-    Ok(Reading { header, state, length })
+    Ok(JournalContents { header, state, length })
 }
 
 #[derive(Deserialize)]

@@ -13,15 +13,15 @@ use crate::engine::transition::Spent;
 /// passes every report on to the real reporter.
 pub(crate) struct Meter {
     inner: Arc<dyn Reporter>,
-    busy: Mutex<BTreeMap<TimeSpent, Moments>>,
+    busy: Mutex<BTreeMap<TimeSpent, TimeRanges>>,
 }
 
 /// A set of time ranges on the monotonic clock. Overlapping ranges are merged, so parallel tasks do
 /// not count the same time twice.
 #[derive(Default)]
-pub(crate) struct Moments(Vec<Range<Duration>>);
+pub(crate) struct TimeRanges(Vec<Range<Duration>>);
 
-impl Moments {
+impl TimeRanges {
     pub(crate) fn add(&mut self, mut during: Range<Duration>) {
         self.0.retain(|known| {
             let apart = known.end < during.start || during.end < known.start;
@@ -47,7 +47,7 @@ impl Meter {
         Self { inner, busy: Mutex::default() }
     }
 
-    fn busy(&self) -> MutexGuard<'_, BTreeMap<TimeSpent, Moments>> {
+    fn busy(&self) -> MutexGuard<'_, BTreeMap<TimeSpent, TimeRanges>> {
         self.busy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -55,7 +55,7 @@ impl Meter {
     /// snapshot.
     pub(crate) fn spent(&self) -> Spent {
         let busy = self.busy();
-        let ms = |on| busy.get(&on).map_or(0, Moments::ms);
+        let ms = |on| busy.get(&on).map_or(0, TimeRanges::ms);
         Spent {
             child_ms: ms(TimeSpent::Child),
             wait_ms: ms(TimeSpent::Wait),
@@ -104,7 +104,7 @@ mod tests {
         fn overlapping_time_spans_are_not_counted_twice_in_the_total_duration(
             spans in prop::collection::vec((0..60u64, 0..20u64), 0..20)
         ) {
-            let mut moments = Moments::default();
+            let mut moments = TimeRanges::default();
             for (start, length) in &spans {
                 moments.add(Duration::from_millis(*start)..Duration::from_millis(start + length));
             }

@@ -10,7 +10,7 @@ use liftlock_proto::plan::Purpose;
 use liftlock_proto::step::Step;
 
 use crate::disk::Disk;
-use crate::engine::journal::{self, Header, Journal, JournalError, Reading};
+use crate::engine::journal::{self, Header, Journal, JournalContents, JournalError};
 use crate::engine::transition::{End, Event, StepState};
 use crate::host::idle::Idle;
 
@@ -123,7 +123,7 @@ impl Journals {
         // Close the journals of older leases only after the new lease's journal exists. If the
         // power fails earlier, the older journals are still open and show which work was started.
         for passed in entries.iter().filter(|entry| entry.open && entry.token < token) {
-            self.put_away(passed)?;
+            self.mark_ended(passed)?;
         }
         Ok(action)
     }
@@ -149,7 +149,7 @@ impl Journals {
         let Some(entry) = entries.iter().find(open) else { return Ok(()) };
         match self.read(entry) {
             Err(JournalError::Damaged { .. }) => Ok(()),
-            _ => self.put_away(entry),
+            _ => self.mark_ended(entry),
         }
     }
 
@@ -195,7 +195,7 @@ impl Journals {
     }
 
     fn resume(&self, entry: &Entry, granted: &Header) -> Result<LeaseAction, JournalError> {
-        let Reading { header, state, .. } = self.read(entry)?;
+        let JournalContents { header, state, .. } = self.read(entry)?;
         if !header.same_lease(granted) {
             return Err(self.foreign(
                 entry,
@@ -216,17 +216,17 @@ impl Journals {
 
     fn open(&self, entry: &Entry) -> Result<Journal, JournalError> {
         let journal = Journal::open(self.disk.as_ref(), self.path(entry))?;
-        self.own(entry, journal.header())?;
+        self.check_ownership(entry, journal.header())?;
         Ok(journal)
     }
 
-    fn read(&self, entry: &Entry) -> Result<Reading, JournalError> {
+    fn read(&self, entry: &Entry) -> Result<JournalContents, JournalError> {
         let reading = journal::read(self.disk.as_ref(), &self.path(entry))?;
-        self.own(entry, &reading.header)?;
+        self.check_ownership(entry, &reading.header)?;
         Ok(reading)
     }
 
-    fn own(&self, entry: &Entry, header: &Header) -> Result<(), JournalError> {
+    fn check_ownership(&self, entry: &Entry, header: &Header) -> Result<(), JournalError> {
         if header.node != self.node {
             let why = format!(
                 "it was written on node {0}, but this is node {1}: move the journals of {0} to another folder and \
@@ -249,7 +249,7 @@ impl Journals {
         JournalError::Foreign { path: self.path(entry), why: why.into() }
     }
 
-    fn put_away(&self, entry: &Entry) -> Result<(), JournalError> {
+    fn mark_ended(&self, entry: &Entry) -> Result<(), JournalError> {
         let (from, to) = (self.path(entry), self.path(&Entry { open: false, ..entry.clone() }));
         self.disk.rename(&from, &to).map_err(|source| JournalError::Io {
             doing: "close the journal",
@@ -275,7 +275,7 @@ impl Journals {
 /// Returns true if the step `back-up-node` found an existing backup that no journal records. An
 /// earlier lease must have made this backup. That lease may also have run other steps, which a
 /// rollback has to undo.
-fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
+fn lacks_first_lease(JournalContents { header, state, .. }: &JournalContents) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
             && state.step_state(index) == Some(StepState::Adopted)
@@ -292,7 +292,7 @@ mod tests {
     use super::*;
     use crate::disk::memory::MemoryDisk;
     use crate::engine::transition::Spent;
-    use crate::host::idle::Turn;
+    use crate::host::idle::WorkLock;
 
     const PLAN: &str = "p-0123456789ab";
 
@@ -455,7 +455,7 @@ mod tests {
 
     fn prune(disk: &MemoryDisk, needed: &[&str]) -> Vec<Utf8PathBuf> {
         let needed = needed.iter().map(|plan| plan.parse().unwrap()).collect();
-        journals(disk).prune(&Turn::default().idle().unwrap(), &needed).unwrap()
+        journals(disk).prune(&WorkLock::default().idle().unwrap(), &needed).unwrap()
     }
 
     /// Pruning keeps the journals of every plan that still has a backup, because such a plan can be

@@ -22,7 +22,7 @@ use crate::host::{Host, HostError};
 
 /// A step fails once crashes have interrupted it this many times in one lease. The limit protects
 /// the disk: each interrupted `kubeadm upgrade` leaves another copy of etcd's data behind.
-const MAX_CUT_OFF: u32 = 5;
+const MAX_INTERRUPTIONS: u32 = 5;
 
 /// Receives each event of a step after the engine has written the event to the journal.
 pub(crate) trait Observer: Send + Sync {
@@ -36,7 +36,7 @@ pub(crate) type StepTable = dyn Fn(&Step) -> Option<Box<dyn StepRunner>> + Send 
 
 /// The dependencies of an [`Engine`], such as the host, the lease and the code of the steps.
 #[derive(Clone)]
-pub(crate) struct Gear {
+pub(crate) struct EngineDeps {
     pub(crate) host: Host,
     pub(crate) node: NodeName,
     pub(crate) lease: Arc<Lease>,
@@ -67,26 +67,26 @@ struct GivenUp {
 }
 
 /// Why one attempt at a step did not succeed.
-enum Setback {
+enum AttemptError {
     /// The engine must stop now.
     Stopped(Stopped),
     /// The step failed.
     Failed(StepFailure),
 }
 
-impl From<LeaseLost> for Setback {
+impl From<LeaseLost> for AttemptError {
     fn from(lost: LeaseLost) -> Self {
         Self::Stopped(lost.into())
     }
 }
 
-impl From<JournalError> for Setback {
+impl From<JournalError> for AttemptError {
     fn from(error: JournalError) -> Self {
         Self::Stopped(error.into())
     }
 }
 
-impl From<StepFailure> for Setback {
+impl From<StepFailure> for AttemptError {
     fn from(failure: StepFailure) -> Self {
         match failure {
             // A lost lease is not the step's fault. It must not count as an attempt, and the
@@ -100,7 +100,7 @@ impl From<StepFailure> for Setback {
 /// Runs one lease.
 pub(crate) struct Engine {
     journal: Box<Journal>,
-    gear: Gear,
+    gear: EngineDeps,
     meter: Arc<Meter>,
     /// The monotonic time and the lease's age, both measured when this engine was created.
     began: (Duration, Duration),
@@ -108,7 +108,7 @@ pub(crate) struct Engine {
 
 impl Engine {
     /// Creates an engine that resumes the lease after the journal's last record.
-    pub(crate) fn new(journal: Box<Journal>, gear: Gear) -> Self {
+    pub(crate) fn new(journal: Box<Journal>, gear: EngineDeps) -> Self {
         let clock = &gear.host.clock;
         let before = clock.unix_ms().saturating_sub(journal.header().granted_at_ms);
         let began = (clock.monotonic(), Duration::from_millis(before));
@@ -152,8 +152,8 @@ impl Engine {
             cx.permit()?;
             let failure = match self.attempt(index, runner.as_ref(), &cx).await {
                 Ok(()) => return Ok(Ok(())),
-                Err(Setback::Stopped(stopped)) => return Err(stopped),
-                Err(Setback::Failed(failure)) => failure,
+                Err(AttemptError::Stopped(stopped)) => return Err(stopped),
+                Err(AttemptError::Failed(failure)) => failure,
             };
             failed = failed.saturating_add(1);
             let blocked = matches!(failure, StepFailure::Blocked(_));
@@ -165,7 +165,12 @@ impl Engine {
         }
     }
 
-    async fn attempt(&mut self, index: usize, runner: &dyn StepRunner, cx: &Context) -> Result<(), Setback> {
+    async fn attempt(
+        &mut self,
+        index: usize,
+        runner: &dyn StepRunner,
+        cx: &Context,
+    ) -> Result<(), AttemptError> {
         let before = self.meter.spent();
         let done = runner.check(cx).await? == Observed::Done;
         let runs = self.runs(index);
@@ -176,7 +181,7 @@ impl Engine {
         }
         let Runs { started, failed } = runs.unwrap_or_default();
         let cut_off = started.saturating_sub(failed);
-        if cut_off >= MAX_CUT_OFF {
+        if cut_off >= MAX_INTERRUPTIONS {
             let why = format!(
                 "it was interrupted {cut_off} times, because the agent or the machine stopped: find out why, then \
                  run `liftlock retry {}`",
@@ -191,12 +196,14 @@ impl Engine {
         cx.permit()?;
         let attempt = started.saturating_add(1);
         self.journal(index, cx, &Event::Started { index, attempt, pre: pre.clone() })?;
-        let ended = run_and_prove(runner, cx, &pre).await;
+        let ended = run_and_verify(runner, cx, &pre).await;
         let spent = self.meter.since(before);
         let event = match &ended {
             Ok(()) => Event::Succeeded { index, spent },
-            Err(Setback::Failed(failure)) => Event::Failed { index, failure: failure.to_string(), spent },
-            Err(Setback::Stopped(_)) => return ended,
+            Err(AttemptError::Failed(failure)) => {
+                Event::Failed { index, failure: failure.to_string(), spent }
+            }
+            Err(AttemptError::Stopped(_)) => return ended,
         };
         self.journal(index, cx, &event)?;
         ended
@@ -222,10 +229,10 @@ impl Engine {
         let mut failed = 0;
         loop {
             cx.permit()?;
-            let failure = match runner.undo(&cx, pre).await.map_err(Setback::from) {
+            let failure = match runner.undo(&cx, pre).await.map_err(AttemptError::from) {
                 Ok(()) => break,
-                Err(Setback::Stopped(stopped)) => return Err(stopped),
-                Err(Setback::Failed(failure)) => failure,
+                Err(AttemptError::Stopped(stopped)) => return Err(stopped),
+                Err(AttemptError::Failed(failure)) => failure,
             };
             failed += 1;
             let Some(pause) = policy.pause_after(failed, &failure) else {
@@ -295,7 +302,7 @@ impl Engine {
     }
 }
 
-async fn run_and_prove(runner: &dyn StepRunner, cx: &Context, pre: &PreState) -> Result<(), Setback> {
+async fn run_and_verify(runner: &dyn StepRunner, cx: &Context, pre: &PreState) -> Result<(), AttemptError> {
     runner.run(cx, pre).await?;
     let why = match runner.check(cx).await? {
         Observed::Done => return Ok(()),

@@ -198,7 +198,7 @@ impl State {
         let mut next = self.clone();
         let (index, state) = match event {
             Event::Started { index, attempt, pre } => {
-                let runs = match self.going_forward(*index)? {
+                let runs = match self.runnable_state(*index)? {
                     StepState::Pending => Runs::default(),
                     StepState::Started(runs) | StepState::Failed(runs) => runs,
                     _ => return Err(self.refuse(*index, "the step is done and cannot start again")),
@@ -216,17 +216,17 @@ impl State {
                 }
                 (*index, StepState::Started(Runs { started: *attempt, ..runs }))
             }
-            Event::Adopted { index } => match self.going_forward(*index)? {
+            Event::Adopted { index } => match self.runnable_state(*index)? {
                 StepState::Pending => (*index, StepState::Adopted),
                 _ => {
                     return Err(self.refuse(*index, "a step that has started cannot be recorded as skipped"));
                 }
             },
-            Event::Succeeded { index, .. } => match self.going_forward(*index)? {
+            Event::Succeeded { index, .. } => match self.runnable_state(*index)? {
                 StepState::Started(_) | StepState::Failed(_) => (*index, StepState::Succeeded),
                 _ => return Err(self.refuse(*index, "a step cannot succeed before it has started")),
             },
-            Event::Failed { index, .. } => match self.going_forward(*index)? {
+            Event::Failed { index, .. } => match self.runnable_state(*index)? {
                 StepState::Started(Runs { started, failed }) => {
                     (*index, StepState::Failed(Runs { started, failed: failed.saturating_add(1) }))
                 }
@@ -324,7 +324,7 @@ impl State {
 
     /// Returns the state of the step at `index`, or an error if this step must not run now. A step
     /// may run only after all earlier steps are done, and never during a rollback.
-    fn going_forward(&self, index: usize) -> Result<StepState, Illegal> {
+    fn runnable_state(&self, index: usize) -> Result<StepState, Illegal> {
         let state = self.step(index)?.state;
         if self.purpose == Purpose::RollBack {
             return Err(self.refuse(index, "during a rollback, steps can only be undone, not run"));

@@ -17,7 +17,7 @@ use crate::host::{EtcdMember, Host, HostError, HostResult};
 use crate::kube::static_pod::StaticPod;
 
 /// How long containerd may take to look up an image.
-const LOOKUP: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Collects all available information about this node's etcd. Errors are stored in the description.
 pub async fn describe(host: &Host) -> EtcdDescription {
@@ -90,7 +90,7 @@ async fn configured(host: &Host, description: &mut EtcdDescription) -> HostResul
         control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?.into_string();
     description.configured_version = version_of(&pod.image).unwrap_or_default();
     // If `ctr` is not available, the image counts as missing.
-    let images = host.commands.read(&argv::ctr_image(&pod.image), LOOKUP).await.unwrap_or_default();
+    let images = host.commands.read(&argv::ctr_image(&pod.image), LOOKUP_TIMEOUT).await.unwrap_or_default();
     if images.lines().any(|image| image == pod.image) {
         description.image = pod.image;
     }

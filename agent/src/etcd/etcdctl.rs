@@ -2,7 +2,7 @@
 
 use liftlock_proto::argv;
 
-use super::manifest::{USUAL, client_url};
+use super::manifest::{DEFAULT_CLIENT_URL, client_url};
 use crate::control_plane_folders;
 use crate::host::Host;
 use crate::kube::static_pod::StaticPod;
@@ -15,7 +15,7 @@ pub(crate) async fn command(host: &Host, node: &str) -> String {
     // If etcd's manifest or the certificates' folder cannot be found, build the command with
     // kubeadm's defaults. Such a command helps the operator more than no command.
     let etcd = StaticPod::read(files, layout, "etcd").await.ok().flatten();
-    let url = etcd.as_ref().map_or_else(|| USUAL.to_owned(), client_url);
+    let url = etcd.as_ref().map_or_else(|| DEFAULT_CLIENT_URL.to_owned(), client_url);
     let certificates = control_plane_folders::certificates(files, layout).await;
     let certificates = certificates.unwrap_or_else(|_| control_plane_folders::CERTIFICATES.into());
     argv::in_etcds_pod(node, argv::etcdctl_local(&url, certificates.as_str(), &[])).join(" ")

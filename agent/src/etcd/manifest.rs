@@ -7,7 +7,7 @@ use http::Uri;
 use crate::kube::static_pod::StaticPod;
 
 /// The default URL of kubeadm's etcd on a node with an IPv4 address.
-pub(super) const USUAL: &str = "https://127.0.0.1:2379";
+pub(super) const DEFAULT_CLIENT_URL: &str = "https://127.0.0.1:2379";
 
 /// The URL with which clients on the same node reach etcd. A loopback address is preferred. On a
 /// node with an IPv6 address kubeadm's etcd listens on `[::1]` and not on `127.0.0.1`.
@@ -16,7 +16,7 @@ pub(super) fn client_url(etcd: &StaticPod) -> String {
         etcd.flag("listen-client-urls").unwrap_or_default().split(',').map(str::trim).collect();
     let here = urls.iter().find(|url| host(url).is_some_and(|host| is_loopback(&host)));
     let first = || urls.iter().find_map(|url| reachable(url));
-    here.map(|url| (*url).to_owned()).or_else(first).unwrap_or_else(|| USUAL.to_owned())
+    here.map(|url| (*url).to_owned()).or_else(first).unwrap_or_else(|| DEFAULT_CLIENT_URL.to_owned())
 }
 
 /// The host in a URL. An IPv6 address is returned without brackets.
@@ -62,6 +62,6 @@ mod tests {
         ] {
             assert_eq!(asked(&format!("--listen-client-urls={urls}")), url);
         }
-        assert_eq!(asked("--name=cp1"), USUAL);
+        assert_eq!(asked("--name=cp1"), DEFAULT_CLIENT_URL);
     }
 }

@@ -32,12 +32,12 @@ use manifest::{client_url, host, is_loopback};
 
 /// The time limit for a status request to an etcd member. A member that exceeds this limit does not
 /// count as healthy.
-const STATUS: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The usual time limit for a request to etcd.
-const REQUEST: Duration = Duration::from_secs(10);
-const COUNT: Duration = Duration::from_mins(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const COUNT_TIMEOUT: Duration = Duration::from_mins(1);
 /// The time limit for receiving the next chunk of a snapshot.
-const CHUNK: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The etcd client. It talks to the member on this node and to the other members.
 pub struct RealEtcd {
@@ -69,7 +69,7 @@ impl RealEtcd {
         let etcd = StaticPod::read(self.files.as_ref(), &self.layout, "etcd").await?;
         // The manifest is missing if kubeadm was interrupted while it replaced the manifest. etcd
         // may still be running then, so fall back to the default URL.
-        Ok(etcd.as_ref().map_or_else(|| manifest::USUAL.to_owned(), client_url))
+        Ok(etcd.as_ref().map_or_else(|| manifest::DEFAULT_CLIENT_URL.to_owned(), client_url))
     }
 
     /// The TLS settings for a connection. The certificates are read again each time, because
@@ -140,7 +140,7 @@ impl Local {
         // it. In earlier releases, a member answers with the list that it knows locally.
         let request = MemberListRequest { linearizable: true };
         let mut client = ClusterClient::new(self.channel.clone());
-        let listed = answer(REQUEST, client.member_list(request)).await;
+        let listed = call_with_timeout(REQUEST_TIMEOUT, client.member_list(request)).await;
         listed.map_err(|why| error("cannot list etcd's members", self.endpoint.clone(), why))
     }
 
@@ -149,7 +149,7 @@ impl Local {
         limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> HostResult<T> {
-        answer(limit, call).await.map_err(|why| self.error(why))
+        call_with_timeout(limit, call).await.map_err(|why| self.error(why))
     }
 
     fn error(&self, why: String) -> HostError {
@@ -166,7 +166,7 @@ impl Etcd for RealEtcd {
     async fn head(&self) -> HostResult<EtcdHead> {
         let etcd = self.local("cannot read the revision of this node's etcd").await?;
         let mut client = MaintenanceClient::new(etcd.channel.clone());
-        let status = etcd.within(REQUEST, client.status(StatusRequest {})).await?;
+        let status = etcd.within(REQUEST_TIMEOUT, client.status(StatusRequest {})).await?;
         let revision = status.header.and_then(|header| u64::try_from(header.revision).ok());
         Ok(EtcdHead { version: status.version, revision: revision.unwrap_or_default() })
     }
@@ -183,7 +183,7 @@ impl Etcd for RealEtcd {
             serializable: true,
             count_only: true,
         };
-        let counted = etcd.within(COUNT, client.range(request)).await?;
+        let counted = etcd.within(COUNT_TIMEOUT, client.range(request)).await?;
         Ok(u64::try_from(counted.count).unwrap_or_default())
     }
 
@@ -212,7 +212,7 @@ impl Etcd for RealEtcd {
         let etcd = self.local("cannot read etcd's alarms").await?;
         let request = AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() };
         let mut client = MaintenanceClient::new(etcd.channel.clone());
-        let alarms = etcd.within(REQUEST, client.alarm(request)).await?.alarms;
+        let alarms = etcd.within(REQUEST_TIMEOUT, client.alarm(request)).await?.alarms;
         if alarms.is_empty() {
             return Ok(Vec::new());
         }
@@ -236,17 +236,17 @@ impl Etcd for RealEtcd {
                 removed => removed.map(|_| tonic::Response::new(())),
             }
         };
-        etcd.within(REQUEST, removal).await
+        etcd.within(REQUEST_TIMEOUT, removal).await
     }
 
     async fn snapshot(&self, sink: &mut dyn ChunkSink) -> HostResult<()> {
         let etcd = self.local("cannot take a snapshot of etcd").await?;
         let mut client = MaintenanceClient::new(etcd.channel.clone());
-        let mut chunks = etcd.within(REQUEST, client.snapshot(SnapshotRequest {})).await?;
+        let mut chunks = etcd.within(REQUEST_TIMEOUT, client.snapshot(SnapshotRequest {})).await?;
         loop {
-            let chunk = tokio::time::timeout(CHUNK, chunks.message())
+            let chunk = tokio::time::timeout(CHUNK_TIMEOUT, chunks.message())
                 .await
-                .map_err(|_| etcd.error(format!("etcd sent no data for {CHUNK:?}")))?
+                .map_err(|_| etcd.error(format!("etcd sent no data for {CHUNK_TIMEOUT:?}")))?
                 .map_err(|status| etcd.error(error_text(&status)))?;
             match chunk {
                 Some(chunk) => sink.chunk(&chunk.blob).await?,
@@ -259,14 +259,14 @@ impl Etcd for RealEtcd {
 async fn connect(endpoint: &str, tls: ClientTlsConfig) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(endpoint.to_owned()).map_err(|error| causes(&error))?;
     let endpoint = endpoint.tls_config(tls).map_err(|error| causes(&error))?;
-    endpoint.connect_timeout(STATUS).connect().await.map_err(|error| causes(&error))
+    endpoint.connect_timeout(STATUS_TIMEOUT).connect().await.map_err(|error| causes(&error))
 }
 
 async fn status(channel: Result<Channel, String>) -> Result<StatusResponse, String> {
-    answer(STATUS, MaintenanceClient::new(channel?).status(StatusRequest {})).await
+    call_with_timeout(STATUS_TIMEOUT, MaintenanceClient::new(channel?).status(StatusRequest {})).await
 }
 
-async fn answer<T>(
+async fn call_with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, String> {

@@ -16,7 +16,7 @@ pub(crate) async fn admission(host: &Host, nodes: &[NodeState]) -> AdmissionFact
             unread: String::new(),
             job_refused: refusal_of_the_job(host).await?,
             job_without_node: has_no_node(nodes),
-            lone_webhooks: webhooks::lone(host).await?,
+            lone_webhooks: webhooks::single_node_webhooks(host).await?,
         })
     };
     or_unread(found.await, |facts| &mut facts.unread)

@@ -7,12 +7,12 @@ use liftlock_proto::v1::{CertificateFacts, ExpiringCertificate};
 use x509_parser::time::ASN1Time;
 
 use super::or_unread;
-use crate::certificates::{authorities, end, leaves};
+use crate::certificates::{authorities, leaves, read_expiry};
 use crate::host::{Host, HostResult};
 
 /// A certificate is reported if it expires within this many seconds (30 days). Every upgrade takes
 /// less time than that.
-const SOON_SECONDS: i64 = 30 * 24 * 60 * 60;
+const EXPIRY_WARNING_SECONDS: i64 = 30 * 24 * 60 * 60;
 
 /// The kubelet's client certificate. The kubelet renews it before 90 % of its lifetime has passed.
 /// With kubeadm's default lifetime of one year, the renewal happens at least 36 days before the
@@ -36,10 +36,12 @@ async fn find(host: &Host) -> HostResult<CertificateFacts> {
         Some((leaf.path, leaf.ends, why))
     }));
     let why = "the kubelet should have renewed it already; check `journalctl -u kubelet`";
-    let of_kubelet = end(host, Utf8Path::new(KUBELET_CLIENT)).await?;
+    let of_kubelet = read_expiry(host, Utf8Path::new(KUBELET_CLIENT)).await?;
     found.extend(of_kubelet.map(|ends| (KUBELET_CLIENT.into(), ends, why.to_owned())));
     let now = i64::try_from(host.clock.unix_ms() / 1000).unwrap_or(i64::MAX);
-    let soon = found.into_iter().filter(|(_, ends, _)| ends.timestamp() <= now.saturating_add(SOON_SECONDS));
+    let soon = found
+        .into_iter()
+        .filter(|(_, ends, _)| ends.timestamp() <= now.saturating_add(EXPIRY_WARNING_SECONDS));
     let expiring = soon.map(|(path, ends, why)| ExpiringCertificate {
         path: path.into_string(),
         ends: format!("it expires on {ends}"),

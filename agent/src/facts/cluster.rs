@@ -48,12 +48,12 @@ async fn quota(host: &Host) -> HostResult<u64> {
     let configured = ClusterConfiguration::read(host).await?.arguments("etcd");
     let kubeadm = host.packages.binary_version("kubeadm").await;
     let is_lost = kubeadm.is_ok_and(|kubeadm| kubeadm.minor < FIRST_WITH_PATCHES);
-    Ok(quota_to_come(&configured, manifest.filter(|_| !is_lost).as_ref()))
+    Ok(quota_after_upgrade(&configured, manifest.filter(|_| !is_lost).as_ref()))
 }
 
 /// The storage quota of etcd after an upgrade, in bytes. kubeadm takes the quota from the flags in
 /// kubeadm-config. If these flags set no quota, the upgrade keeps the quota from etcd's manifest.
-fn quota_to_come(configured: &[(String, String)], manifest: Option<&StaticPod>) -> u64 {
+fn quota_after_upgrade(configured: &[(String, String)], manifest: Option<&StaticPod>) -> u64 {
     let configured = configured.iter().rfind(|(flag, _)| flag == "--quota-backend-bytes");
     let given = match configured {
         Some((_, bytes)) => Some(bytes.as_str()),
@@ -114,11 +114,15 @@ mod tests {
             StaticPod::parse("etcd", manifest.as_bytes()).unwrap()
         };
         let edited = manifest("--quota-backend-bytes=8589934592");
-        assert_eq!(quota_to_come(&[], Some(&edited)), 8 << 30, "a patch keeps this flag");
+        assert_eq!(quota_after_upgrade(&[], Some(&edited)), 8 << 30, "a patch keeps this flag");
         let configured = [("--quota-backend-bytes".to_owned(), "4294967296".to_owned())];
-        assert_eq!(quota_to_come(&configured, Some(&edited)), 4 << 30, "kubeadm overwrites the manifest");
+        assert_eq!(
+            quota_after_upgrade(&configured, Some(&edited)),
+            4 << 30,
+            "kubeadm overwrites the manifest"
+        );
         for usual in [None, Some(&manifest("--quota-backend-bytes=0"))] {
-            assert_eq!(quota_to_come(&[], usual), DEFAULT_QUOTA_BYTES);
+            assert_eq!(quota_after_upgrade(&[], usual), DEFAULT_QUOTA_BYTES);
         }
     }
 }

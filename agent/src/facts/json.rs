@@ -56,62 +56,62 @@ fn findings(facts: &NodeFacts) -> Value {
     let settings = |all: &[FileSetting]| list(all, |one| json!({"name": one.name, "file": one.file}));
     let cluster = facts.cluster.as_ref();
     json!({
-        "kubelet": facts.kubelet.as_ref().map(|found| known(&found.unread, || json!({
+        "kubelet": facts.kubelet.as_ref().map(|found| value_or_unread(&found.unread, || json!({
             "flags": settings(&found.flags),
             "feature_gates": settings(&found.feature_gates),
             "fails_on_swap": found.fails_on_swap,
             "starts_on_cgroup_v1": found.starts_on_cgroup_v1,
         }))),
-        "cgroup": facts.cgroup.as_ref().map(|found| known(&found.unread, || json!({"v2": found.v2}))),
-        "swap": facts.swap.as_ref().map(|found| known(&found.unread, || json!({"areas": found.areas}))),
-        "room": facts.room.as_ref().map(|found| known(&found.unread, || json!({
+        "cgroup": facts.cgroup.as_ref().map(|found| value_or_unread(&found.unread, || json!({"v2": found.v2}))),
+        "swap": facts.swap.as_ref().map(|found| value_or_unread(&found.unread, || json!({"areas": found.areas}))),
+        "room": facts.room.as_ref().map(|found| value_or_unread(&found.unread, || json!({
             "cpus": found.cpus,
             "memory_bytes": found.memory_bytes,
             "architecture": found.architecture,
         }))),
         "kubelet_kubeconfig": facts.kubelet_kubeconfig.as_ref().map(|found| {
-            known(&found.unread, || json!({"server": found.server}))
+            value_or_unread(&found.unread, || json!({"server": found.server}))
         }),
-        "certificates": facts.certificates.as_ref().map(|found| known(&found.unread, || json!({
+        "certificates": facts.certificates.as_ref().map(|found| value_or_unread(&found.unread, || json!({
             "expiring": list(&found.expiring, |one| json!({"path": one.path, "ends": one.ends, "why": one.why})),
         }))),
-        "api_server": facts.api_server.as_ref().map(|found| known(&found.unread, || json!({
+        "api_server": facts.api_server.as_ref().map(|found| value_or_unread(&found.unread, || json!({
             "address": found.address,
             "unready": found.unready,
             "deprecated": list(&found.deprecated, |one| json!({"api": one.api, "removed_in": one.removed_in})),
         }))),
-        "etcd": cluster.and_then(|cluster| cluster.etcd.as_ref()).map(|found| known(&found.unread, || json!({
+        "etcd": cluster.and_then(|cluster| cluster.etcd.as_ref()).map(|found| value_or_unread(&found.unread, || json!({
             "members": list(&found.members, |one| json!({
                 "name": one.name, "version": one.version, "db_bytes": one.db_bytes, "learner": one.learner,
             })),
             "alarms": found.alarms,
             "quota_bytes": found.quota_bytes,
         }))),
-        "workloads": cluster.and_then(|cluster| cluster.workloads.as_ref()).map(|found| known(&found.unread, || json!({
+        "workloads": cluster.and_then(|cluster| cluster.workloads.as_ref()).map(|found| value_or_unread(&found.unread, || json!({
             "unready": list(&found.unready, |one| {
                 let pods = one.pods.unwrap_or_default();
                 json!({"name": one.name, "pods": {"wanted": pods.wanted, "ready": pods.ready}})
             }),
         }))),
-        "arguments": cluster.and_then(|cluster| cluster.arguments.as_ref()).map(|found| known(&found.unread, || json!({
+        "arguments": cluster.and_then(|cluster| cluster.arguments.as_ref()).map(|found| value_or_unread(&found.unread, || json!({
             "arguments": list(&found.arguments, |one| json!({
                 "component": one.component, "flag": one.flag, "value": one.value,
             })),
         }))),
-        "admission": cluster.and_then(|cluster| cluster.admission.as_ref()).map(|found| known(&found.unread, || json!({
+        "admission": cluster.and_then(|cluster| cluster.admission.as_ref()).map(|found| value_or_unread(&found.unread, || json!({
             "job_refused": found.job_refused,
             "job_without_node": found.job_without_node,
             "lone_webhooks": list(&found.lone_webhooks, |one| json!({
                 "name": one.name, "service": one.service, "node": one.node,
             })),
         }))),
-        "stored": cluster.and_then(|cluster| cluster.stored.as_ref()).map(|found| known(&found.unread, || json!({
+        "stored": cluster.and_then(|cluster| cluster.stored.as_ref()).map(|found| value_or_unread(&found.unread, || json!({
             "kinds": list(&found.kinds, |one| json!({"kind": one.kind, "objects": one.objects})),
         }))),
     })
 }
 
-fn known(unread: &str, found: impl FnOnce() -> Value) -> Value {
+fn value_or_unread(unread: &str, found: impl FnOnce() -> Value) -> Value {
     if unread.is_empty() { found() } else { json!({"unread": unread}) }
 }
 

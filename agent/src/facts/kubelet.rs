@@ -9,9 +9,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::or_unread;
-use crate::edits::{KUBELET_CONFIGURATION, kubelet_to_come};
+use crate::edits::{KUBELET_CONFIGURATION, kubelet_settings_after_upgrade};
 use crate::host::{Host, HostError, HostResult};
-use crate::kubeadm_config::spelled;
+use crate::kubeadm_config::normalize_flag_name;
 use crate::yaml;
 
 /// The files with the kubelet's flags. kubeadm writes the first file. Administrators edit the
@@ -25,7 +25,7 @@ const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system
 
 /// The label for settings that come from the cluster-wide kubelet configuration. Other settings are
 /// usually labelled with the path of their file.
-const CLUSTERS: &str = "the ConfigMap kubelet-config";
+const CLUSTER_CONFIG_SOURCE: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
 pub(crate) async fn kubelet(host: &Host) -> KubeletFacts {
@@ -131,7 +131,7 @@ fn flags_in(text: &str) -> Vec<(String, String)> {
                 Some((name, value)) => (name, value),
                 None => (flag, words.next_if(|next| !next.starts_with(['-', '$'])).unwrap_or_default()),
             };
-            flags.push((spelled(name), value.to_owned()));
+            flags.push((normalize_flag_name(name), value.to_owned()));
         }
     }
     flags
@@ -160,10 +160,13 @@ async fn layers(host: &Host, path: &Utf8Path, folder: Option<&str>) -> HostResul
     // Ask the API server for the kubelet's post-upgrade configuration. If no API server answers,
     // use the kubelet's current configuration file instead. Ignore the error, because other gates
     // report an unreachable API server.
-    let to_come =
-        if path == KUBELET_CONFIGURATION { kubelet_to_come(host).await.ok().flatten() } else { None };
+    let to_come = if path == KUBELET_CONFIGURATION {
+        kubelet_settings_after_upgrade(host).await.ok().flatten()
+    } else {
+        None
+    };
     if let Some((cluster, own)) = to_come {
-        layers.push(layer(CLUSTERS.into(), cluster)?);
+        layers.push(layer(CLUSTER_CONFIG_SOURCE.into(), cluster)?);
         layers.push(layer(path.to_owned(), own)?);
     } else {
         layers.extend(file(host, path.to_owned()).await?);

@@ -7,23 +7,24 @@ use crate::host::NodeState;
 
 /// The maximum total size of one Node's labels, in bytes. A Node at a large cloud provider has
 /// about 40 labels.
-const OF_A_NODE: usize = 8 * 1024;
+const MAX_NODE_LABELS_BYTES: usize = 8 * 1024;
 
 /// The maximum total size, in bytes, of all Node labels in one report. A report must stay far below
 /// 1 MiB, because a coordinator from Liftlock's first release accepts no larger message.
-const OF_ALL: usize = 256 * 1024;
+const MAX_LABELS_BYTES: usize = 256 * 1024;
 
 /// The overhead of each label in a report, in bytes, on top of its key and value.
-const FRAME: usize = 8;
+const LABEL_OVERHEAD_BYTES: usize = 8;
 
 /// Returns the labels of each Node. A Node's entry is `None` if its labels do not fit into the
 /// report. A Node's labels are reported completely or not at all, because a selector would give
 /// wrong results if some labels were missing.
 pub(crate) fn of_nodes(nodes: &[NodeState]) -> Vec<Option<Vec<Label>>> {
-    let mut left = OF_ALL;
+    let mut left = MAX_LABELS_BYTES;
     let per_node = nodes.iter().map(|node| {
-        let bytes: usize = node.labels.iter().map(|(key, value)| key.len() + value.len() + FRAME).sum();
-        left = left.checked_sub(bytes).filter(|_| bytes <= OF_A_NODE)?;
+        let bytes: usize =
+            node.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_OVERHEAD_BYTES).sum();
+        left = left.checked_sub(bytes).filter(|_| bytes <= MAX_NODE_LABELS_BYTES)?;
         let label = |(key, value): (&String, &String)| Label { key: key.clone(), value: value.clone() };
         Some(node.labels.iter().map(label).collect())
     });
@@ -49,6 +50,6 @@ mod tests {
         assert!(per_node[0].is_some() && per_node[499].is_none());
         let bytes: usize =
             per_node.iter().flatten().flatten().map(|label| label.key.len() + label.value.len()).sum();
-        assert!(bytes <= OF_ALL, "{bytes}");
+        assert!(bytes <= MAX_LABELS_BYTES, "{bytes}");
     }
 }

@@ -45,12 +45,12 @@ async fn swap_areas(host: &Host) -> HostResult<Vec<String>> {
 }
 
 /// The machine's CPUs, memory and architecture.
-pub(crate) async fn room(host: &Host) -> RoomFacts {
+pub(crate) async fn capacity(host: &Host) -> RoomFacts {
     let found = async {
         Ok(RoomFacts {
             unread: String::new(),
-            cpus: of_the_kernel(host, CPUS, online).await?,
-            memory_bytes: of_the_kernel(host, MEMORY, total_bytes).await?,
+            cpus: read_kernel_number(host, CPUS, count_cpus).await?,
+            memory_bytes: read_kernel_number(host, MEMORY, total_bytes).await?,
             architecture: architecture(std::env::consts::ARCH).to_owned(),
         })
     };
@@ -58,7 +58,7 @@ pub(crate) async fn room(host: &Host) -> RoomFacts {
 }
 
 /// Reads a number from a file that the kernel provides. `read` parses the file's content.
-async fn of_the_kernel(host: &Host, path: &str, read: fn(&str) -> Option<u64>) -> HostResult<u64> {
+async fn read_kernel_number(host: &Host, path: &str, read: fn(&str) -> Option<u64>) -> HostResult<u64> {
     let path = host.layout.at(path);
     let text = host.files.read(&path).await?;
     let text = text.as_deref().map(String::from_utf8_lossy);
@@ -69,7 +69,7 @@ async fn of_the_kernel(host: &Host, path: &str, read: fn(&str) -> Option<u64>) -
 }
 
 /// The number of CPUs in a list such as `0-3,6`.
-fn online(ranges: &str) -> Option<u64> {
+fn count_cpus(ranges: &str) -> Option<u64> {
     let mut count = 0_u64;
     for range in ranges.trim().split(',') {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn cpus_and_total_memory_are_parsed() {
-        let counted = ["0\n", "0-3\n", "0-1,4,6-7\n", "", "3-1", "0-x"].map(online);
+        let counted = ["0\n", "0-3\n", "0-1,4,6-7\n", "", "3-1", "0-x"].map(count_cpus);
         assert_eq!(counted, [Some(1), Some(4), Some(5), None, None, None]);
         let meminfo = "MemTotal:       24684084 kB\nMemFree:         1 kB\n";
         assert_eq!(total_bytes(meminfo), Some(24_684_084 * 1024));

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 
 use liftlock_proto::image::tag;
-use liftlock_proto::machine::{MACHINE_ID, mark};
+use liftlock_proto::machine::{MACHINE_ID, hash_machine_id};
 use liftlock_proto::v1::{self, ClusterFacts, ClusterNode, NodeFacts};
 use liftlock_proto::version::KubernetesVersion;
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
@@ -27,7 +27,7 @@ mod removed_kinds;
 mod webhooks;
 
 pub use json::as_json;
-pub use removed_kinds::VANISHING;
+pub use removed_kinds::REMOVED_KINDS;
 
 /// The errors that occurred while the agent read its facts.
 #[derive(Default)]
@@ -77,7 +77,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         kubelet::kubelet(host),
         machine::cgroup(host),
         machine::swap(host),
-        machine::room(host),
+        machine::capacity(host),
         kubelet::kubelet_kubeconfig(host),
         certificates::certificates(host),
     );
@@ -100,7 +100,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
     let (obstacles, obstacles_unread) = errors.note_with_message(obstacles::find(host).await);
     let (manifests, drift_unread) = match (&cluster, kubeadm_version.parse(), control_plane_version.parse()) {
         (None, ..) => Default::default(),
-        (Some(_), Ok(kubeadm), Ok(running)) => match diff::unseen(kubeadm, running) {
+        (Some(_), Ok(kubeadm), Ok(running)) => match diff::uncheckable_reason(kubeadm, running) {
             Some(why) => (Vec::new(), why),
             None => errors.note_with_message(diff::find(host, running).await),
         },
@@ -160,7 +160,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
 /// machine-id.
 async fn machine(host: &Host) -> HostResult<String> {
     let bytes = host.files.read(&host.layout.at(MACHINE_ID)).await?.unwrap_or_default();
-    Ok(mark(&String::from_utf8_lossy(&bytes)).unwrap_or_default())
+    Ok(hash_machine_id(&String::from_utf8_lossy(&bytes)).unwrap_or_default())
 }
 
 /// Whether this machine is outside any cluster, because it has not been set up with `kubeadm init`

@@ -9,7 +9,7 @@ use crate::host::{Host, HostResult};
 /// The object kinds that newer Kubernetes versions no longer support. Each entry has a kind and the
 /// API paths at which it was last served. A table in the coordinator says when and why each kind
 /// was removed.
-pub const VANISHING: [(&str, &[&str]); 11] = [
+pub const REMOVED_KINDS: [(&str, &[&str]); 11] = [
     ("podpresets.settings.k8s.io", &["/apis/settings.k8s.io/v1alpha1/podpresets"]),
     ("podsecuritypolicies.policy", &["/apis/policy/v1beta1/podsecuritypolicies"]),
     ("podschedulings.resource.k8s.io", &["/apis/resource.k8s.io/v1alpha1/podschedulings"]),
@@ -36,7 +36,7 @@ pub const VANISHING: [(&str, &[&str]); 11] = [
 ];
 
 /// Checks whether the cluster still has objects of the kinds that Kubernetes releases remove.
-/// [`VANISHING`] lists these kinds.
+/// [`REMOVED_KINDS`] lists these kinds.
 pub(crate) async fn stored(host: &Host) -> StoredFacts {
     let kinds = count(host).await;
     or_unread(kinds.map(|kinds| StoredFacts { unread: String::new(), kinds }), |facts| &mut facts.unread)
@@ -44,7 +44,7 @@ pub(crate) async fn stored(host: &Host) -> StoredFacts {
 
 async fn count(host: &Host) -> HostResult<Vec<StoredKind>> {
     let mut kinds = Vec::new();
-    for (kind, collections) in VANISHING {
+    for (kind, collections) in REMOVED_KINDS {
         // The API server lists the same objects under each API version that it serves. So take the
         // largest count, not the sum.
         let mut objects = 0;

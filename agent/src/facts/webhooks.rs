@@ -18,7 +18,7 @@ const CONFIGURATIONS: [&str; 2] = [
 
 /// Finds admission webhooks that are a single point of failure: they run on only one node, and they
 /// block new pods while they are down. Returns each webhook with the name of its node.
-pub(super) async fn lone(host: &Host) -> HostResult<Vec<LoneWebhook>> {
+pub(super) async fn single_node_webhooks(host: &Host) -> HostResult<Vec<LoneWebhook>> {
     let mut lone = Vec::new();
     for path in CONFIGURATIONS {
         let configurations = host.objects.list(path).await?;
@@ -135,7 +135,7 @@ mod tests {
         };
         let found = || {
             let host = twin.host("cp1");
-            let lone = twin.drive(lone(&host)).done().unwrap().unwrap();
+            let lone = twin.drive(single_node_webhooks(&host)).done().unwrap().unwrap();
             lone.into_iter().map(|webhook| webhook.node).collect::<Vec<_>>()
         };
         judge("guard");

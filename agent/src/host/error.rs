@@ -93,7 +93,7 @@ pub enum HostError {
 
 impl HostError {
     /// Whether this error means that a command failed, was killed or was stopped.
-    pub fn ended_badly(&self) -> bool {
+    pub fn is_command_failure(&self) -> bool {
         matches!(self, Self::Command { .. } | Self::CommandKilled { .. } | Self::CommandLimit { .. })
     }
 

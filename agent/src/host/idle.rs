@@ -7,12 +7,12 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// A lock that lets only one task change the node at a time. That task either runs the steps of a
-/// lease, or does housekeeping such as removing old backups. All clones of a `Turn` share the same
-/// lock.
+/// lease, or does housekeeping such as removing old backups. All clones of a `WorkLock` share the
+/// same lock.
 #[derive(Debug, Clone, Default)]
-pub struct Turn(Arc<Mutex<()>>);
+pub struct WorkLock(Arc<Mutex<()>>);
 
-/// A guard for the [`Turn`] lock. The agent holds the guard while it runs the steps of a lease.
+/// A guard for the [`WorkLock`] lock. The agent holds the guard while it runs the steps of a lease.
 /// This blocks housekeeping, such as removing old backups.
 #[derive(Debug)]
 pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
@@ -21,7 +21,7 @@ pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lo
 #[derive(Debug)]
 pub struct Idle(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 
-impl Turn {
+impl WorkLock {
     /// Takes the lock so that the engine can run the steps of a lease. First waits for housekeeping
     /// to finish. The wait is short, and the agent renews the lease meanwhile.
     pub async fn take(&self) -> Busy {
@@ -45,7 +45,7 @@ mod tests {
     // Invariant: BACKUP-3
     #[tokio::test]
     async fn housekeeping_and_a_lease_never_run_at_the_same_time() {
-        let turn = Turn::default();
+        let turn = WorkLock::default();
         let idle = turn.idle().unwrap();
         assert!(turn.take().now_or_never().is_none(), "a lease started during housekeeping");
         assert!(turn.idle().is_none());

@@ -25,7 +25,7 @@ impl Permit {
     /// Checks that the agent still holds the lease. The lease may have expired since this permit
     /// was made, for example during a slow call to systemd.
     pub fn still_holds(&self, clock: &dyn Clock) -> Result<(), LeaseLost> {
-        held(self.token, &self.state, clock)
+        ensure_held(self.token, &self.state, clock)
     }
 }
 
@@ -63,16 +63,17 @@ impl Lease {
     }
 
     /// Stores the agent's earlier report about the files that kubeadm will overwrite. The
-    /// coordinator sent this report back with the lease. [`Self::known`] returns the report.
+    /// coordinator sent this report back with the lease. [`Self::rewritten_files`] returns the
+    /// report.
     #[must_use]
-    pub fn knowing(self, known: Vec<RewrittenFile>) -> Self {
+    pub fn with_rewritten_files(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }
     }
 
     /// Describes the files that kubeadm will overwrite. The agent sent this description to the
     /// coordinator earlier, and got it back with the lease. Empty if the lease came without a
     /// description.
-    pub fn known(&self) -> &[RewrittenFile] {
+    pub fn rewritten_files(&self) -> &[RewrittenFile] {
         &self.known
     }
 
@@ -98,12 +99,12 @@ impl Lease {
     /// Returns a [`Permit`], which proves that the agent still holds the lease. If the agent has
     /// lost the lease, the error says why.
     pub fn permit(&self, clock: &dyn Clock) -> Result<Permit, LeaseLost> {
-        held(self.token, &self.state, clock)?;
+        ensure_held(self.token, &self.state, clock)?;
         Ok(Permit { token: self.token, state: Arc::clone(&self.state) })
     }
 }
 
-fn held(token: FencingToken, state: &Mutex<State>, clock: &dyn Clock) -> Result<(), LeaseLost> {
+fn ensure_held(token: FencingToken, state: &Mutex<State>, clock: &dyn Clock) -> Result<(), LeaseLost> {
     let why = match &*lock(state) {
         State::Held { deadline } if clock.monotonic() < *deadline => return Ok(()),
         State::Held { .. } => "it could not be renewed in time".to_owned(),

@@ -20,7 +20,7 @@ const PAGE: u64 = 256 * 1024;
 
 /// The largest number of commands that `liftlock logs` lists for a node. It lists the newest
 /// commands.
-const LISTED: usize = 500;
+const MAX_LISTED_COMMANDS: usize = 500;
 
 /// Identifies the step that started a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,7 +132,7 @@ pub async fn list(files: &dyn Files, layout: &Layout, step: &str) -> HostResult<
     }
     records.retain(|record| step.is_empty() || record.step == step);
     sort(&mut records);
-    Ok(records.split_off(records.len().saturating_sub(LISTED)))
+    Ok(records.split_off(records.len().saturating_sub(MAX_LISTED_COMMANDS)))
 }
 
 /// Reads a part of a command's output, starting at an offset. Returns as many whole lines as fit

@@ -17,7 +17,7 @@ use super::client::client;
 use crate::host::{HostError, HostResult};
 
 /// The time limit for one request. For a watch, the limit applies only until the answer begins.
-pub(super) const REQUEST: Duration = Duration::from_secs(15);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The credentials in a kubeconfig, and the API server to which they are sent.
 pub(super) struct Access {
@@ -69,7 +69,7 @@ impl Access {
 
     /// Sends a request and parses the answer. Returns `None` if the API server answers that the
     /// path does not exist (404).
-    pub(super) async fn found<T: DeserializeOwned>(
+    pub(super) async fn json_opt<T: DeserializeOwned>(
         &self,
         what: &str,
         request: &Request<Vec<u8>>,
@@ -121,8 +121,8 @@ impl Access {
             }
             Ok(())
         };
-        let unread = || Refusal::Other(format!("the response was not complete within {REQUEST:?}"));
-        tokio::time::timeout(REQUEST, reading).await.unwrap_or_else(|_| Err(unread()))
+        let unread = || Refusal::Other(format!("the response was not complete within {REQUEST_TIMEOUT:?}"));
+        tokio::time::timeout(REQUEST_TIMEOUT, reading).await.unwrap_or_else(|_| Err(unread()))
     }
 
     pub(super) async fn events<T: DeserializeOwned + Clone>(
@@ -145,10 +145,10 @@ impl Access {
     {
         loop {
             let (client, fresh) = self.client().await?;
-            let refusal = match tokio::time::timeout(REQUEST, send(client, request.clone())).await {
+            let refusal = match tokio::time::timeout(REQUEST_TIMEOUT, send(client, request.clone())).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) => Refusal::from(error),
-                Err(_) => Refusal::Other(format!("no answer within {REQUEST:?}")),
+                Err(_) => Refusal::Other(format!("no answer within {REQUEST_TIMEOUT:?}")),
             };
             let unauthorized =
                 matches!(&refusal, Refusal::Status(status) if status.code == StatusCode::UNAUTHORIZED);
@@ -187,7 +187,7 @@ impl Access {
 
     pub(super) fn error(&self, what: &str, refusal: &Refusal) -> HostError {
         let (why, transient) = match refusal {
-            Refusal::Status(status) => (error_text(status), !final_answer(status.code)),
+            Refusal::Status(status) => (error_text(status), !is_permanent_error(status.code)),
             Refusal::Other(why) => (why.clone(), true),
         };
         HostError::Api { what: what.to_owned(), endpoint: self.endpoint(), why, transient }
@@ -200,7 +200,7 @@ pub(super) fn unreadable(error: &serde_json::Error) -> Refusal {
 
 /// Whether an error with this HTTP status code is permanent, so that a retry would fail in the same
 /// way.
-fn final_answer(code: u16) -> bool {
+fn is_permanent_error(code: u16) -> bool {
     matches!(code, 400 | 403 | 404 | 405 | 409 | 410 | 415 | 422)
 }
 

@@ -52,7 +52,7 @@ struct Term {
 
 /// The nodes on which a pod may run, or on which a volume is available.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Bounds {
+pub(super) struct AllowedNodes {
     /// The names of the allowed nodes; `None` if all nodes are allowed.
     pub(super) only_on: Option<BTreeSet<String>>,
     /// True if the pod or volume selects nodes by something other than a list of allowed names. The
@@ -60,7 +60,7 @@ pub(super) struct Bounds {
     pub(super) otherwise: bool,
 }
 
-impl Bounds {
+impl AllowedNodes {
     pub(super) fn to(nodes: BTreeSet<String>) -> Self {
         Self { only_on: Some(nodes), otherwise: false }
     }
@@ -87,20 +87,20 @@ impl VolumeObject {
 impl NodeRule {
     /// The nodes that this node selector allows. `hostnames` maps the values of the hostname label
     /// to the names of Nodes.
-    pub(super) fn bounds(&self, hostnames: &BTreeMap<String, BTreeSet<String>>) -> Bounds {
+    pub(super) fn bounds(&self, hostnames: &BTreeMap<String, BTreeSet<String>>) -> AllowedNodes {
         let mut all = Some(BTreeSet::new());
         let mut otherwise = false;
         for term in &self.node_selector_terms {
-            let Bounds { only_on, otherwise: more } = term.bounds(hostnames);
+            let AllowedNodes { only_on, otherwise: more } = term.bounds(hostnames);
             otherwise |= more;
             all = all.zip(only_on).map(|(all, nodes)| &all | &nodes);
         }
-        Bounds { only_on: all, otherwise }
+        AllowedNodes { only_on: all, otherwise }
     }
 }
 
 impl Term {
-    fn bounds(&self, hostnames: &BTreeMap<String, BTreeSet<String>>) -> Bounds {
+    fn bounds(&self, hostnames: &BTreeMap<String, BTreeSet<String>>) -> AllowedNodes {
         let labels = self.match_expressions.iter().map(|requirement| {
             let named = requirement.values.iter().filter_map(|value| hostnames.get(value)).flatten();
             (requirement, HOSTNAME, named.cloned().collect::<BTreeSet<String>>())
@@ -111,12 +111,12 @@ impl Term {
             .map(|requirement| (requirement, "metadata.name", requirement.values.iter().cloned().collect()));
         let bounds = labels.chain(fields).map(|(requirement, key, nodes)| {
             if requirement.key == key && requirement.operator == "In" {
-                Bounds::to(nodes)
+                AllowedNodes::to(nodes)
             } else {
-                Bounds { only_on: None, otherwise: true }
+                AllowedNodes { only_on: None, otherwise: true }
             }
         });
-        bounds.fold(Bounds::default(), Bounds::and)
+        bounds.fold(AllowedNodes::default(), AllowedNodes::and)
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
     fn bounds(terms: &Value) -> (Option<Vec<String>>, bool) {
         let rule: NodeRule = serde_json::from_value(json!({"nodeSelectorTerms": terms})).unwrap();
         let hostnames = ["w1", "w2"].map(|name| (format!("{name}.example"), [name.to_owned()].into()));
-        let Bounds { only_on, otherwise } = rule.bounds(&hostnames.into());
+        let AllowedNodes { only_on, otherwise } = rule.bounds(&hostnames.into());
         (only_on.map(|nodes| nodes.into_iter().collect()), otherwise)
     }
 

@@ -39,7 +39,7 @@ impl Objects for RealKube {
             format!("/api/{api_version}")
         };
         let what = format!("cannot list the resources of {api_version}");
-        let Some(served) = self.admin.found::<Served>(&what, &get(&group)?).await? else {
+        let Some(served) = self.admin.json_opt::<Served>(&what, &get(&group)?).await? else {
             return Ok(None);
         };
         let found = served.resources.into_iter().find(|one| one.kind == kind && !one.name.contains('/'));
@@ -47,11 +47,12 @@ impl Objects for RealKube {
     }
 
     async fn object(&self, resource: &Resource, name: &ObjectName) -> HostResult<Option<Value>> {
-        self.admin.found(&format!("cannot read the {name}"), &get(&resource.path(name))?).await
+        self.admin.json_opt(&format!("cannot read the {name}"), &get(&resource.path(name))?).await
     }
 
     async fn list(&self, path: &str) -> HostResult<Vec<Value>> {
-        let list: Option<List<Value>> = self.admin.found(&format!("cannot list {path}"), &get(path)?).await?;
+        let list: Option<List<Value>> =
+            self.admin.json_opt(&format!("cannot list {path}"), &get(path)?).await?;
         Ok(list.map(|list| list.items).unwrap_or_default())
     }
 
@@ -85,7 +86,7 @@ impl Objects for RealKube {
     ) -> HostResult<bool> {
         let request = with_body(Method::PUT, &resource.path(name), "application/json", object)?;
         let what = format!("cannot replace the {name}");
-        Ok(self.admin.found::<IgnoredAny>(&what, &request).await?.is_some())
+        Ok(self.admin.json_opt::<IgnoredAny>(&what, &request).await?.is_some())
     }
 
     async fn delete(&self, _: &Permit, resource: &Resource, name: &ObjectName, uid: &str) -> HostResult<()> {

@@ -30,17 +30,17 @@ use serde::de::IntoDeserializer;
 use serde::de::value::Error as NoBase64;
 use tower::ServiceBuilder;
 
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The error message that is used if rustls rejects the certificates.
-const CERTIFICATES: &str = "cannot use the certificates of the kubeconfig";
+const CERTIFICATES_ERROR: &str = "cannot use the certificates of the kubeconfig";
 
 /// Creates a client for the server in `config`. The client has a time limit for connecting, but
 /// none for requests.
 pub(super) fn client(config: &Config) -> Result<Client> {
     let mut http = HttpConnector::new();
     http.enforce_http(false);
-    http.set_connect_timeout(Some(CONNECT));
+    http.set_connect_timeout(Some(CONNECT_TIMEOUT));
     let mut https = HttpsConnectorBuilder::new().with_tls_config(tls(config)?).https_or_http();
     if let Some(name) = &config.tls_server_name {
         let name =
@@ -65,7 +65,7 @@ pub(super) fn client(config: &Config) -> Result<Client> {
 fn tls(config: &Config) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     for authority in config.root_cert.iter().flatten() {
-        roots.add(CertificateDer::from(authority.clone())).context(CERTIFICATES)?;
+        roots.add(CertificateDer::from(authority.clone())).context(CERTIFICATES_ERROR)?;
     }
     // Without a certificate authority the server cannot be verified.
     if roots.is_empty() && config.cluster_url.scheme_str() == Some("https") {
@@ -74,7 +74,7 @@ fn tls(config: &Config) -> Result<ClientConfig> {
     let builder = ClientConfig::builder().with_root_certificates(Arc::new(roots));
     Ok(match identity(&config.auth_info)? {
         Some((certificates, key)) => {
-            builder.with_client_auth_cert(certificates, key).context(CERTIFICATES)?
+            builder.with_client_auth_cert(certificates, key).context(CERTIFICATES_ERROR)?
         }
         None => builder.with_no_client_auth(),
     })

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use liftlock_proto::v1;
 use serde::Deserialize;
 
-use super::affinity::{Bounds, HOSTNAME, NodeRule, VolumeObject};
+use super::affinity::{AllowedNodes, HOSTNAME, NodeRule, VolumeObject};
 use super::objects::{Condition, Node, ObjectMeta, PodStatus, Taint, Volume};
 use super::quantity::Quantity;
 use super::selector::Selector;
@@ -139,24 +139,24 @@ struct Port {
 struct Requests(BTreeMap<String, Quantity>);
 
 impl Requests {
-    fn cpu_and_memory(&self) -> Asked {
+    fn cpu_and_memory(&self) -> CpuAndMemory {
         let of = |name: &str| self.0.get(name).copied().unwrap_or_default();
-        Asked { cpu_m: of("cpu").thousandths(), memory_bytes: of("memory").whole() }
+        CpuAndMemory { cpu_m: of("cpu").thousandths(), memory_bytes: of("memory").whole() }
     }
 
     /// Whether the requests include a resource that not every node has, such as a GPU.
-    fn is_of_a_kind(&self) -> bool {
+    fn has_special_resources(&self) -> bool {
         self.0.keys().any(|name| !matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage"))
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct Asked {
+struct CpuAndMemory {
     cpu_m: u64,
     memory_bytes: u64,
 }
 
-impl Asked {
+impl CpuAndMemory {
     fn plus(self, other: Self) -> Self {
         Self {
             cpu_m: self.cpu_m.saturating_add(other.cpu_m),
@@ -164,7 +164,7 @@ impl Asked {
         }
     }
 
-    fn most(self, other: Self) -> Self {
+    fn max_each(self, other: Self) -> Self {
         Self { cpu_m: self.cpu_m.max(other.cpu_m), memory_bytes: self.memory_bytes.max(other.memory_bytes) }
     }
 }
@@ -179,21 +179,21 @@ impl PodSpec {
     /// Pod-level requests override these sums
     /// (<https://kubernetes.io/docs/tasks/configure-pod-container/assign-pod-level-resources/>).
     /// The pod's overhead is added to the result.
-    fn asked(&self) -> Asked {
+    fn effective_requests(&self) -> CpuAndMemory {
         let requests = |container: &Container| container.resources.requests.cpu_and_memory();
-        let (mut sidecars, mut starting) = (Asked::default(), Asked::default());
+        let (mut sidecars, mut starting) = (CpuAndMemory::default(), CpuAndMemory::default());
         for container in &self.init_containers {
             if container.restart_policy == "Always" {
                 sidecars = sidecars.plus(requests(container));
             } else {
-                starting = starting.most(sidecars.plus(requests(container)));
+                starting = starting.max_each(sidecars.plus(requests(container)));
             }
         }
-        let running = self.containers.iter().map(requests).fold(sidecars, Asked::plus);
-        let of_containers = running.most(starting);
+        let running = self.containers.iter().map(requests).fold(sidecars, CpuAndMemory::plus);
+        let of_containers = running.max_each(starting);
         let of_pod = self.resources.requests.cpu_and_memory();
         let asked = |name: &str| self.resources.requests.0.contains_key(name);
-        let requested = Asked {
+        let requested = CpuAndMemory {
             cpu_m: if asked("cpu") { of_pod.cpu_m } else { of_containers.cpu_m },
             memory_bytes: if asked("memory") { of_pod.memory_bytes } else { of_containers.memory_bytes },
         };
@@ -224,7 +224,7 @@ impl PodSpec {
         let otherwise = apart < against_pods.rules.len()
             || !to_pods.rules.is_empty()
             || self.topology_spread_constraints.iter().any(|one| one.when_unsatisfiable == "DoNotSchedule")
-            || containers().any(|container| container.resources.requests.is_of_a_kind())
+            || containers().any(|container| container.resources.requests.has_special_resources())
             || containers().any(|container| container.ports.iter().any(|port| port.host_port != 0));
         (apart > 0, otherwise)
     }
@@ -233,12 +233,12 @@ impl PodSpec {
 /// The properties of a group of similar pods. In the drain forecast, pods belong to the same group
 /// if all these properties are equal.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Alike {
+struct PodGroupKey {
     namespace: String,
     workload: String,
     pod: String,
     ready: bool,
-    asked: Asked,
+    asked: CpuAndMemory,
     empty_dir: bool,
     node_labels: Vec<String>,
     tolerates: Vec<u32>,
@@ -254,7 +254,7 @@ struct Alike {
 /// Collects the objects needed to predict how drains will go. Add the objects in this order:
 /// disruption budgets, Nodes, pods, volumes.
 #[derive(Default)]
-pub(super) struct Evictable {
+pub(super) struct DrainForecastInput {
     budgets: Vec<(Option<Selector>, v1::DisruptionBudget)>,
     taints: Vec<Taint>,
     nodes: BTreeMap<String, (v1::NodeRoom, BTreeMap<String, String>)>,
@@ -262,13 +262,13 @@ pub(super) struct Evictable {
     hostnames: BTreeMap<String, BTreeSet<String>>,
     /// Maps each group of similar pods to the nodes that run them. The list has one entry per pod,
     /// so a node can appear more than once.
-    pods: BTreeMap<Alike, Vec<String>>,
+    pods: BTreeMap<PodGroupKey, Vec<String>>,
     /// For each persistent volume claim: the nodes where its volume is available. The key is the
     /// claim's namespace and name.
-    volumes: BTreeMap<(String, String), Bounds>,
+    volumes: BTreeMap<(String, String), AllowedNodes>,
 }
 
-impl Evictable {
+impl DrainForecastInput {
     /// Adds a disruption budget. If `empty_selects` is true, an empty selector selects every pod of
     /// the namespace, as in policy/v1. Otherwise it selects no pod, as in policy/v1beta1.
     pub(super) fn add_budget(&mut self, budget: BudgetObject, empty_selects: bool) {
@@ -300,8 +300,12 @@ impl Evictable {
             memory_bytes: of("memory").whole(),
             pods: u32::try_from(of("pods").whole()).unwrap_or(u32::MAX),
         };
-        let taints =
-            spec.taints.into_iter().filter(Taint::keeps_away).map(|taint| self.number(taint)).collect();
+        let taints = spec
+            .taints
+            .into_iter()
+            .filter(Taint::needs_toleration)
+            .map(|taint| self.intern_taint(taint))
+            .collect();
         let room = v1::NodeRoom {
             name: metadata.name.clone(),
             free: Some(free),
@@ -316,7 +320,7 @@ impl Evictable {
         self.nodes.insert(metadata.name, (room, metadata.labels));
     }
 
-    fn number(&mut self, taint: Taint) -> u32 {
+    fn intern_taint(&mut self, taint: Taint) -> u32 {
         let at = self.taints.iter().position(|known| *known == taint).unwrap_or_else(|| {
             self.taints.push(taint);
             self.taints.len() - 1
@@ -331,7 +335,7 @@ impl Evictable {
         if spec.node_name.is_empty() || status.is_finished() || metadata.deletion_timestamp.is_some() {
             return;
         }
-        let asked = spec.asked();
+        let asked = spec.effective_requests();
         let controller = metadata.controller();
         if metadata.is_mirror() || controller.is_some_and(|owner| owner.kind == "DaemonSet") {
             self.take(&spec.node_name, asked);
@@ -349,10 +353,10 @@ impl Evictable {
         let numbers = (0_u32..).zip(&self.budgets);
         let budgets = numbers.filter(|(_, one)| heeds && selects(one)).map(|(number, _)| number).collect();
         let (apart, otherwise) = spec.bounds(&metadata.labels);
-        let Bounds { only_on, otherwise: bound_otherwise } =
-            self.named_by(&spec).and(Bounds { only_on: None, otherwise });
+        let AllowedNodes { only_on, otherwise: bound_otherwise } =
+            self.allowed_nodes(&spec).and(AllowedNodes { only_on: None, otherwise });
         let workload = workload(&metadata);
-        let alike = Alike {
+        let alike = PodGroupKey {
             pod: if workload.is_empty() { metadata.name } else { String::new() },
             workload,
             namespace: metadata.namespace,
@@ -377,12 +381,12 @@ impl Evictable {
 
     /// Returns the nodes on which the pod may run, according to its node selector and node
     /// affinity. Considers only the rules that select nodes by name or hostname.
-    fn named_by(&self, spec: &PodSpec) -> Bounds {
+    fn allowed_nodes(&self, spec: &PodSpec) -> AllowedNodes {
         let hostname = spec.node_selector.get(HOSTNAME);
         let named = |hostname| self.hostnames.get(hostname).cloned().unwrap_or_default();
-        let selected = hostname.map(named).map_or_else(Bounds::default, Bounds::to);
+        let selected = hostname.map(named).map_or_else(AllowedNodes::default, AllowedNodes::to);
         let rule = &spec.affinity.to_nodes.rules;
-        let ruled = rule.as_ref().map_or_else(Bounds::default, |rule| rule.bounds(&self.hostnames));
+        let ruled = rule.as_ref().map_or_else(AllowedNodes::default, |rule| rule.bounds(&self.hostnames));
         selected.and(ruled)
     }
 
@@ -400,10 +404,10 @@ impl Evictable {
     /// Restricts each pod to the nodes on which all of its volumes are available.
     fn bind(&mut self) {
         for (mut alike, on) in std::mem::take(&mut self.pods) {
-            let own = Bounds { only_on: alike.only_on.take(), otherwise: alike.bound_otherwise };
+            let own = AllowedNodes { only_on: alike.only_on.take(), otherwise: alike.bound_otherwise };
             let of_claim = |claim: String| self.volumes.get(&(alike.namespace.clone(), claim)).cloned();
             let claims = std::mem::take(&mut alike.claims).into_iter();
-            let bounds = claims.filter_map(of_claim).fold(own, Bounds::and);
+            let bounds = claims.filter_map(of_claim).fold(own, AllowedNodes::and);
             (alike.only_on, alike.bound_otherwise) = (bounds.only_on, bounds.otherwise);
             self.pods.entry(alike).or_default().extend(on);
         }
@@ -411,7 +415,7 @@ impl Evictable {
 
     /// Subtracts a pod's requests from the free resources of its node. Called for pods that stay on
     /// the node during a drain.
-    fn take(&mut self, node: &str, asked: Asked) {
+    fn take(&mut self, node: &str, asked: CpuAndMemory) {
         if let Some((v1::NodeRoom { free: Some(free), unmoved: Some(unmoved), .. }, _)) =
             self.nodes.get_mut(node)
         {
@@ -441,7 +445,7 @@ impl Evictable {
             let only_on = alike.only_on.take();
             let bound_to_nodes = only_on.is_some();
             let only_on = places(only_on.into_iter().flatten().collect());
-            v1::PodGroup { bound_to_nodes, only_on, ..alike.on(places(on)) }
+            v1::PodGroup { bound_to_nodes, only_on, ..alike.into_pod_group(places(on)) }
         });
         v1::WorkloadDescription {
             nodes,
@@ -460,9 +464,9 @@ impl IntOrPercent {
     }
 }
 
-impl Alike {
-    fn on(self, nodes: Vec<u32>) -> v1::PodGroup {
-        let Asked { cpu_m, memory_bytes } = self.asked;
+impl PodGroupKey {
+    fn into_pod_group(self, nodes: Vec<u32>) -> v1::PodGroup {
+        let CpuAndMemory { cpu_m, memory_bytes } = self.asked;
         v1::PodGroup {
             nodes,
             namespace: self.namespace,

@@ -17,7 +17,7 @@ pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
             pod.namespace
         ));
     }
-    if is_of_a_budget(status) || namespace_ends(status) || is_denied(status) {
+    if is_refused_by_budget(status) || is_namespace_terminating(status) || is_denied(status) {
         return blocked(error_text(status));
     }
     match status.code {
@@ -32,7 +32,7 @@ pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
 
 /// Whether the error means that the API server does not support the policy/v1 `Eviction`. API
 /// servers before 1.22 report this with the code 400 instead of 404.
-pub(super) fn knows_no_such_eviction(status: &Status) -> bool {
+pub(super) fn is_v1_eviction_unsupported(status: &Status) -> bool {
     status.code == 400 && status.message.contains("no kind \"Eviction\" is registered")
 }
 
@@ -46,7 +46,7 @@ fn has_two_budgets(status: &Status) -> bool {
 /// Whether a disruption budget refused the eviction. The code 429 means that the budget allows no
 /// disruption now. The code 403 means that the budget's status is invalid, or that too many
 /// evictions are not confirmed yet. A 429 that names no budget comes from an overloaded API server.
-fn is_of_a_budget(status: &Status) -> bool {
+fn is_refused_by_budget(status: &Status) -> bool {
     let of_a_budget = |kind: &str| kind.starts_with("poddisruptionbudget");
     has_cause(status, "DisruptionBudget")
         || (status.code == 403 && status.details.as_ref().is_some_and(|details| of_a_budget(&details.kind)))
@@ -54,7 +54,7 @@ fn is_of_a_budget(status: &Status) -> bool {
 
 /// Whether the pod's namespace is being deleted. Such a namespace accepts no evictions, but its
 /// pods are deleted anyway.
-fn namespace_ends(status: &Status) -> bool {
+fn is_namespace_terminating(status: &Status) -> bool {
     status.code == 403 && has_cause(status, "NamespaceTerminating")
 }
 

@@ -12,7 +12,7 @@ use crate::yaml;
 
 /// While Liftlock overrides the tag of etcd's image, this annotation stores the tag that the
 /// operator had set. The annotation's value is empty if the operator had set no tag.
-const BEFORE: &str = "liftlock.dev/etcd-image-tag-before";
+const ORIGINAL_TAG_ANNOTATION: &str = "liftlock.dev/etcd-image-tag-before";
 
 /// kubeadm's default image registry.
 const REGISTRY: &str = "registry.k8s.io";
@@ -32,8 +32,9 @@ pub(super) fn etcd_pin(map: &Value) -> HostResult<EtcdPin> {
     let registry =
         text("/etcd/local/imageRepository").or_else(|| text("/imageRepository")).unwrap_or(REGISTRY);
     let named = text("/etcd/local/imageTag").unwrap_or_default().to_owned();
-    let before =
-        map.pointer("/metadata/annotations").and_then(|annotations| annotations.get(BEFORE)?.as_str());
+    let before = map
+        .pointer("/metadata/annotations")
+        .and_then(|annotations| annotations.get(ORIGINAL_TAG_ANNOTATION)?.as_str());
     let (image_tag, replaced_by) = match before {
         Some(before) => (before.to_owned(), Some(named)),
         None => (named, None),
@@ -70,7 +71,7 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
         "metadata": {
             "resourceVersion": map.pointer("/metadata/resourceVersion"),
             // In a merge patch, null removes a field.
-            "annotations": {BEFORE: tag.map(|_| &pin.image_tag)},
+            "annotations": {ORIGINAL_TAG_ANNOTATION: tag.map(|_| &pin.image_tag)},
         },
         "data": {"ClusterConfiguration": text},
     })))
@@ -99,9 +100,9 @@ mod tests {
         assert_eq!(patch["metadata"]["resourceVersion"], map["metadata"]["resourceVersion"]);
         let mut after = map.clone();
         after["data"]["ClusterConfiguration"] = patch["data"]["ClusterConfiguration"].clone();
-        after["metadata"]["annotations"] = match &patch["metadata"]["annotations"][BEFORE] {
+        after["metadata"]["annotations"] = match &patch["metadata"]["annotations"][ORIGINAL_TAG_ANNOTATION] {
             Value::Null => json!({}),
-            before => json!({BEFORE: before}),
+            before => json!({ORIGINAL_TAG_ANNOTATION: before}),
         };
         after
     }

@@ -35,7 +35,7 @@ impl Taints {
             // The API server refuses a second taint with the same key and effect. So add nothing if
             // the Node already has such a taint. The existing taint works just as well, even if
             // another client added it.
-            if taints.iter().any(takes_our_place) {
+            if taints.iter().any(has_our_key_and_effect) {
                 return None;
             }
             taints.push(json!({"key": KEY, "effect": EFFECT}));
@@ -58,13 +58,13 @@ fn text<'a>(taint: &'a Value, field: &str) -> &'a str {
     taint.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn takes_our_place(taint: &Value) -> bool {
+fn has_our_key_and_effect(taint: &Value) -> bool {
     text(taint, "key") == KEY && text(taint, "effect") == EFFECT
 }
 
 /// Whether this is Liftlock's own taint: it has Liftlock's key and effect, and an empty value.
 fn is_ours(taint: &Value) -> bool {
-    takes_our_place(taint) && text(taint, "value").is_empty()
+    has_our_key_and_effect(taint) && text(taint, "value").is_empty()
 }
 
 #[cfg(test)]

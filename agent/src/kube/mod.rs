@@ -46,14 +46,14 @@ mod watch;
 mod workload;
 
 use access::{Access, Refusal, error_text};
-use evictable::Evictable;
-use eviction::knows_no_such_eviction;
+use evictable::DrainForecastInput;
+use eviction::is_v1_eviction_unsupported;
 use marks::Taints;
 pub use selector::Selector;
 
 use objects::{List, Node, ObjectMeta, Pod, Version};
 use static_pod::StaticPod;
-use watch::{Missed, PAUSE, Seen, watch};
+use watch::{PAUSE, WatchFailure, WatchUpdate, watch};
 use workload::Workload;
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
@@ -144,7 +144,7 @@ impl Kube for RealKube {
 
     async fn has_node(&self) -> HostResult<bool> {
         let request = get(&format!("/api/v1/nodes/{}", self.node))?;
-        let found = self.kubelet.found::<IgnoredAny>("cannot check whether the Node exists", &request);
+        let found = self.kubelet.json_opt::<IgnoredAny>("cannot check whether the Node exists", &request);
         Ok(found.await?.is_some())
     }
 
@@ -162,7 +162,7 @@ impl Kube for RealKube {
         let path = self.own_node();
         let expected = condition.kubelet_version.map(|version| version.to_string());
         let mut last = "nothing".to_owned();
-        let decide = |seen: Seen<Node>| {
+        let decide = |seen: WatchUpdate<Node>| {
             let Some(node) = seen.objects().into_iter().next().map(NodeState::from) else {
                 "no such Node".clone_into(&mut last);
                 return None;
@@ -179,7 +179,7 @@ impl Kube for RealKube {
             Ok(node) => return Ok(node),
             Err(missed) => missed,
         };
-        if let Missed::Unasked(error) = missed {
+        if let WatchFailure::Unasked(error) = missed {
             last = format!("{last}, then {error}");
         }
         let version = expected.map(|expected| format!(" with kubelet {expected}")).unwrap_or_default();
@@ -222,7 +222,7 @@ impl Kube for RealKube {
 
     async fn mirror_pod(&self, name: &str) -> HostResult<Option<MirrorPod>> {
         let request = get(&format!("/api/v1/namespaces/kube-system/pods/{name}"))?;
-        let pod = self.kubelet.found(&format!("cannot read the pod kube-system/{name}"), &request).await?;
+        let pod = self.kubelet.json_opt(&format!("cannot read the pod kube-system/{name}"), &request).await?;
         Ok(pod.and_then(Pod::into_mirror))
     }
 
@@ -244,7 +244,7 @@ impl Kube for RealKube {
         // and any of them may get this request. So always try the newer API first. Use the older
         // API only if the server does not have the newer one.
         let mut answer = self.try_evict("policy/v1", pod).await;
-        if matches!(&answer, Err(Refusal::Status(status)) if knows_no_such_eviction(status)) {
+        if matches!(&answer, Err(Refusal::Status(status)) if is_v1_eviction_unsupported(status)) {
             answer = self.try_evict("policy/v1beta1", pod).await;
         }
         let refusal = match answer {
@@ -275,21 +275,23 @@ impl Kube for RealKube {
 
     async fn wait_for_pods_gone(&self, uids: &[String], limit: Duration) -> HostResult<Vec<String>> {
         let mut left = None;
-        let decide = |seen: Seen<Pod>| {
+        let decide = |seen: WatchUpdate<Pod>| {
             let there: Vec<String> = match seen {
-                Seen::All(pods) => {
+                WatchUpdate::All(pods) => {
                     let there: BTreeSet<String> = pods.into_iter().map(|pod| pod.metadata.uid).collect();
                     uids.iter().filter(|uid| there.contains(*uid)).cloned().collect()
                 }
-                Seen::Gone(pod) => uids.iter().filter(|uid| **uid != pod.metadata.uid).cloned().collect(),
-                Seen::Is(_) => return None,
+                WatchUpdate::Gone(pod) => {
+                    uids.iter().filter(|uid| **uid != pod.metadata.uid).cloned().collect()
+                }
+                WatchUpdate::Is(_) => return None,
             };
             left = Some(there.clone());
             (there.len() < uids.len()).then_some(there)
         };
         match watch(&self.kubelet, "cannot watch this node's pods", &self.own_pods(), limit, decide).await? {
             Ok(left) => Ok(left),
-            Err(Missed::Unasked(error)) if left.is_none() => Err(error),
+            Err(WatchFailure::Unasked(error)) if left.is_none() => Err(error),
             Err(_) => Ok(uids.to_vec()),
         }
     }
@@ -320,7 +322,7 @@ impl Kube for RealKube {
 
     async fn config_map(&self, name: &str) -> HostResult<Option<String>> {
         let (access, request) = (self.best_access().await?, get(&format!("{CONFIG_MAPS}/{name}"))?);
-        let map = access.found(&format!("cannot read the ConfigMap {name}"), &request).await?;
+        let map = access.json_opt(&format!("cannot read the ConfigMap {name}"), &request).await?;
         map.map(as_manifest).transpose()
     }
 
@@ -332,7 +334,7 @@ impl Kube for RealKube {
 
     async fn wait_for_leader(&self, component: &str, limit: Duration) -> HostResult<()> {
         let mut first: Option<LeaseSpec> = None;
-        let decide = |seen: Seen<LeaderLease>| {
+        let decide = |seen: WatchUpdate<LeaderLease>| {
             let lease = seen.objects().into_iter().next()?;
             // Count a changed `renew_time` as a renewal only if the Lease has a holder. When a
             // scheduler shuts down, it also updates `renew_time`, but it clears the holder.
@@ -351,27 +353,27 @@ impl Kube for RealKube {
             what: format!("a {component} to become the leader and renew its Lease in kube-system"),
             limit,
             seen: match (missed, first) {
-                (Missed::Unasked(error), _) => error.to_string(),
-                (Missed::Limit, Some(lease)) if lease.holder_identity.is_empty() => {
+                (WatchFailure::Unasked(error), _) => error.to_string(),
+                (WatchFailure::Limit, Some(lease)) if lease.holder_identity.is_empty() => {
                     format!("the Lease has had no holder since {}", lease.renew_time)
                 }
-                (Missed::Limit, Some(lease)) => {
+                (WatchFailure::Limit, Some(lease)) => {
                     format!("{} last renewed the Lease at {}", lease.holder_identity, lease.renew_time)
                 }
-                (Missed::Limit, None) => "no such Lease".to_owned(),
+                (WatchFailure::Limit, None) => "no such Lease".to_owned(),
             },
         })
     }
 
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool> {
         let decide =
-            |seen: Seen<Workload>| seen.objects().iter().all(|set| set.is_settled(few)).then_some(());
+            |seen: WatchUpdate<Workload>| seen.objects().iter().all(|set| set.is_settled(few)).then_some(());
         let what = "cannot watch the DaemonSet kube-proxy";
         Ok(watch(&self.admin, what, KUBE_PROXIES, limit, decide).await?.is_ok())
     }
 
     async fn wait_until_open(&self, limit: Duration) -> HostResult<bool> {
-        let decide = |seen: Seen<Node>| seen.objects().iter().all(Node::is_open).then_some(());
+        let decide = |seen: WatchUpdate<Node>| seen.objects().iter().all(Node::is_uncordoned).then_some(());
         Ok(watch(&self.kubelet, "cannot watch the Node", &self.own_node(), limit, decide).await?.is_ok())
     }
 
@@ -416,8 +418,8 @@ impl Kube for RealKube {
         let address = self.own_server().await?;
         let unready = match self.admin.to_server(address.clone()).text(&get("/readyz")?).await {
             Ok(body) if body == "ok" => String::new(),
-            Ok(body) => readyz::in_short(&body),
-            Err(Refusal::Status(status)) => readyz::in_short(&error_text(&status)),
+            Ok(body) => readyz::summarize_failed_checks(&body),
+            Err(Refusal::Status(status)) => readyz::summarize_failed_checks(&error_text(&status)),
             Err(Refusal::Other(why)) => why,
         };
         Ok(OwnApiServer { address, unready })
@@ -446,7 +448,7 @@ impl Kube for RealKube {
     async fn stored_objects(&self, collection: &str) -> HostResult<u32> {
         let what = format!("cannot list the objects in {collection}");
         let request = get(&format!("{collection}?limit=1"))?;
-        let list: Option<List<IgnoredAny>> = self.admin.found(&what, &request).await?;
+        let list: Option<List<IgnoredAny>> = self.admin.json_opt(&what, &request).await?;
         Ok(list.map_or(0, |list| u32::try_from(list.items.len()).unwrap_or(u32::MAX)))
     }
 
@@ -466,7 +468,7 @@ impl Kube for RealKube {
     async fn delete_node(&self, _: &Permit, node: &NodeName) -> HostResult<()> {
         let path = format!("/api/v1/nodes/{node}");
         let request = with_body(Method::DELETE, &path, "application/json", &json!({}))?;
-        self.admin.found::<IgnoredAny>(&format!("cannot delete the Node {node}"), &request).await.map(drop)
+        self.admin.json_opt::<IgnoredAny>(&format!("cannot delete the Node {node}"), &request).await.map(drop)
     }
 
     async fn workloads(&self) -> HostResult<WorkloadDescription> {
@@ -512,12 +514,12 @@ impl Kube for RealKube {
 impl RealKube {
     /// Reads all `PodDisruptionBudget`s from policy/v1, or from policy/v1beta1 if the API server
     /// does not have policy/v1.
-    async fn budgets(&self) -> Result<Evictable, Refusal> {
+    async fn budgets(&self) -> Result<DrainForecastInput, Refusal> {
         let [newer, older] = BUDGETS;
-        let mut found = Evictable::default();
+        let mut found = DrainForecastInput::default();
         match each(&self.admin, newer, PAGE, |budget| found.add_budget(budget, true)).await {
             Err(Refusal::Status(status)) if status.code == 404 => {
-                let mut found = Evictable::default();
+                let mut found = DrainForecastInput::default();
                 each(&self.admin, older, PAGE, |budget| found.add_budget(budget, false)).await?;
                 Ok(found)
             }

@@ -76,7 +76,7 @@ pub(super) struct Node {
 impl Node {
     /// Whether the Node is fully uncordoned: `spec.unschedulable` is false, and the taint that
     /// Kubernetes adds during a cordon is gone.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn is_uncordoned(&self) -> bool {
         !self.spec.unschedulable && self.spec.taints.iter().all(|taint| taint.key != CORDON_TAINT)
     }
 }
@@ -100,7 +100,7 @@ impl Taint {
     /// Whether pods need a toleration for this taint. Returns false for the taint that Kubernetes
     /// adds to a cordoned Node, because the agent detects a cordon from `spec.unschedulable`
     /// instead.
-    pub(super) fn keeps_away(&self) -> bool {
+    pub(super) fn needs_toleration(&self) -> bool {
         self.key != CORDON_TAINT && matches!(self.effect.as_str(), "NoSchedule" | "NoExecute")
     }
 }
@@ -219,11 +219,11 @@ impl From<Node> for NodeState {
             ready: status.conditions.iter().any(Condition::is_ready),
             unschedulable: spec.unschedulable,
             cordoned_by: metadata.annotations.get(CORDONED_BY).filter(|_| spec.unschedulable).cloned(),
-            tainted: spec.taints.iter().any(Taint::keeps_away),
+            tainted: spec.taints.iter().any(Taint::needs_toleration),
             dedicated: spec
                 .taints
                 .iter()
-                .any(|taint| taint.keeps_away() && !CONTROL_PLANE_LABELS.contains(&taint.key.as_str())),
+                .any(|taint| taint.needs_toleration() && !CONTROL_PLANE_LABELS.contains(&taint.key.as_str())),
             control_plane: CONTROL_PLANE_LABELS.iter().any(|label| metadata.labels.contains_key(*label)),
             container_runtime: status.node_info.container_runtime_version,
             zone: metadata.labels.get(ZONE_LABEL).cloned().unwrap_or_default(),

@@ -2,7 +2,7 @@
 
 /// Lists the failed checks of a `/readyz` response in one line. Returns the whole response if it
 /// names no failed check.
-pub(super) fn in_short(response: &str) -> String {
+pub(super) fn summarize_failed_checks(response: &str) -> String {
     let failing: Vec<&str> = response
         .lines()
         .filter_map(|line| line.strip_prefix("[-]"))
@@ -28,12 +28,15 @@ mod tests {
     fn readyz_summary_names_only_the_failing_checks() {
         let both = "its checks poststarthook/rbac/bootstrap-roles, \
                     poststarthook/scheduling/bootstrap-system-priority-classes fail";
-        assert_eq!(in_short(STARTING), both);
-        assert_eq!(in_short("[+]ping ok\n[-]etcd failed: reason withheld\n"), "its check etcd fails");
+        assert_eq!(summarize_failed_checks(STARTING), both);
+        assert_eq!(
+            summarize_failed_checks("[+]ping ok\n[-]etcd failed: reason withheld\n"),
+            "its check etcd fails"
+        );
     }
 
     #[test]
     fn readyz_answer_is_shown_unchanged_if_it_lists_no_failed_check() {
-        assert_eq!(in_short("connection refused"), "connection refused");
+        assert_eq!(summarize_failed_checks("connection refused"), "connection refused");
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the image and the flags in a static pod's manifest.
 
-use liftlock_proto::argv::RESTORE_ASIDE;
+use liftlock_proto::argv::RESTORE_MANIFESTS_DIR;
 use serde::Deserialize;
 
 use crate::host::{Files, HostError, HostResult, Layout};
@@ -43,7 +43,7 @@ impl StaticPod {
     pub async fn read(files: &dyn Files, layout: &Layout, name: &str) -> HostResult<Option<Self>> {
         let file = format!("{name}.yaml");
         let found = match files.read(&layout.manifests().join(&file)).await? {
-            None => files.read(&layout.at(RESTORE_ASIDE).join(&file)).await?,
+            None => files.read(&layout.at(RESTORE_MANIFESTS_DIR).join(&file)).await?,
             found => found,
         };
         found.map(|manifest| Self::parse(name, &manifest)).transpose()

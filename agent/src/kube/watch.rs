@@ -7,19 +7,19 @@ use futures::StreamExt;
 use kube::core::WatchEvent;
 use serde::de::DeserializeOwned;
 
-use super::access::{Access, REQUEST, Refusal};
+use super::access::{Access, REQUEST_TIMEOUT, Refusal};
 use super::objects::List;
 use crate::host::{HostError, HostResult};
 
 /// The duration of one watch, in seconds. After this time the agent lists the objects again. A
 /// watch is kept short, because its connection can break without reporting an error.
-const SECONDS: u64 = 30;
+const WATCH_TIMEOUT_SECS: u64 = 30;
 /// The pause before the next request to an API server that did not answer. The agent must poll,
 /// because no event reports that the server is available again.
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 
 /// The result of a list request, or an event of a watch.
-pub(super) enum Seen<T> {
+pub(super) enum WatchUpdate<T> {
     /// All existing objects.
     All(Vec<T>),
     /// The watch reports that this object was created or changed.
@@ -28,7 +28,7 @@ pub(super) enum Seen<T> {
     Gone(T),
 }
 
-impl<T> Seen<T> {
+impl<T> WatchUpdate<T> {
     /// Returns the objects in this list or watch event. Returns no object if the event is a
     /// deletion.
     pub(super) fn objects(self) -> Vec<T> {
@@ -41,7 +41,7 @@ impl<T> Seen<T> {
 }
 
 /// Why a watch did not succeed within its time limit.
-pub(super) enum Missed {
+pub(super) enum WatchFailure {
     /// The time limit passed before the expected change happened.
     Limit,
     /// The API server did not answer. The field is the error of the last attempt.
@@ -57,22 +57,22 @@ pub(super) async fn watch<T, R>(
     what: &str,
     path: &str,
     limit: Duration,
-    mut decide: impl FnMut(Seen<T>) -> Option<R> + Send,
-) -> HostResult<Result<R, Missed>>
+    mut decide: impl FnMut(WatchUpdate<T>) -> Option<R> + Send,
+) -> HostResult<Result<R, WatchFailure>>
 where
     T: DeserializeOwned + Clone + Send,
     R: Send,
 {
-    let mut missed = Missed::Limit;
+    let mut missed = WatchFailure::Limit;
     let watching = async {
         loop {
             match once(access, what, path, &mut decide).await {
                 Ok(Some(result)) => return Ok(result),
-                Ok(None) => missed = Missed::Limit,
+                Ok(None) => missed = WatchFailure::Limit,
                 Err(error @ HostError::Api { transient: false, .. }) => return Err(error),
                 Err(error) => {
                     tracing::debug!(%error, "the API server did not answer; retrying");
-                    missed = Missed::Unasked(error);
+                    missed = WatchFailure::Unasked(error);
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -91,25 +91,27 @@ async fn once<T, R>(
     access: &Access,
     what: &str,
     path: &str,
-    decide: &mut (impl FnMut(Seen<T>) -> Option<R> + Send),
+    decide: &mut (impl FnMut(WatchUpdate<T>) -> Option<R> + Send),
 ) -> HostResult<Option<R>>
 where
     T: DeserializeOwned + Clone + Send,
 {
     let list: List<T> = access.json(what, &super::get(path)?).await?;
-    if let Some(result) = decide(Seen::All(list.items)) {
+    if let Some(result) = decide(WatchUpdate::All(list.items)) {
         return Ok(Some(result));
     }
     let version = list.metadata.resource_version;
-    let path = format!("{path}&watch=true&resourceVersion={version}&timeoutSeconds={SECONDS}");
+    let path = format!("{path}&watch=true&resourceVersion={version}&timeoutSeconds={WATCH_TIMEOUT_SECS}");
     let failed = |refusal| access.error(what, &refusal);
     let events = access.events::<T>(&super::get(&path)?).await.map_err(failed)?;
     let reading = async {
         let mut events = std::pin::pin!(events);
         while let Some(event) = events.next().await {
             let result = match event.map_err(Refusal::from) {
-                Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => decide(Seen::Is(object)),
-                Ok(WatchEvent::Deleted(object)) => decide(Seen::Gone(object)),
+                Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
+                    decide(WatchUpdate::Is(object))
+                }
+                Ok(WatchEvent::Deleted(object)) => decide(WatchUpdate::Gone(object)),
                 Ok(WatchEvent::Bookmark(_)) => None,
                 // If the API server answers with an error, list the objects again. One such error
                 // is 410, which means that the resource version is too old.
@@ -122,8 +124,8 @@ where
         }
         Ok(None)
     };
-    // The API server ends a watch after `SECONDS`. If the watch lasts much longer, assume that the
-    // connection has failed.
-    let patience = Duration::from_secs(SECONDS) + REQUEST;
+    // The API server ends a watch after `WATCH_TIMEOUT_SECS`. If the watch lasts much longer,
+    // assume that the connection has failed.
+    let patience = Duration::from_secs(WATCH_TIMEOUT_SECS) + REQUEST_TIMEOUT;
     tokio::time::timeout(patience, reading).await.unwrap_or(Ok(None))
 }

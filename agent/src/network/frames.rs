@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 /// The size limit for a message between the agent's two halves, in bytes. The largest message to or
 /// from the coordinator fits within this limit.
-const LARGEST: usize = 5 << 20;
+const MAX_MESSAGE_BYTES: usize = 5 << 20;
 
 /// Each of the agent's two processes sends an empty heartbeat message if it has sent nothing for
 /// this long.
@@ -60,7 +60,7 @@ pub(super) fn receive<M: Message + Default + 'static>(
 async fn next<M: Message + Default>(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<M> {
     loop {
         let length = usize::try_from(timeout(SILENCE, socket.read_u32()).await??).unwrap_or(usize::MAX);
-        if length > LARGEST {
+        if length > MAX_MESSAGE_BYTES {
             return Err(io::Error::other(format!(
                 "the other half of the agent sent a message of {length} bytes, which \
                 is too large"

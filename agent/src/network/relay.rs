@@ -26,15 +26,15 @@ use tonic::Status;
 
 use super::frames;
 use crate::identity::Issuer;
-use crate::session::{Heard, Transport, TransportError, jitter};
+use crate::session::{IncomingMessages, Transport, TransportError, jitter};
 
 /// The error message if a connection ends and the network half reports no reason.
-const SILENT: &str =
+const NO_REASON_ERROR: &str =
     "the agent's network half has stopped answering: see `systemctl status liftlock-agent-network`";
 
 /// How long the agent's root half waits before it asks the network half again to serve metrics. The
 /// root half must ask again if, for example, the network half has restarted.
-const AGAIN: Duration = Duration::from_secs(5);
+const METRICS_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The socket of the network half.
 #[derive(Debug, Clone)]
@@ -77,7 +77,7 @@ impl Relay {
                 }
             }
             drop(reply);
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(METRICS_RETRY_DELAY).await;
         }
     }
 }
@@ -89,7 +89,7 @@ impl Transport for Relay {
         coordinator: &CoordinatorUrl,
         identity: &Identity,
         outgoing: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, TransportError> {
+    ) -> Result<IncomingMessages, TransportError> {
         let Identity { key_pem, certificate_pem, ca_pem } = identity.clone();
         let open = OpenSession { coordinator: coordinator.to_string(), key_pem, certificate_pem, ca_pem };
         let answers =
@@ -99,12 +99,12 @@ impl Transport for Relay {
             Some(Answer::Opened(_)) => {}
             Some(Answer::Unreachable(why)) => return Err(TransportError::Unreachable(why)),
             Some(Answer::Failed(failure)) => return Err(TransportError::Refused(status(failure))),
-            _ => return Err(TransportError::Unreachable(SILENT.to_owned())),
+            _ => return Err(TransportError::Unreachable(NO_REASON_ERROR.to_owned())),
         }
         let heard = answers.map(|answer| match answer {
             Answer::Message(message) => Ok(message),
             Answer::Failed(failure) => Err(status(failure)),
-            _ => Err(Status::internal(SILENT)),
+            _ => Err(Status::internal(NO_REASON_ERROR)),
         });
         Ok(heard.boxed())
     }
@@ -147,7 +147,10 @@ impl Issuer for Relay {
             Some(Answer::Unreachable(why)) => {
                 EnrollmentError::Connect { coordinator, source: DialError::Reported(why) }
             }
-            _ => EnrollmentError::Connect { coordinator, source: DialError::Reported(SILENT.to_owned()) },
+            _ => EnrollmentError::Connect {
+                coordinator,
+                source: DialError::Reported(NO_REASON_ERROR.to_owned()),
+            },
         })
     }
 }

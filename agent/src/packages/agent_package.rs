@@ -14,7 +14,7 @@ use liftlock_proto::v1::{AgentPackage, DescribeAgentPackage};
 use super::build_order::compare;
 use super::detect::rpm_installer;
 use super::locks::WaitingForLocks;
-use super::manager::{ASKING, INSTALL, REFRESH};
+use super::manager::{INSTALL, QUERY_TIMEOUT, REFRESH};
 use super::output;
 use super::rpm::Installer;
 use crate::host::idle::Idle;
@@ -24,7 +24,7 @@ use crate::host::{Host, HostError, HostResult, Silent};
 const NAME: &str = "liftlock-agent";
 
 /// The agent's package as it is installed on this node.
-struct Own {
+struct InstalledPackage {
     commands: WaitingForLocks,
     /// Which package manager installed the agent's package: `Some` for dnf or zypper, `None` for
     /// apt.
@@ -35,7 +35,7 @@ struct Own {
 /// Returns the installed version of the agent's package. Also returns a newer version, if the
 /// package manager offers one.
 pub async fn describe(host: &Host, wanted: &DescribeAgentPackage) -> HostResult<AgentPackage> {
-    let own = Own::find(host).await?;
+    let own = InstalledPackage::find(host).await?;
     if wanted.refresh {
         let refresh =
             own.installer.map_or_else(|| argv::Apt.refresh(), |installer| installer.commands.refresh());
@@ -61,7 +61,7 @@ pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
 }
 
 async fn install(host: &Host, idle: &Idle, version: &str) -> HostResult<()> {
-    let own = Own::find(host).await?;
+    let own = InstalledPackage::find(host).await?;
     // Only a version that the package manager offers may be passed to the install command.
     let Some(version) = own.offered(version).await? else {
         return Err(malformed(&format!("the package manager no longer offers version {version}")));
@@ -78,15 +78,15 @@ async fn install(host: &Host, idle: &Idle, version: &str) -> HostResult<()> {
     (installer.end)(own.commands.upgrade_agent(idle, &argv, INSTALL).await, &Silent)
 }
 
-impl Own {
+impl InstalledPackage {
     /// Finds the agent's installed package, and the package manager that has installed it.
     async fn find(host: &Host) -> HostResult<Self> {
-        let commands = WaitingForLocks::briefly(Arc::clone(&host.commands));
+        let commands = WaitingForLocks::for_queries(Arc::clone(&host.commands));
         // Treat a failed query as "not installed by this package manager". A query fails if dpkg or
         // rpm is missing, or if dpkg does not know the package.
-        let by_dpkg = commands.read(&argv::dpkg_query(NAME), ASKING).await.unwrap_or_default();
+        let by_dpkg = commands.read(&argv::dpkg_query(NAME), QUERY_TIMEOUT).await.unwrap_or_default();
         let by_rpm = if by_dpkg.is_empty() {
-            commands.read(&argv::rpm_query(NAME), ASKING).await.unwrap_or_default()
+            commands.read(&argv::rpm_query(NAME), QUERY_TIMEOUT).await.unwrap_or_default()
         } else {
             String::new()
         };
@@ -119,12 +119,12 @@ impl Own {
     async fn offered(&self, wanted: &str) -> HostResult<Option<String>> {
         let (format, versions) = match self.installer {
             None => {
-                let policy = self.commands.read(&argv::apt_policy(NAME), ASKING).await?;
+                let policy = self.commands.read(&argv::apt_policy(NAME), QUERY_TIMEOUT).await?;
                 (PackageFormat::Deb, allowed_by_apt(&policy))
             }
             Some(installer) => {
                 let query = installer.commands.with_excludes(installer.commands.query(&[NAME]));
-                let rows = (installer.rows)(self.commands.read(&query, ASKING).await)?;
+                let rows = (installer.rows)(self.commands.read(&query, QUERY_TIMEOUT).await)?;
                 let own = rows.into_iter().filter(|(name, _)| name == NAME);
                 let mut versions: Vec<String> = own.map(|(_, version)| version).collect();
                 versions.sort_by(|one, other| compare(PackageFormat::Rpm, other, one));
@@ -148,7 +148,7 @@ impl Own {
         if self.installer.is_some() {
             return Ok(false);
         }
-        let held = self.commands.read(&argv::apt_showhold(&[NAME]), ASKING).await?;
+        let held = self.commands.read(&argv::apt_showhold(&[NAME]), QUERY_TIMEOUT).await?;
         Ok(!held.trim().is_empty())
     }
 }

@@ -17,7 +17,7 @@ use liftlock_proto::packages::PackageManager;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::directory::Directory;
-use super::later_repository::Ahead;
+use super::later_repository::LaterRepositories;
 use super::manager::{Change, DOWNLOAD, Machine, Manager, REFRESH};
 use super::output;
 use crate::host::lease::Permit;
@@ -30,26 +30,26 @@ const HOLD: Limits = Limits { time: Duration::from_mins(1), silence: Duration::f
 pub(super) struct Apt {
     machine: Arc<Machine>,
     directory: Option<Directory>,
-    ahead: Ahead,
+    ahead: LaterRepositories,
 }
 
 impl Apt {
     pub(super) fn new(machine: Arc<Machine>, directory: Option<Directory>) -> Self {
-        let ahead = Ahead::new(Arc::clone(&machine));
+        let ahead = LaterRepositories::new(Arc::clone(&machine));
         Self { machine, directory, ahead }
     }
 
     /// The path of the file that lists the packages to put back on hold after an installation.
-    fn note(&self) -> Utf8PathBuf {
+    fn pending_holds_path(&self) -> Utf8PathBuf {
         self.machine.layout.state_dir.join("packages-to-hold.json")
     }
 
-    async fn noted(&self) -> HostResult<Vec<String>> {
-        let Some(note) = self.machine.files.read(&self.note()).await? else {
+    async fn pending_holds(&self) -> HostResult<Vec<String>> {
+        let Some(note) = self.machine.files.read(&self.pending_holds_path()).await? else {
             return Ok(Vec::new());
         };
         serde_json::from_slice(&note).map_err(|error| HostError::Malformed {
-            what: self.note().to_string(),
+            what: self.pending_holds_path().to_string(),
             why: format!(
                 "this file lists the packages that must be put on hold again, but it is damaged \
                  ({error}). If the packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm \
@@ -58,10 +58,10 @@ impl Apt {
         })
     }
 
-    /// Reads the file at [`Self::note`], which lists the packages that must be put on hold again.
-    /// Adds these packages to `held`, and sorts the result.
-    async fn with_noted(&self, mut held: Vec<String>) -> HostResult<Vec<String>> {
-        held.extend(self.noted().await?);
+    /// Reads the file at [`Self::pending_holds_path`], which lists the packages that must be put on
+    /// hold again. Adds these packages to `held`, and sorts the result.
+    async fn with_pending_holds(&self, mut held: Vec<String>) -> HostResult<Vec<String>> {
+        held.extend(self.pending_holds().await?);
         held.sort();
         held.dedup();
         Ok(held)
@@ -71,26 +71,26 @@ impl Apt {
     /// packages.
     async fn change(&self, cx: &Change<'_>, unit: &str, argv: &Argv) -> HostResult<()> {
         let Change { permit, held, lines } = *cx;
-        let to_hold = self.with_noted(held.to_vec()).await?;
+        let to_hold = self.with_pending_holds(held.to_vec()).await?;
         if !to_hold.is_empty() {
             let note = serde_json::json!(to_hold).to_string();
-            self.machine.files.write(permit, &self.note(), note.as_bytes(), 0o600).await?;
+            self.machine.files.write(permit, &self.pending_holds_path(), note.as_bytes(), 0o600).await?;
         }
         self.machine.commands.run(permit, unit, argv, &self.machine.bounds().await?, lines).await?;
         self.hold(permit, lines).await
     }
 
-    /// Puts packages back on hold. Reads their names from the file [`Self::note`], and removes this
-    /// file afterwards.
+    /// Puts packages back on hold. Reads their names from the file [`Self::pending_holds_path`],
+    /// and removes this file afterwards.
     async fn hold(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
-        let held = self.noted().await?;
+        let held = self.pending_holds().await?;
         if held.is_empty() {
             return Ok(());
         }
         let packages: Vec<&str> = held.iter().map(String::as_str).collect();
         let unit = format!("liftlock-{}-apt-hold", permit.token());
         self.machine.commands.run(permit, &unit, &argv::apt_hold(&packages), &HOLD.into(), lines).await?;
-        self.machine.files.remove_file(permit, &self.note()).await
+        self.machine.files.remove_file(permit, &self.pending_holds_path()).await
     }
 
     /// Runs a command that lists package versions. Returns the Kubernetes versions for which
@@ -101,9 +101,9 @@ impl Apt {
 
     /// Changes an apt command so that it finds the packages of `version`, even if the node's
     /// package sources still point to another minor version.
-    async fn looking_for(&self, version: KubernetesVersion, argv: Argv) -> HostResult<Argv> {
+    async fn with_sources_for(&self, version: KubernetesVersion, argv: Argv) -> HostResult<Argv> {
         Ok(match self.ahead.view(version).await? {
-            Some(view) => view.of(argv),
+            Some(view) => view.apply_to(argv),
             None => argv,
         })
     }
@@ -121,7 +121,7 @@ impl Manager for Apt {
 
     async fn installed(&self) -> HostResult<BTreeMap<String, String>> {
         let mut installed = output::installed(&self.machine.ask(&argv::dpkg_query("kube*")).await?);
-        for package in self.noted().await? {
+        for package in self.pending_holds().await? {
             installed.remove(&package);
         }
         Ok(installed)
@@ -129,7 +129,7 @@ impl Manager for Apt {
 
     async fn held(&self) -> HostResult<Vec<String>> {
         let held = self.machine.ask(&argv::apt_showhold(&KUBERNETES_PACKAGES)).await?;
-        self.with_noted(output::lines(&held)).await
+        self.with_pending_holds(output::lines(&held)).await
     }
 
     async fn known(&self) -> HostResult<Vec<KubernetesVersion>> {
@@ -139,7 +139,7 @@ impl Manager for Apt {
     async fn known_ahead(&self) -> HostResult<Vec<KubernetesVersion>> {
         let _nobody_else = self.machine.scratch.lock().await;
         match self.ahead.known().await? {
-            Some(view) => self.offers(&view.of(argv::apt_madison(&KUBERNETES_PACKAGES))).await,
+            Some(view) => self.offers(&view.apply_to(argv::apt_madison(&KUBERNETES_PACKAGES))).await,
             None => Ok(Vec::new()),
         }
     }
@@ -147,7 +147,7 @@ impl Manager for Apt {
     async fn refresh(&self, lines: &dyn Lines) -> HostResult<()> {
         self.machine.refresh("liftlock-apt-update", &argv::Apt.refresh(), lines).await?;
         let _nobody_else = self.machine.scratch.lock().await;
-        self.ahead.look(lines).await
+        self.ahead.discover(lines).await
     }
 
     async fn refresh_from(
@@ -173,7 +173,7 @@ impl Manager for Apt {
             // Hold the lock only inside this block, so that package queries do not have to wait for
             // the download.
             let _nobody_else = self.machine.scratch.lock().await;
-            self.looking_for(version, argv::Apt.fetch(&KUBERNETES_PACKAGES, version, "")).await?
+            self.with_sources_for(version, argv::Apt.fetch(&KUBERNETES_PACKAGES, version, "")).await?
         };
         self.machine.commands.run_undisturbing(&unit, &argv, DOWNLOAD, lines).await
     }
@@ -181,7 +181,7 @@ impl Manager for Apt {
     /// Finds a downloaded package, and compares its checksum with the one that the
     /// repository lists.
     async fn downloaded(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
-        let argv = self.looking_for(version, argv::apt_print_uris(name, version)).await?;
+        let argv = self.with_sources_for(version, argv::apt_print_uris(name, version)).await?;
         let package = output::package_file(&self.machine.ask(&argv).await?)?;
         // apt downloads a package into its archive folder. The exception is a package in a `file:`
         // repository, which stays where it is.

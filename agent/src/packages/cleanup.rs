@@ -11,7 +11,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::PackageFormat;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::directory::{LIST, TAKEN, offer};
+use super::directory::{COPIES_FOLDER, LIST, offer};
 use super::output::kubernetes_version;
 use super::plain::KEPT;
 use super::rpm::RPMS;
@@ -33,7 +33,7 @@ pub async fn remove(host: &Host, node: &NodeName, idle: &Idle) -> HostResult<Vec
         return Ok(Vec::new());
     };
     let mut removed = Vec::new();
-    for name in [TAKEN, RPMS, KEPT] {
+    for name in [COPIES_FOLDER, RPMS, KEPT] {
         let folder = host.layout.state_dir.join(name);
         for file in host.files.files_below(&folder).await? {
             // Also remove files that have no version in their names. An interrupted operation left
@@ -88,7 +88,7 @@ fn version_of(file: &Utf8Path) -> Option<KubernetesVersion> {
 mod tests {
     use super::*;
     use crate::backup::name::BackupName;
-    use crate::host::idle::Turn;
+    use crate::host::idle::WorkLock;
     use crate::twin::Twin;
     use crate::twin::backups::{NODE, node_with_backups};
 
@@ -119,8 +119,8 @@ mod tests {
         world.change(NODE, |machine| {
             for version in versions {
                 for path in [
-                    format!("{STATE}/{TAKEN}/kubeadm_{version}-1.1_amd64.deb"),
-                    format!("{STATE}/{TAKEN}/v{version}/kubelet"),
+                    format!("{STATE}/{COPIES_FOLDER}/kubeadm_{version}-1.1_amd64.deb"),
+                    format!("{STATE}/{COPIES_FOLDER}/v{version}/kubelet"),
                     format!("{STATE}/{RPMS}/kubectl-{version}-150500.1.1.x86_64.rpm"),
                     format!("{STATE}/{KEPT}/kubelet-v{version}"),
                     format!("{APT_ARCHIVES}/kubelet_{version}-1.1_amd64.deb"),
@@ -128,8 +128,8 @@ mod tests {
                     machine.disk.put(path, *version, 0o600);
                 }
             }
-            machine.disk.put(format!("{STATE}/{TAKEN}/SHA256SUMS"), "", 0o600);
-            let archive = format!("{STATE}/{TAKEN}/images-v1.30.4.tar");
+            machine.disk.put(format!("{STATE}/{COPIES_FOLDER}/SHA256SUMS"), "", 0o600);
+            let archive = format!("{STATE}/{COPIES_FOLDER}/images-v1.30.4.tar");
             machine.disk.put(archive, "left by an interrupted import", 0o600);
             machine.disk.put(format!("{APT_ARCHIVES}/cri-tools_1.28.0-1.1_amd64.deb"), "not ours", 0o644);
         });
@@ -139,7 +139,7 @@ mod tests {
     fn left(twin: &Twin) -> Vec<String> {
         let world = twin.world();
         let disk = &world.machine(NODE).unwrap().disk;
-        let folders = [TAKEN, RPMS, KEPT].map(|name| format!("{STATE}/{name}"));
+        let folders = [COPIES_FOLDER, RPMS, KEPT].map(|name| format!("{STATE}/{name}"));
         let folders = folders.into_iter().chain([APT_ARCHIVES.to_owned()]);
         let files = folders.flat_map(|folder| disk.below(Utf8Path::new(&folder)));
         files.map(|(path, _)| path.into_string()).collect()
@@ -147,7 +147,7 @@ mod tests {
 
     fn removed(twin: &Twin) -> usize {
         let host = twin.host(NODE);
-        let idle = Turn::default().idle().unwrap();
+        let idle = WorkLock::default().idle().unwrap();
         twin.drive(remove(&host, &NODE.parse().unwrap(), &idle)).done().unwrap().unwrap().len()
     }
 

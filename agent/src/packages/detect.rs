@@ -179,7 +179,7 @@ impl Packages for NodePackages {
         let (manager, directory) = (chosen.name(), chosen.directory().map(Directory::folder));
         let split_by_minor = directory.is_none()
             && manager != PackageManager::Files
-            && !self.machine.split().await?.is_empty();
+            && !self.machine.per_minor_sources().await?.is_empty();
         Ok(PackageSource { manager, directory, split_by_minor })
     }
 

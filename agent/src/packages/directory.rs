@@ -20,14 +20,14 @@ use liftlock_proto::version::KubernetesVersion;
 use super::build_order::compare;
 use super::checksum::sha256_of;
 use super::output::{in_all, kubernetes_version};
-use crate::file_trust::distrust;
+use crate::file_trust::untrusted_reason;
 use crate::host::trees::{Kind, Survey};
 use crate::host::{Files, HostError, HostResult, Layout, Trees};
 
 pub(super) const LIST: &str = "SHA256SUMS";
 
 /// The subfolder of the state folder in which the agent keeps its copies of packages and images.
-pub(super) const TAKEN: &str = "packages";
+pub(super) const COPIES_FOLDER: &str = "packages";
 
 #[derive(Clone)]
 pub(super) struct Directory {
@@ -95,14 +95,14 @@ impl Directory {
         self.layout.on_node(&self.path).to_string()
     }
 
-    fn taken(&self) -> Utf8PathBuf {
-        self.layout.state_dir.join(TAKEN)
+    fn copies_folder(&self) -> Utf8PathBuf {
+        self.layout.state_dir.join(COPIES_FOLDER)
     }
 
     /// Refuses a file that users other than root can write to.
-    async fn trust(&self, file: &str) -> HostResult<()> {
+    async fn check_permissions(&self, file: &str) -> HostResult<()> {
         let path = self.path.join(file);
-        match distrust(self.trees.as_ref(), &self.layout, &path).await? {
+        match untrusted_reason(self.trees.as_ref(), &self.layout, &path).await? {
             None => Ok(()),
             Some(why) => Err(HostError::Malformed { what: format!("the file {path}"), why }),
         }
@@ -125,7 +125,7 @@ impl Directory {
     }
 
     async fn listed(&self) -> HostResult<BTreeMap<String, String>> {
-        self.trust(LIST).await?;
+        self.check_permissions(LIST).await?;
         self.read(&self.path.join(LIST)).await
     }
 
@@ -148,8 +148,8 @@ impl Directory {
         version: KubernetesVersion,
         back: bool,
     ) -> HostResult<Vec<Utf8PathBuf>> {
-        let (list, copy) = (self.path.join(LIST), self.taken().join(LIST));
-        self.trust(LIST).await?;
+        let (list, copy) = (self.path.join(LIST), self.copies_folder().join(LIST));
+        self.check_permissions(LIST).await?;
         if self.files.take(&list, &copy).await?.is_none() {
             return Err(no_list(&list));
         }
@@ -169,7 +169,7 @@ impl Directory {
     /// Returns the path of a verified copy of the package or program `name`, for the Kubernetes
     /// release `version`.
     pub(super) async fn package(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
-        self.found(name, Wanted::Release(version)).await
+        self.verified_copy(name, Wanted::Release(version)).await
     }
 
     /// Returns the path of a verified copy of each package or program in `names`. `version` is
@@ -181,7 +181,7 @@ impl Directory {
     ) -> HostResult<Vec<Utf8PathBuf>> {
         let mut found = Vec::new();
         for name in names {
-            found.push(self.found(name, Wanted::Release(version)).await?);
+            found.push(self.verified_copy(name, Wanted::Release(version)).await?);
         }
         Ok(found)
     }
@@ -191,15 +191,15 @@ impl Directory {
     pub(super) async fn exact(&self, packages: &[(String, String)]) -> HostResult<Vec<Utf8PathBuf>> {
         let mut found = Vec::new();
         for (name, version) in packages {
-            found.push(self.found(name, Wanted::Exact(version)).await?);
+            found.push(self.verified_copy(name, Wanted::Exact(version)).await?);
         }
         Ok(found)
     }
 
     /// Returns the path of the agent's verified copy of a program or package. If the copy is
     /// missing or has a wrong checksum, copies the file from the package folder again.
-    async fn found(&self, name: &str, wanted: Wanted<'_>) -> HostResult<Utf8PathBuf> {
-        let taken = self.taken();
+    async fn verified_copy(&self, name: &str, wanted: Wanted<'_>) -> HostResult<Utf8PathBuf> {
+        let taken = self.copies_folder();
         if self.files.exists(&taken.join(LIST)).await? {
             let listed = self.read(&taken.join(LIST)).await?;
             if let Some((offer, sum)) = self.offer_of(&listed, name, wanted)
@@ -277,16 +277,16 @@ impl Directory {
     /// copy's SHA-256 equals `expected`. Always overwrites an existing copy, because somebody may
     /// have changed it.
     async fn take(&self, file: &str, expected: &str) -> HostResult<Utf8PathBuf> {
-        let (path, copy) = (self.path.join(file), self.taken().join(file));
+        let (path, copy) = (self.path.join(file), self.copies_folder().join(file));
         let refused = |why: String| HostError::Malformed { what: format!("the file {path}"), why };
-        if self.path.starts_with(self.taken()) {
+        if self.path.starts_with(self.copies_folder()) {
             return Err(refused(format!(
                 "{} is the agent's own folder; put packages and images into another folder, and set `directory` in \
                  /etc/liftlock/agent.toml to that folder",
-                self.taken()
+                self.copies_folder()
             )));
         }
-        self.trust(file).await?;
+        self.check_permissions(file).await?;
         match self.files.take(&path, &copy).await? {
             None => Err(refused(format!(
                 "the file is missing, but {LIST} lists it with SHA-256 {expected}; copy the file into the \

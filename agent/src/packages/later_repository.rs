@@ -12,8 +12,8 @@ use camino::Utf8PathBuf;
 use liftlock_proto::argv::{self, AptSources, Argv, PackageCommands as _};
 use liftlock_proto::version::KubernetesVersion;
 
-use super::manager::{FURTHEST, Machine};
-use super::minor::{SplitFile, led_to, minors_of};
+use super::manager::{MAX_MINORS_AHEAD, Machine};
+use super::minor::{PerMinorSource, minors_of, switched_to_minor};
 use crate::host::real::scratch::Folder;
 use crate::host::{HostResult, Lines};
 
@@ -22,7 +22,7 @@ use crate::host::{HostResult, Lines};
 const NOTHING: &str = "/dev/null";
 
 /// The folder with apt's source files and package lists for later minor versions.
-pub(super) struct Ahead {
+pub(super) struct LaterRepositories {
     machine: Arc<Machine>,
     folder: Folder,
 }
@@ -37,21 +37,21 @@ pub(super) struct View {
 
 impl View {
     /// Makes an apt command use the package sources in `self` instead of the node's own sources.
-    pub(super) fn of(&self, argv: Argv) -> Argv {
+    pub(super) fn apply_to(&self, argv: Argv) -> Argv {
         let sources =
             AptSources { list: self.list.as_str(), parts: self.parts.as_str(), lists: self.lists.as_str() };
         argv::apt_with_sources(argv, &sources)
     }
 }
 
-impl Ahead {
+impl LaterRepositories {
     pub(super) fn new(machine: Arc<Machine>) -> Self {
         let folder = Folder::at(machine.layout.state_dir.join("minors-ahead"));
         Self { machine, folder }
     }
 
-    /// The folder with the apt source files for later Kubernetes minor versions. The method `look`
-    /// adds one file for each repository that it finds.
+    /// The folder with the apt source files for later Kubernetes minor versions. The method
+    /// `discover` adds one file for each repository that it finds.
     fn offers(&self) -> Folder {
         self.folder.below("offers")
     }
@@ -67,8 +67,8 @@ impl Ahead {
 
     /// Finds out which later Kubernetes minor versions have a package repository. Tries them in
     /// ascending order, and stops at the first repository that does not answer.
-    pub(super) async fn look(&self, lines: &dyn Lines) -> HostResult<()> {
-        let found = self.machine.split().await?;
+    pub(super) async fn discover(&self, lines: &dyn Lines) -> HostResult<()> {
+        let found = self.machine.per_minor_sources().await?;
         let Some(newest) = minors_of(&found).last().copied() else {
             return self.folder.remove();
         };
@@ -76,16 +76,18 @@ impl Ahead {
         for folder in [&self.folder, &offers, &lists, &lists.below("partial")] {
             folder.renew()?;
         }
-        for minor in (newest + 1)..=(newest + FURTHEST) {
-            let named = |file: SplitFile| {
+        for minor in (newest + 1)..=(newest + MAX_MINORS_AHEAD) {
+            let named = |file: PerMinorSource| {
                 let name = file.path.file_name().unwrap_or_default();
                 (format!("v1.{minor}-{name}"), file.content)
             };
-            let led: Vec<(String, String)> = led_to(&found, minor).into_iter().map(named).collect();
+            let led: Vec<(String, String)> =
+                switched_to_minor(&found, minor).into_iter().map(named).collect();
             for (number, (name, content)) in led.iter().enumerate() {
                 let view = self.view_of(offers.write(name, content)?);
                 let unit = format!("liftlock-apt-update-{minor}-{number}");
-                if !self.machine.finds_minor(minor, &unit, &view.of(argv::Apt.refresh()), lines).await? {
+                if !self.machine.finds_minor(minor, &unit, &view.apply_to(argv::Apt.refresh()), lines).await?
+                {
                     return led.iter().try_for_each(|(name, _)| offers.forget(name));
                 }
             }
@@ -93,8 +95,8 @@ impl Ahead {
         Ok(())
     }
 
-    /// Returns the package sources that `look()` has found for later Kubernetes minor versions, or
-    /// `None` if it has found no sources.
+    /// Returns the package sources that `discover()` has found for later Kubernetes minor versions,
+    /// or `None` if it has found no sources.
     pub(super) async fn known(&self) -> HostResult<Option<View>> {
         let offers = self.offers().path().to_owned();
         if self.machine.files.list(&offers).await?.is_empty() {
@@ -108,7 +110,7 @@ impl Ahead {
     /// minor release, or they have no separate repository for each minor release.
     pub(super) async fn view(&self, version: KubernetesVersion) -> HostResult<Option<View>> {
         let Machine { layout, files, .. } = &*self.machine;
-        let led = led_to(&self.machine.split().await?, version.minor);
+        let led = switched_to_minor(&self.machine.per_minor_sources().await?, version.minor);
         if led.is_empty() {
             return Ok(None);
         }

@@ -19,10 +19,10 @@ use crate::host::{Bounds, Commands, HostError, HostResult, Limits, Lines, Silent
 
 /// How long to wait for a package manager's lock. This is long enough for `apt-daily` to download
 /// all updates.
-const PATIENCE: Duration = Duration::from_mins(15);
+const LOCK_TIMEOUT: Duration = Duration::from_mins(15);
 /// How long a query waits for the package manager's lock. The time is short, because the
 /// coordinator waits only one minute for the agent's answer when it makes a plan.
-const BRIEFLY: Duration = Duration::from_secs(40);
+const QUERY_LOCK_TIMEOUT: Duration = Duration::from_secs(40);
 const PAUSE: Duration = Duration::from_secs(3);
 
 /// Runs commands, and repeats a command that failed because of a lock. Repeating is safe, because
@@ -35,11 +35,11 @@ pub(super) struct WaitingForLocks {
 
 impl WaitingForLocks {
     pub(super) fn new(commands: Arc<dyn Commands>) -> Self {
-        Self { commands, patience: PATIENCE, pause: PAUSE }
+        Self { commands, patience: LOCK_TIMEOUT, pause: PAUSE }
     }
 
-    pub(super) fn briefly(commands: Arc<dyn Commands>) -> Self {
-        Self { patience: BRIEFLY, ..Self::new(commands) }
+    pub(super) fn for_queries(commands: Arc<dyn Commands>) -> Self {
+        Self { patience: QUERY_LOCK_TIMEOUT, ..Self::new(commands) }
     }
 
     /// Like [`Commands::read`], but waits for locks. zypper needs its lock for queries too.
@@ -128,8 +128,12 @@ impl<'a> Wait<'a> {
         }
     }
 
-    fn lines(&self) -> New<'_> {
-        New { lines: self.lines, printed_earlier: &self.printed_earlier, printed_now: &self.printed_now }
+    fn lines(&self) -> DedupLines<'_> {
+        DedupLines {
+            lines: self.lines,
+            printed_earlier: &self.printed_earlier,
+            printed_now: &self.printed_now,
+        }
     }
 
     /// Prints a message that another process holds `lock`, and then waits briefly. Fails if the
@@ -158,13 +162,13 @@ impl<'a> Wait<'a> {
 
 /// Forwards a command's output, except the lines that an earlier attempt of the command has already
 /// printed.
-struct New<'a> {
+struct DedupLines<'a> {
     lines: &'a dyn Lines,
     printed_earlier: &'a BTreeSet<String>,
     printed_now: &'a Mutex<BTreeSet<String>>,
 }
 
-impl Lines for New<'_> {
+impl Lines for DedupLines<'_> {
     fn line(&self, line: &str) {
         if !self.printed_earlier.contains(line) {
             self.lines.line(line);

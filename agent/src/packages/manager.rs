@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 
 use super::directory::Directory;
 use super::locks::WaitingForLocks;
-use super::minor::{SplitFile, split_files};
+use super::minor::{PerMinorSource, per_minor_sources};
 use super::output;
 use crate::host::lease::Permit;
 use crate::host::real::scratch::{Folder, Scratch};
@@ -29,12 +29,12 @@ pub(super) const DOWNLOAD: Limits =
 pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silence: Duration::from_mins(10) };
 
 /// The time limit for queries.
-pub(super) const ASKING: Duration = Duration::from_mins(1);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How many Kubernetes minor versions the agent looks ahead when it searches for package
 /// repositories. The search starts after the newest minor version in the node's package sources.
 /// For comparison, Kubernetes releases about three minor versions a year.
-pub(super) const FURTHEST: u16 = 8;
+pub(super) const MAX_MINORS_AHEAD: u16 = 8;
 
 /// The operations that differ between package managers. A method without a comment does the same as
 /// the method of that name in [`Packages`][crate::host::Packages].
@@ -139,13 +139,13 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn new(layout: Layout, files: Arc<dyn Files>, commands: Arc<dyn Commands>) -> Self {
-        let asking = WaitingForLocks::briefly(Arc::clone(&commands));
+        let asking = WaitingForLocks::for_queries(Arc::clone(&commands));
         let commands = WaitingForLocks::new(commands);
         Self { layout, files, commands, asking, scratch: Mutex::new(()) }
     }
 
     pub(super) async fn ask(&self, argv: &Argv) -> HostResult<String> {
-        self.asking.read(argv, ASKING).await
+        self.asking.read(argv, QUERY_TIMEOUT).await
     }
 
     /// Runs a command that updates the package lists. This needs no lease.
@@ -163,7 +163,7 @@ impl Machine {
         lines: &dyn Lines,
     ) -> HostResult<bool> {
         match self.refresh(unit, argv, lines).await {
-            Err(error) if error.ended_badly() => {
+            Err(error) if error.is_command_failure() => {
                 lines.line(&format!(
                     "the package repository for v1.{minor} does not answer, so the agent lists only older \
                      versions: {error}"
@@ -184,19 +184,19 @@ impl Machine {
 
     /// Finds the node's package source files that point to a repository for a single Kubernetes
     /// minor version.
-    pub(super) async fn split(&self) -> HostResult<Vec<SplitFile>> {
-        split_files(self.files.as_ref(), &self.layout).await
+    pub(super) async fn per_minor_sources(&self) -> HostResult<Vec<PerMinorSource>> {
+        per_minor_sources(self.files.as_ref(), &self.layout).await
     }
 
     /// Fills the folder `to` with package source files for another Kubernetes minor version.
     ///
-    /// The original files are in the folder `from`. The argument `edited` holds new content for some
-    /// of them. These files are written to `to` with the new content. The other files are linked
-    /// into `to` if `all` is true, and left out otherwise.
+    /// The original files are in the folder `from`. The argument `edited` holds new content for
+    /// some of them. These files are written to `to` with the new content. The other files are
+    /// linked into `to` if `all` is true, and left out otherwise.
     pub(super) async fn copy_sources(
         &self,
         from: &str,
-        edited: &[SplitFile],
+        edited: &[PerMinorSource],
         all: bool,
         to: &Folder,
     ) -> HostResult<()> {

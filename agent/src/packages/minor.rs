@@ -29,7 +29,7 @@ const FOLDERS: [(&str, &[&str]); 3] = [
 
 /// A package source file that refers to a repository for a single Kubernetes minor version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SplitFile {
+pub struct PerMinorSource {
     /// The file's path on this machine.
     pub path: Utf8PathBuf,
     /// The file's content.
@@ -39,7 +39,7 @@ pub struct SplitFile {
 /// Finds the node's package source files that refer to a per-minor Kubernetes repository. Such a
 /// repository serves only one minor version. The result is empty if the node uses a single
 /// repository for all minor versions.
-pub async fn split_files(files: &dyn Files, layout: &Layout) -> HostResult<Vec<SplitFile>> {
+pub async fn per_minor_sources(files: &dyn Files, layout: &Layout) -> HostResult<Vec<PerMinorSource>> {
     let mut paths = vec![layout.at(APT_LIST)];
     for (folder, endings) in FOLDERS {
         let folder = layout.at(folder);
@@ -55,26 +55,26 @@ pub async fn split_files(files: &dyn Files, layout: &Layout) -> HostResult<Vec<S
         // Skip a file that is not UTF-8. It contains no URL of a Kubernetes repository.
         let Ok(content) = String::from_utf8(content) else { continue };
         if !minors(&content).is_empty() {
-            found.push(SplitFile { path, content });
+            found.push(PerMinorSource { path, content });
         }
     }
     Ok(found)
 }
 
 /// The Kubernetes minor versions that appear in these package source files, such as 30 for `v1.30`.
-pub fn minors_of(files: &[SplitFile]) -> BTreeSet<u16> {
+pub fn minors_of(files: &[PerMinorSource]) -> BTreeSet<u16> {
     files.iter().flat_map(|file| minors(&file.content)).collect()
 }
 
 /// Returns the package source files that must change to use the minor version `minor`, with their
 /// new content. Writes nothing to disk. If the files refer to several minor versions, only the URLs
 /// of the newest version change. The result is empty if any file already refers to `minor`.
-pub fn led_to(files: &[SplitFile], minor: u16) -> Vec<SplitFile> {
+pub fn switched_to_minor(files: &[PerMinorSource], minor: u16) -> Vec<PerMinorSource> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
-    let lead = |file: &SplitFile| {
-        let content = led(&file.content, newest, minor);
-        (content != file.content).then(|| SplitFile { path: file.path.clone(), content })
+    let lead = |file: &PerMinorSource| {
+        let content = replace_minor(&file.content, newest, minor);
+        (content != file.content).then(|| PerMinorSource { path: file.path.clone(), content })
     };
     files.iter().filter_map(lead).collect()
 }
@@ -84,7 +84,7 @@ fn minors(content: &str) -> BTreeSet<u16> {
 }
 
 /// Replaces the minor version `from` with `to` in the repository URLs of a package source file.
-fn led(content: &str, from: u16, to: u16) -> String {
+fn replace_minor(content: &str, from: u16, to: u16) -> String {
     let lead = |(word, counts): (&str, bool)| match in_url(word) {
         Some((digits, minor)) if counts && minor == from => {
             let mut word = word.to_owned();
@@ -172,11 +172,11 @@ mod tests {
     const REPO: &str = "[kubernetes]\nname=Kubernetes\nbaseurl=https://pkgs.k8s.io/core:/stable:/v1.30/rpm/\n\
         gpgkey=https://pkgs.k8s.io/core:/stable:/v1.30/rpm/repodata/repomd.xml.key\nexclude=kubelet kubeadm kubectl\n";
 
-    fn file(name: &str, content: &str) -> SplitFile {
-        SplitFile { path: name.into(), content: content.to_owned() }
+    fn file(name: &str, content: &str) -> PerMinorSource {
+        PerMinorSource { path: name.into(), content: content.to_owned() }
     }
 
-    fn minors(files: &[SplitFile]) -> Vec<u16> {
+    fn minors(files: &[PerMinorSource]) -> Vec<u16> {
         minors_of(files).into_iter().collect()
     }
 
@@ -184,23 +184,23 @@ mod tests {
     #[test]
     fn switching_the_repository_to_another_minor_leaves_comments_unchanged() {
         for content in [LIST, SOURCES, REPO] {
-            let led = led_to(&[file("k", content)], 31);
+            let led = switched_to_minor(&[file("k", content)], 31);
             for (before, after) in content.lines().zip(led[0].content.lines()) {
                 let to = if before.starts_with('#') { "v1.30" } else { "v1.31" };
                 assert_eq!(after, before.replace("v1.30", to));
             }
-            assert_eq!(led_to(&led, 30), [file("k", content)], "switched back");
+            assert_eq!(switched_to_minor(&led, 30), [file("k", content)], "switched back");
         }
     }
 
     #[test]
     fn package_repository_is_not_switched_if_the_node_already_has_one_for_the_target_version() {
         let files = [file("a", SOURCES), file("b", &SOURCES.replace("v1.30", "v1.29"))];
-        assert_eq!(led_to(&files, 29), []);
-        assert_eq!(led_to(&files, 30), []);
-        assert_eq!(led_to(&files, 31), [file("a", &SOURCES.replace("v1.30", "v1.31"))]);
+        assert_eq!(switched_to_minor(&files, 29), []);
+        assert_eq!(switched_to_minor(&files, 30), []);
+        assert_eq!(switched_to_minor(&files, 31), [file("a", &SOURCES.replace("v1.30", "v1.31"))]);
         assert_eq!(minors(&files), [29, 30]);
-        assert_eq!(led_to(&[], 31), []);
+        assert_eq!(switched_to_minor(&[], 31), []);
     }
 
     #[test]
@@ -208,12 +208,15 @@ mod tests {
         let off = SOURCES.replace("v1.30", "v1.31") + "Enabled: no\n";
         let files = [file("a", &format!("{SOURCES}\n{off}"))];
         assert_eq!(minors(&files), [30]);
-        assert_eq!(led_to(&files, 31), [file("a", &format!("{}\n{off}", SOURCES.replace("v1.30", "v1.31")))]);
+        assert_eq!(
+            switched_to_minor(&files, 31),
+            [file("a", &format!("{}\n{off}", SOURCES.replace("v1.30", "v1.31")))]
+        );
         let off = REPO.replace("v1.30", "v1.31").replace("[kubernetes]", "[next]") + "\nenabled = 0\n";
         for content in [format!("{REPO}{off}"), format!("{off}{REPO}enabled=1\n")] {
             let files = [file("k.repo", &content)];
             assert_eq!(minors(&files), [30], "{content}");
-            assert_eq!(led_to(&files, 31)[0].content.matches("v1.30").count(), 0);
+            assert_eq!(switched_to_minor(&files, 31)[0].content.matches("v1.30").count(), 0);
         }
     }
 
@@ -256,9 +259,9 @@ mod tests {
             let content = lines.join("\n") + &end;
             let files = [file("k", &content)];
             if minors(&files) == [30] {
-                let there = led_to(&files, 31);
+                let there = switched_to_minor(&files, 31);
                 prop_assert_eq!(minors(&there), [31]);
-                prop_assert_eq!(led_to(&there, 30), files);
+                prop_assert_eq!(switched_to_minor(&there, 30), files);
             }
         }
     }

@@ -11,8 +11,8 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::build_order::compare;
 use super::directory::{Directory, offer};
-use super::manager::{Change, DOWNLOAD, FURTHEST, Machine, Manager};
-use super::minor::{SplitFile, led_to, minors_of};
+use super::manager::{Change, DOWNLOAD, MAX_MINORS_AHEAD, Machine, Manager};
+use super::minor::{PerMinorSource, minors_of, switched_to_minor};
 use super::output::{self, Rows};
 use crate::host::lease::Permit;
 use crate::host::real::scratch::{Folder, Scratch};
@@ -71,7 +71,7 @@ impl Rpm {
 
     /// Changes a command so that it uses the repository files in `folder`, and a separate cache for
     /// Kubernetes 1.`minor`.
-    fn looking_at(&self, argv: Argv, folder: &Utf8Path, minor: u16) -> Argv {
+    fn with_sources_for(&self, argv: Argv, folder: &Utf8Path, minor: u16) -> Argv {
         let cache = self.ahead.below(&format!("cache-v1.{minor}"));
         self.installer.commands.with_repositories(argv, folder.as_str(), cache.path().as_str())
     }
@@ -79,8 +79,13 @@ impl Rpm {
     /// Copies the node's repository files into a separate folder, and changes the copies to point
     /// to the repositories of `minor`. Files that need no change are copied only if `all` is true.
     /// Returns the folder, or `None` if the node's own files can be used unchanged.
-    async fn led(&self, found: &[SplitFile], minor: u16, all: bool) -> HostResult<Option<Utf8PathBuf>> {
-        let led = led_to(found, minor);
+    async fn copy_sources_for_minor(
+        &self,
+        found: &[PerMinorSource],
+        minor: u16,
+        all: bool,
+    ) -> HostResult<Option<Utf8PathBuf>> {
+        let led = switched_to_minor(found, minor);
         if led.is_empty() {
             return Ok(None);
         }
@@ -92,21 +97,21 @@ impl Rpm {
     /// Finds out which later Kubernetes minor versions have a package repository. Tries them in
     /// ascending order, and stops at the first repository that does not answer.
     async fn look_ahead(&self, lines: &dyn Lines) -> HostResult<()> {
-        let found = self.machine.split().await?;
+        let found = self.machine.per_minor_sources().await?;
         let Some(newest) = minors_of(&found).last().copied() else {
             return self.ahead.remove();
         };
         self.ahead.renew()?;
         let commands = self.installer.commands;
         let mut offers: Vec<String> = Vec::new();
-        for minor in (newest + 1)..=(newest + FURTHEST) {
-            let Some(folder) = self.led(&found, minor, false).await? else { break };
+        for minor in (newest + 1)..=(newest + MAX_MINORS_AHEAD) {
+            let Some(folder) = self.copy_sources_for_minor(&found, minor, false).await? else { break };
             let unit = format!("liftlock-{}-refresh-{minor}", self.name().name());
-            let argv = self.looking_at(commands.refresh(), &folder, minor);
+            let argv = self.with_sources_for(commands.refresh(), &folder, minor);
             if !self.machine.finds_minor(minor, &unit, &argv, lines).await? {
                 break;
             }
-            let query = self.looking_at(commands.query(&KUBERNETES_PACKAGES), &folder, minor);
+            let query = self.with_sources_for(commands.query(&KUBERNETES_PACKAGES), &folder, minor);
             offers.extend(self.offers(&query).await?.iter().map(ToString::to_string));
         }
         self.ahead.write(OFFERS, &offers.join("\n")).map(drop)
@@ -175,10 +180,15 @@ impl Manager for Rpm {
         let mut argv = self.installer.commands.fetch(&names, version, into.as_str());
         let led = {
             let _nobody_else = self.machine.scratch.lock().await;
-            self.led(&self.machine.split().await?, version.minor, self.installer.looks_at_all).await?
+            self.copy_sources_for_minor(
+                &self.machine.per_minor_sources().await?,
+                version.minor,
+                self.installer.looks_at_all,
+            )
+            .await?
         };
         if let Some(folder) = led {
-            argv = self.looking_at(argv, &folder, version.minor);
+            argv = self.with_sources_for(argv, &folder, version.minor);
         }
         let unit = format!("liftlock-{}-download-{}", self.name().name(), version.bare());
         let downloaded = self.machine.commands.run_undisturbing(&unit, &argv, DOWNLOAD, lines).await;

@@ -17,14 +17,14 @@ pub(super) static ZYPPER: Installer = Installer {
     looks_at_all: false,
     admit: |_| Ok(()),
     rows,
-    end,
+    end: accept_success_codes,
 };
 
 const NOTHING_FOUND: &str = "exit status 104";
 
 /// zypper's exit codes that mean success with a caveat. Each is paired with a description of the
 /// caveat.
-const DONE: [(&str, &str); 4] = [
+const SUCCESS_EXIT_CODES: [(&str, &str); 4] = [
     ("exit status 102", "the machine should be restarted"),
     ("exit status 103", "zypper itself should be restarted"),
     ("exit status 106", "a repository was skipped"),
@@ -49,9 +49,9 @@ fn rows(answer: HostResult<String>) -> HostResult<Rows> {
     Ok(text.lines().filter_map(row).collect())
 }
 
-fn end(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()> {
+fn accept_success_codes(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()> {
     if let Err(HostError::Command { status, .. }) = &ended
-        && let Some((_, meaning)) = DONE.iter().find(|(done, _)| done == status)
+        && let Some((_, meaning)) = SUCCESS_EXIT_CODES.iter().find(|(done, _)| done == status)
     {
         lines.line(&format!("zypper ended with {status}, which counts as success: {meaning}"));
         return Ok(());
@@ -94,12 +94,12 @@ mod tests {
     #[test]
     fn informational_exit_codes_of_zypper_count_as_success() {
         let printed = Printed::default();
-        end(result!("zypper/install-led").map(drop), &printed).unwrap();
+        accept_success_codes(result!("zypper/install-led").map(drop), &printed).unwrap();
         assert!(printed.take().is_empty());
-        end(result!("zypper/install-skipped").map(drop), &printed).unwrap();
+        accept_success_codes(result!("zypper/install-skipped").map(drop), &printed).unwrap();
         assert!(printed.take()[0].contains("a repository was skipped"));
         for failed in [result!("zypper/install-unfound"), result!("zypper/install-locked")] {
-            assert!(end(failed.map(drop), &printed).is_err());
+            assert!(accept_success_codes(failed.map(drop), &printed).is_err());
         }
     }
 }

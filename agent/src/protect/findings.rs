@@ -9,8 +9,8 @@ use liftlock_proto::name::PlanId;
 
 use super::class::Class;
 use super::compare::{self, Difference, Differences};
-use super::manifest::{Manifest, Protected, Slice, look};
-use super::rules::{Rules, below, packages_bring_files};
+use super::manifest::{Manifest, Protected, Slice, scan_path};
+use super::rules::{Rules, below, is_in_package_folder};
 use super::{kubeadm_files, logs};
 use crate::host::trees::{Entry, Hash, Kind, Name, PART, Place, Tree};
 use crate::host::{Host, HostResult};
@@ -28,12 +28,12 @@ pub struct Finding {
     /// How the file or folder differs from its earlier state.
     pub differences: BTreeSet<Difference>,
     /// How the file or folder can be restored.
-    pub cure: Cure,
+    pub cure: RepairAction,
 }
 
 /// How a changed file or folder can be restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Cure {
+pub enum RepairAction {
     /// Restore the content and the metadata.
     Content(Entry, Hash, Slice),
     /// Restore only the metadata. This is enough for folders and links, because they have no
@@ -56,13 +56,14 @@ pub enum Cure {
 }
 
 const TOO_LARGE: &str = "the backup contains no copy, because the protected folder is too large";
-const CAME: &str = "the agent does not remove new files from a folder that it has not backed up";
+const NEW_FILE_NOT_REMOVED: &str =
+    "the agent does not remove new files from a folder that it has not backed up";
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let differences: Vec<String> = self.differences.iter().map(ToString::to_string).collect();
         write!(f, "{} ({}", self.path, differences.join(", "))?;
-        if let Cure::None(why) = self.cure {
+        if let RepairAction::None(why) = self.cure {
             write!(f, "; {why}")?;
         }
         write!(f, ")")
@@ -71,19 +72,20 @@ impl fmt::Display for Finding {
 
 impl Finding {
     /// Whether Liftlock can restore the file or folder.
-    pub fn is_curable(&self) -> bool {
-        !matches!(self.cure, Cure::Follows | Cure::None(_) | Cure::Left)
+    pub fn is_repairable(&self) -> bool {
+        !matches!(self.cure, RepairAction::Follows | RepairAction::None(_) | RepairAction::Left)
     }
 
     /// Whether the agent saves the changed file in the backup folder before restoring the original.
     pub fn is_kept_aside(&self) -> bool {
         let replaced = [Difference::Content, Difference::Type];
-        self.cure == Cure::Aside || replaced.iter().any(|difference| self.differences.contains(difference))
+        self.cure == RepairAction::Aside
+            || replaced.iter().any(|difference| self.differences.contains(difference))
     }
 
     /// Whether the upgrade may have caused the change.
-    pub fn is_upgrades(&self) -> bool {
-        self.cure != Cure::Left
+    pub fn may_be_from_upgrade(&self) -> bool {
+        self.cure != RepairAction::Left
     }
 }
 
@@ -110,14 +112,14 @@ pub async fn find(
                 // whole system was replaced, `written` is true for every path, because the new
                 // image may have files anywhere.
                 let written =
-                    came_back.is_some() || tree.class == Class::Managed || packages_bring_files(&tree.path);
+                    came_back.is_some() || tree.class == Class::Managed || is_in_package_folder(&tree.path);
                 findings.extend(sealed(host, rules, manifest, tree, written).await?);
             }
             // If a path's class changed to `sealed` or `managed` after its state was recorded, its
             // earlier content is unknown. So such a path is checked like a `live` path.
             Class::Live | Class::Sealed | Class::Managed => {
                 let moved = came_back.as_ref().is_some_and(|record| record.has(&tree.path));
-                findings.extend(in_use(host, rules, tree, moved).await?);
+                findings.extend(check_live(host, rules, tree, moved).await?);
             }
         }
     }
@@ -133,7 +135,7 @@ async fn sealed(
     tree: &Protected,
     written: bool,
 ) -> HostResult<Vec<Finding>> {
-    let now = look(host, rules, &tree.path, tree.class, Some(Arc::clone(&tree.tree))).await?;
+    let now = scan_path(host, rules, &tree.path, tree.class, Some(Arc::clone(&tree.tree))).await?;
     // The comparison below skips nested paths that have their own protection rules. Collect these
     // paths from both the current rules and `manifest`.
     let mut others = rules.below(&tree.path);
@@ -143,18 +145,23 @@ async fn sealed(
             || (tree.class == Class::Managed && kubeadm_files::owns(path, &manifest.certificates))
     };
     let differences = compare::sealed(&tree.tree, &now, skip);
-    let cures = Cures { manifest, tree, now: &now, differences: &differences };
+    let cures = RepairPlanner { manifest, tree, now: &now, differences: &differences };
     let finding = |(path, found): (&Name, &BTreeSet<Difference>)| Finding {
         path: Place { root: tree.path.clone(), path: path.clone() }.display(),
         place: Place { root: host.layout.at(tree.path.as_str()), path: path.clone() },
         differences: found.clone(),
-        cure: if written { cures.of(path, found) } else { Cure::Left },
+        cure: if written { cures.of(path, found) } else { RepairAction::Left },
     };
     Ok(differences.iter().map(finding).collect())
 }
 
-async fn in_use(host: &Host, rules: &Rules, tree: &Protected, moved: bool) -> HostResult<Option<Finding>> {
-    let now = look(host, rules, &tree.path, Class::Live, None).await?;
+async fn check_live(
+    host: &Host,
+    rules: &Rules,
+    tree: &Protected,
+    moved: bool,
+) -> HostResult<Option<Finding>> {
+    let now = scan_path(host, rules, &tree.path, Class::Live, None).await?;
     let place = Place { root: host.layout.at(tree.path.as_str()), path: Name::default() };
     let was_log = match &tree.tree.root {
         Some(Entry { kind: Kind::File { blake3: Some(hash), .. }, stamp, .. }) => Some((stamp.size, *hash)),
@@ -173,43 +180,43 @@ async fn in_use(host: &Host, rules: &Rules, tree: &Protected, moved: bool) -> Ho
         path: tree.path.clone(),
         place,
         differences: [difference].into(),
-        cure: Cure::None("the backup contains no copy, because running programs write to this path"),
+        cure: RepairAction::None("the backup contains no copy, because running programs write to this path"),
     }))
 }
 
 /// Decides how to restore the changed files and folders of a single protected path.
-struct Cures<'a> {
+struct RepairPlanner<'a> {
     manifest: &'a Manifest,
     tree: &'a Protected,
     now: &'a Tree,
     differences: &'a Differences,
 }
 
-impl Cures<'_> {
-    fn of(&self, path: &Name, found: &BTreeSet<Difference>) -> Cure {
+impl RepairPlanner<'_> {
+    fn of(&self, path: &Name, found: &BTreeSet<Difference>) -> RepairAction {
         let Some(entry) = self.tree.tree.entry(path) else {
             let is_ours = path.split().is_some_and(|(_, name)| name.as_bytes() == PART.as_bytes());
             return match path.as_bytes() {
-                [] => Cure::None("it did not exist before the upgrade"),
-                _ if self.tree.kept || is_ours => Cure::Aside,
-                _ => Cure::None(CAME),
+                [] => RepairAction::None("it did not exist before the upgrade"),
+                _ if self.tree.kept || is_ours => RepairAction::Aside,
+                _ => RepairAction::None(NEW_FILE_NOT_REMOVED),
             };
         };
         if found.contains(&Difference::Type) && !self.tree.kept {
-            return Cure::None(TOO_LARGE);
+            return RepairAction::None(TOO_LARGE);
         }
         let metadata = [Difference::Owner, Difference::Mode, Difference::Attributes, Difference::Time];
         match &entry.kind {
-            Kind::MountPoint => Cure::None("it was a mount point before the upgrade"),
+            Kind::MountPoint => RepairAction::None("it was a mount point before the upgrade"),
             Kind::File { .. } if found.iter().all(|difference| metadata.contains(difference)) => {
-                Cure::Metadata(entry.clone())
+                RepairAction::Metadata(entry.clone())
             }
             Kind::File { blake3, .. } => self.of_content(path, entry, *blake3),
-            _ => Cure::Metadata(entry.clone()),
+            _ => RepairAction::Metadata(entry.clone()),
         }
     }
 
-    fn of_content(&self, path: &Name, entry: &Entry, hash: Option<Hash>) -> Cure {
+    fn of_content(&self, path: &Name, entry: &Entry, hash: Option<Hash>) -> RepairAction {
         let names = compare::first_names(&self.tree.tree);
         if let Some(first) = names.get(path) {
             let mut group = names.iter().filter(|(_, its)| *its == first).map(|(name, _)| name);
@@ -218,16 +225,16 @@ impl Cures<'_> {
             // there is none, choose the first path and restore its content from the backup.
             let source = group.find(|name| self.is_intact(name)).unwrap_or(first);
             if source == path && self.is_intact(path) {
-                return Cure::Follows;
+                return RepairAction::Follows;
             }
             if source != path && (self.tree.kept || self.is_intact(source)) {
-                return Cure::Link(source.clone());
+                return RepairAction::Link(source.clone());
             }
         }
         let slice = hash.and_then(|hash| Some((hash, *self.manifest.contents.get(&hash)?)));
         match slice {
-            Some((hash, slice)) if self.tree.kept => Cure::Content(entry.clone(), hash, slice),
-            _ => Cure::None(TOO_LARGE),
+            Some((hash, slice)) if self.tree.kept => RepairAction::Content(entry.clone(), hash, slice),
+            _ => RepairAction::None(TOO_LARGE),
         }
     }
 

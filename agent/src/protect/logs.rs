@@ -39,19 +39,19 @@ pub(super) async fn hold(host: &Host, path: &Utf8Path, size: u64, hash: Hash) ->
 
 async fn begins_with(host: &Host, folder: &Utf8Path, name: &str, size: u64, hash: Hash) -> HostResult<bool> {
     let place = Place { root: folder.join(name), path: Name::default() };
-    let mut beginning = Beginning { left: size, hasher: blake3::Hasher::new() };
+    let mut beginning = PrefixHasher { left: size, hasher: blake3::Hasher::new() };
     let there = host.trees.read(&place, &mut beginning).await?;
     Ok(there && beginning.left == 0 && Hash::from(beginning.hasher.finalize()) == hash)
 }
 
 /// Computes the hash of the first bytes of a stream.
-struct Beginning {
+struct PrefixHasher {
     left: u64,
     hasher: blake3::Hasher,
 }
 
 #[async_trait]
-impl ChunkSink for Beginning {
+impl ChunkSink for PrefixHasher {
     async fn chunk(&mut self, bytes: &[u8]) -> HostResult<()> {
         let length = bytes.len().min(usize::try_from(self.left).unwrap_or(usize::MAX));
         self.hasher.update(bytes.get(..length).unwrap_or_default());

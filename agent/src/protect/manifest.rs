@@ -80,7 +80,7 @@ impl Manifest {
         let mut trees = Vec::new();
         for rule in rules.iter().filter(|rule| rule.class != Class::Except) {
             let known = known.and_then(|known| known.tree(&rule.path)).map(|known| Arc::clone(&known.tree));
-            let tree = look(host, rules, &rule.path, rule.class, known).await?;
+            let tree = scan_path(host, rules, &rule.path, rule.class, known).await?;
             let tree = Arc::new(tree);
             trees.push(Protected { path: rule.path.clone(), class: rule.class, kept: false, tree });
         }
@@ -142,7 +142,7 @@ impl Manifest {
 }
 
 /// Reads the current state of one protected path. The path's class decides how much is read.
-pub(super) async fn look(
+pub(super) async fn scan_path(
     host: &Host,
     rules: &Rules,
     path: &Utf8Path,

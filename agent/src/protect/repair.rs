@@ -14,10 +14,10 @@ use camino::{Utf8Path, Utf8PathBuf};
 
 use super::compare::Difference;
 use super::copies::Contents;
-use super::findings::{Cure, Finding, find};
+use super::findings::{Finding, RepairAction, find};
 use super::manifest::Manifest;
 use super::rules::Rules;
-use crate::backup::{Backup, FOUND};
+use crate::backup::{Backup, MODIFIED_FILES_PREFIX};
 use crate::engine::context::Context;
 use crate::engine::step::StepFailure;
 use crate::host::trees::{Content, Kind, Place};
@@ -37,17 +37,17 @@ pub async fn restore(cx: &Context) -> Result<(), StepFailure> {
     let Some(backup) = Backup::find(cx).await? else { return Ok(()) };
     let Some(manifest) = Manifest::of(&cx.host, &backup).await? else { return Ok(()) };
     let rules = Rules::load(&cx.host).await?;
-    let found = format!("{FOUND}{}", cx.host.clock.unix_ms());
+    let found = format!("{MODIFIED_FILES_PREFIX}{}", cx.host.clock.unix_ms());
     let aside = backup.folder.path().join(found);
     let (mut restored, mut left) = (Vec::new(), find(&cx.host, &cx.plan, &rules, &manifest).await?);
     for _ in 0..ROUNDS {
-        if !left.iter().any(Finding::is_curable) {
+        if !left.iter().any(Finding::is_repairable) {
             break;
         }
         let repair =
             Repair { cx, manifest: &manifest, aside: &aside, contents: Contents::open(cx, &backup).await? };
         repair.all(&left).await?;
-        restored.extend(left.into_iter().filter(Finding::is_curable));
+        restored.extend(left.into_iter().filter(Finding::is_repairable));
         left = find(&cx.host, &cx.plan, &rules, &manifest).await?;
     }
     report_restored(cx, &restored, &aside);
@@ -76,7 +76,7 @@ fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
 /// Fails if the upgrade has changed protected paths that the agent could not restore. The error
 /// names these paths.
 fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
-    let left: Vec<&Finding> = left.iter().filter(|finding| finding.is_upgrades()).collect();
+    let left: Vec<&Finding> = left.iter().filter(|finding| finding.may_be_from_upgrade()).collect();
     if left.is_empty() {
         return Ok(());
     }
@@ -97,7 +97,7 @@ fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
 
 /// Reports the changes that the upgrade did not cause. These changes are not undone.
 pub fn report_others(cx: &Context, findings: &[Finding]) {
-    let theirs: Vec<&Finding> = findings.iter().filter(|finding| !finding.is_upgrades()).collect();
+    let theirs: Vec<&Finding> = findings.iter().filter(|finding| !finding.may_be_from_upgrade()).collect();
     if theirs.is_empty() {
         return;
     }
@@ -129,12 +129,12 @@ struct Repair<'a> {
 impl Repair<'_> {
     async fn all(&self, findings: &[Finding]) -> Result<(), StepFailure> {
         let mut folders = BTreeSet::new();
-        for finding in findings.iter().filter(|finding| finding.is_curable()) {
+        for finding in findings.iter().filter(|finding| finding.is_repairable()) {
             self.one(finding).await?;
             if let Some((folder, _)) = finding.place.path.split() {
                 folders.insert((finding.place.root.clone(), folder));
             }
-            if matches!(&finding.cure, Cure::Metadata(entry) if entry.kind == Kind::Folder) {
+            if matches!(&finding.cure, RepairAction::Metadata(entry) if entry.kind == Kind::Folder) {
                 folders.insert((finding.place.root.clone(), finding.place.path.clone()));
             }
         }
@@ -162,7 +162,7 @@ impl Repair<'_> {
             trees.set_aside(&self.cx.permit()?, place, &self.aside_of(finding)).await?;
         }
         match &finding.cure {
-            Cure::Content(entry, hash, slice) => {
+            RepairAction::Content(entry, hash, slice) => {
                 let content = self.contents.get(*slice, *hash).ok_or_else(|| {
                     StepFailure::Unproven(format!(
                         "cannot restore {0}: the copy in the backup is damaged; restore {0} by hand",
@@ -171,12 +171,14 @@ impl Repair<'_> {
                 })?;
                 trees.put_back(&self.cx.permit()?, place, entry, Content::Bytes(content)).await?;
             }
-            Cure::Metadata(entry) => {
+            RepairAction::Metadata(entry) => {
                 trees.put_back(&self.cx.permit()?, place, entry, Content::Present).await?;
             }
-            Cure::Link(first) => trees.link(&self.cx.permit()?, place, first).await?,
-            Cure::Aside => trees.set_aside(&self.cx.permit()?, place, &self.aside_of(finding)).await?,
-            Cure::Follows | Cure::None(_) | Cure::Left => return Ok(()),
+            RepairAction::Link(first) => trees.link(&self.cx.permit()?, place, first).await?,
+            RepairAction::Aside => {
+                trees.set_aside(&self.cx.permit()?, place, &self.aside_of(finding)).await?;
+            }
+            RepairAction::Follows | RepairAction::None(_) | RepairAction::Left => return Ok(()),
         }
         tracing::warn!(%finding, "restored a protected path that had changed");
         let kept = if finding.is_kept_aside() {

@@ -5,7 +5,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 
 use super::class::Class;
-use super::findings::{Cure, Finding, find};
+use super::findings::{Finding, RepairAction, find};
 use super::manifest::{Manifest, Protected};
 use super::rules::{Rule, Rules};
 use crate::backup::inventory::{Inventory, Stored};
@@ -99,9 +99,9 @@ impl From<Finding> for v1::ProtectedPathFinding {
     fn from(finding: Finding) -> Self {
         Self {
             differences: finding.differences.iter().map(ToString::to_string).collect(),
-            curable: !matches!(finding.cure, Cure::None(_) | Cure::Left),
+            curable: !matches!(finding.cure, RepairAction::None(_) | RepairAction::Left),
             why_not: match finding.cure {
-                Cure::None(why) => why.to_owned(),
+                RepairAction::None(why) => why.to_owned(),
                 _ => String::new(),
             },
             path: finding.path.into_string(),

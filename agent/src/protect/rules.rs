@@ -31,7 +31,7 @@ pub const REDEPLOY: &str = "/etc/jelastic/redeploy.conf";
 /// Kubernetes packages install their configuration files in `/etc/default` and `/etc/sysconfig`.
 /// dpkg replaces a configuration file by renaming a new file over it, so dpkg needs write access to
 /// the whole folder. Only old packages of the network plugins install files in `/etc/cni`.
-const OF_PACKAGES: [&str; 3] = ["/etc/cni", "/etc/default", "/etc/sysconfig"];
+const PACKAGE_FOLDERS: [&str; 3] = ["/etc/cni", "/etc/default", "/etc/sysconfig"];
 
 /// A protected path and its class.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -172,7 +172,7 @@ impl Rules {
     pub fn bounds(&self, program: Program, layout: &Layout, limits: Limits) -> Bounds {
         let is_shut = |rule: &&Rule| {
             rule.class == Class::Sealed
-                && !(program == Program::PackageManager && packages_bring_files(&rule.path))
+                && !(program == Program::PackageManager && is_in_package_folder(&rule.path))
         };
         let shut: Vec<&Rule> = self.0.iter().filter(is_shut).collect();
         let open = self.0.iter().filter(|rule| {
@@ -195,8 +195,8 @@ pub(super) fn below<'a>(above: &Utf8Path, paths: impl Iterator<Item = &'a Utf8Pa
 
 /// Whether this path is in one of the few folders that the package manager may always write to. It
 /// may write there even if the path is protected against changes (class `sealed`).
-pub fn packages_bring_files(path: &Utf8Path) -> bool {
-    OF_PACKAGES.iter().any(|folder| path.starts_with(folder))
+pub fn is_in_package_folder(path: &Utf8Path) -> bool {
+    PACKAGE_FOLDERS.iter().any(|folder| path.starts_with(folder))
 }
 
 /// Parses the rules in one file.

@@ -50,7 +50,7 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
         );
         cx.reporter.warn(cx.step, &text);
     }
-    look(cx, replacement, &mut index).await?;
+    scan_paths(cx, replacement, &mut index).await?;
     require_space(cx, &store, &index).await?;
     cx.host.files.remove_tree(&cx.permit()?, &export.folder).await?;
     cx.host.files.create_dir(&cx.permit()?, &export.folder, 0o700).await?;
@@ -85,7 +85,7 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
         .sealed()
         .map_err(|error| HostError::Malformed { what: path.to_string(), why: error.to_string() })?;
     if let Some(key) = &key {
-        json = key::lock(key, &json).map_err(key::failed(&path))?;
+        json = key::encrypt_index(key, &json).map_err(key::failed(&path))?;
     }
     cx.host.files.write(&cx.permit()?, &path, &json, 0o600).await?;
     Ok(export)
@@ -93,7 +93,7 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
 
 /// Reads the state of each path that must be saved before the node's operating system is replaced.
 /// Adds the results to `index`.
-async fn look(cx: &Context, replacement: &Replacement, index: &mut Index) -> Result<(), StepFailure> {
+async fn scan_paths(cx: &Context, replacement: &Replacement, index: &mut Index) -> Result<(), StepFailure> {
     let (host, layout) = (&cx.host, &cx.host.layout);
     let rules = Rules::load(host).await?;
     let kept = replacement.keeps.iter().filter(|kept| rules.iter().any(|rule| kept.starts_with(&rule.path)));

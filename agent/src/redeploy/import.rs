@@ -19,7 +19,7 @@ use super::index::{Exported, Index, PACK};
 use super::store::{Export, exports};
 use super::{key, surviving_paths};
 use crate::engine::{fence, recovery};
-use crate::file_trust::distrust;
+use crate::file_trust::untrusted_reason;
 use crate::host::trees::{Content, Entry, Kind, Name, Place, Stamp, Survey};
 use crate::host::{Clearance, Host, HostError, HostResult};
 use crate::protect::compare::first_names;
@@ -41,9 +41,9 @@ const FOUND: &str = ".liftlock-found";
 ///
 /// The node's files were exported under a lease. A system counts as fresh if it has no record of
 /// that lease or of a newer one.
-struct Bare(());
+struct FreshSystem(());
 
-impl Clearance for Bare {}
+impl Clearance for FreshSystem {}
 
 /// The result of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -173,7 +173,7 @@ pub async fn import(
             export.folder, export.token
         )));
     }
-    if let Some(why) = distrust(host.trees.as_ref(), &host.layout, store).await? {
+    if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, store).await? {
         return Err(ImportError::Distrusted(why));
     }
     let key = match key_file {
@@ -196,7 +196,7 @@ pub async fn import(
             return Err(ImportError::NotKept(path.clone()));
         }
     }
-    Import { host, export, index: &index, key, by: Bare(()) }.all().await
+    Import { host, export, index: &index, key, by: FreshSystem(()) }.all().await
 }
 
 /// Checks whether this system has already seen the lease of `export`, or a newer lease. If so, the
@@ -233,7 +233,7 @@ struct Import<'a> {
     export: &'a Export,
     index: &'a Index,
     key: Option<SecretKey>,
-    by: Bare,
+    by: FreshSystem,
 }
 
 impl Import<'_> {
@@ -335,7 +335,7 @@ impl Import<'_> {
     async fn put(&self, place: &Place, entry: &Entry, content: Content) -> HostResult<()> {
         let trees = &self.host.trees;
         match trees.put_back(&self.by, place, entry, content.clone()).await {
-            Err(_) if self.gave_way(place, entry).await? => {
+            Err(_) if self.move_aside_if_type_differs(place, entry).await? => {
                 trees.put_back(&self.by, place, entry, content).await
             }
             put => put,
@@ -344,7 +344,7 @@ impl Import<'_> {
 
     /// Moves the file at `place` aside if its file type differs from that of `entry`. Returns
     /// whether the file was moved.
-    async fn gave_way(&self, place: &Place, entry: &Entry) -> HostResult<bool> {
+    async fn move_aside_if_type_differs(&self, place: &Place, entry: &Entry) -> HostResult<bool> {
         let path = place.display();
         let there = self.host.trees.survey(Survey::at(&*path)).await?.root;
         let gives_way = there.is_some_and(|there| discriminant(&there.kind) != discriminant(&entry.kind));

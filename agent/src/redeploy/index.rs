@@ -111,7 +111,7 @@ impl Index {
         };
         let mut json = host.files.read(&path).await?.ok_or_else(|| malformed(missing.to_owned()))?;
         if let Some(key) = key {
-            json = key::unlock(key, &json).map_err(|error| malformed(error.to_string()))?;
+            json = key::decrypt_index(key, &json).map_err(|error| malformed(error.to_string()))?;
         }
         let Sealed { index, sha256 } =
             serde_json::from_slice(&json).map_err(|error| malformed(error.to_string()))?;

@@ -18,7 +18,7 @@ use liftlock_proto::encryption::{self, SecretKey};
 use liftlock_proto::text_file;
 use secrecy::ExposeSecret as _;
 
-use crate::file_trust::distrust;
+use crate::file_trust::untrusted_reason;
 use crate::host::{Host, HostError, HostResult, NewFile};
 
 /// Reads the age key that protects a node's saved files. `path` is the absolute path as the node
@@ -31,7 +31,7 @@ pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> 
     let missing =
         || unusable("it is missing; the old and the new system must both have this file".to_owned());
     let bytes = host.files.read(&path).await?.ok_or_else(missing)?;
-    if let Some(why) = distrust(host.trees.as_ref(), &host.layout, &path).await? {
+    if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, &path).await? {
         return Err(unusable(why));
     }
     let text = text_file::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
@@ -46,13 +46,13 @@ pub(super) fn path(folder: &Utf8Path, name: &str, encrypted: bool) -> Utf8PathBu
 
 /// Computes a keyed hash of `index`, the index of a node's saved files. Then encrypts the hash and
 /// the index together.
-pub(super) fn lock(key: &SecretKey, index: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) fn encrypt_index(key: &SecretKey, index: &[u8]) -> io::Result<Vec<u8>> {
     encryption::encrypt(&[key.recipient()], &[keyed_hash(key, index).as_bytes(), index].concat())
 }
 
 /// Decrypts the index of a node's saved files, and checks its keyed hash. The check fails if the
 /// index was made without the secret key.
-pub(super) fn unlock(key: &SecretKey, locked: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) fn decrypt_index(key: &SecretKey, locked: &[u8]) -> io::Result<Vec<u8>> {
     match key.decrypt(locked)?.split_first_chunk() {
         // This comparison takes constant time, so its timing reveals nothing about the hash.
         Some((hash, index)) if keyed_hash(key, index) == *hash => Ok(index.to_vec()),

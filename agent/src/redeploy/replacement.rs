@@ -11,7 +11,7 @@ use liftlock_proto::v1::RedeployFacts;
 use serde::Deserialize;
 
 use super::key;
-use crate::file_trust::distrust;
+use crate::file_trust::untrusted_reason;
 use crate::host::clean;
 use crate::host::trees::{Mount, Survey};
 use crate::host::{Host, HostResult, Layout, Limits};
@@ -148,7 +148,7 @@ impl Replacement {
                  /etc/liftlock/agent.toml does not change the folder, add the folder to `keeps` in agent.toml"
             )));
         }
-        if let Some(why) = distrust(host.trees.as_ref(), &host.layout, &store).await? {
+        if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, &store).await? {
             return Ok(Some(why));
         }
         if let Some(file) = &self.key_file {

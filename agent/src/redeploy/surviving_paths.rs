@@ -8,14 +8,14 @@ use crate::host::trees::{Kind, Survey};
 use crate::host::{Host, HostResult};
 
 /// The folder that mke2fs creates in the root of every new file system.
-const OF_THE_FILE_SYSTEM: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Whether the path exists. An empty folder counts as missing.
 pub(super) async fn is_there(host: &Host, path: &Utf8Path) -> HostResult<bool> {
     let at = host.layout.at(path.as_str());
     match host.trees.survey(Survey::at(&*at)).await?.root.map(|entry| entry.kind) {
         None => Ok(false),
-        Some(Kind::Folder) => Ok(host.files.list(&at).await?.iter().any(|name| name != OF_THE_FILE_SYSTEM)),
+        Some(Kind::Folder) => Ok(host.files.list(&at).await?.iter().any(|name| name != LOST_AND_FOUND)),
         Some(_) => host.files.exists(&at).await,
     }
 }

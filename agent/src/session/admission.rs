@@ -4,7 +4,7 @@
 use std::io;
 
 use camino::Utf8PathBuf;
-use liftlock_proto::approval::{self, Share, Signed, Signers, Unsigned, Work};
+use liftlock_proto::approval::{self, NodeAuthorization, SignatureError, Signed, Signers, Work};
 use liftlock_proto::encryption::Recipient;
 use liftlock_proto::name::{FencingToken, NodeName, PlanId};
 use liftlock_proto::plan::{Purpose, Role};
@@ -17,7 +17,7 @@ use crate::cluster_ca;
 use crate::engine::journal::{Header, JournalError};
 use crate::engine::recovery::Journals;
 use crate::host::HostError;
-use crate::session::duties::Workplace;
+use crate::session::duties::AgentContext;
 
 /// The name of a file in the state folder. The file stores the last signed lease that this node has
 /// accepted. See [`Last`].
@@ -36,7 +36,7 @@ pub(crate) enum Refused {
     )]
     NoApproval,
     #[error("{0}")]
-    Unsigned(#[from] Unsigned),
+    Unsigned(#[from] SignatureError),
     #[error(
         "the coordinator's order differs from the signed plan: {0}. Check who has access to the coordinator's machine"
     )]
@@ -86,7 +86,7 @@ pub(crate) struct Admitted {
 #[serde(rename_all = "camelCase")]
 struct Last {
     token: FencingToken,
-    share: Share,
+    share: NodeAuthorization,
     is_rollback: bool,
     /// The node has completed the plan's steps, and no rollback has started since then.
     is_done: bool,
@@ -96,7 +96,7 @@ struct Last {
 /// Returns the SHA-256 digests of the allowed packages. An empty list means that every package is
 /// allowed.
 pub(crate) async fn preparations(
-    place: &Workplace,
+    place: &AgentContext,
     plan: &PlanId,
     steps: &[Step],
     approval: Option<&Approval>,
@@ -113,7 +113,7 @@ pub(crate) async fn preparations(
 /// first step. The function also stores the signed lease and the cluster's CA. The agent checks
 /// later orders against both.
 pub(crate) async fn lease(
-    place: &Workplace,
+    place: &AgentContext,
     journals: &Journals,
     lease: &Header,
     approval: Option<&Approval>,
@@ -149,7 +149,7 @@ pub(crate) async fn lease(
 }
 
 /// Records that a lease has succeeded.
-pub(crate) fn succeeded(place: &Workplace, token: FencingToken) -> Result<(), Refused> {
+pub(crate) fn succeeded(place: &AgentContext, token: FencingToken) -> Result<(), Refused> {
     if place.resources.signing.signers.is_none() {
         return Ok(());
     }
@@ -163,7 +163,7 @@ pub(crate) fn succeeded(place: &Workplace, token: FencingToken) -> Result<(), Re
 /// encrypting these credentials. If this node requires signatures, the key comes from the signed
 /// plan. Otherwise it is `offered_key`.
 pub(crate) async fn invitation(
-    place: &Workplace,
+    place: &AgentContext,
     joining: &NodeName,
     role: Role,
     offered_key: &str,
@@ -184,7 +184,7 @@ pub(crate) async fn invitation(
 }
 
 async fn signed_lease(
-    place: &Workplace,
+    place: &AgentContext,
     signers: &Signers,
     lease: &Header,
     approval: Option<&Approval>,
@@ -212,16 +212,16 @@ async fn signed_lease(
 /// Fails if that part names a different node or cluster, or if the node has already accepted a
 /// newer plan.
 async fn open(
-    place: &Workplace,
+    place: &AgentContext,
     node: &NodeName,
     approval: Option<&Approval>,
-) -> Result<(Share, Vec<Signed>), Refused> {
+) -> Result<(NodeAuthorization, Vec<Signed>), Refused> {
     let (share, signed) = approval::open(approval.ok_or(Refused::NoApproval)?).map_err(|why| {
         Refused::Differs(format!("this node's part of the signed plan cannot be parsed ({why})"))
     })?;
     same("the node", &share.node, node)?;
     let own = own_cluster(place).await?;
-    if cluster_ca::among(&share.cluster_ca, &own).is_empty() {
+    if cluster_ca::filter_known(&share.cluster_ca, &own).is_empty() {
         return Err(Refused::OtherCluster { signed: share.cluster_ca.join(", "), own: own.join(", ") });
     }
     if read::<Last>(place, LAST)?.is_some_and(|last| last.share.position > share.position) {
@@ -240,7 +240,7 @@ fn same<T: PartialEq + ?Sized>(what: &str, signed: &T, ordered: &T) -> Result<()
 /// The quorum check is not required if the machine joined the cluster under the same plan. That
 /// join may have failed and left an unhealthy etcd member, and the machine must still be able to
 /// leave the cluster.
-async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Header) -> Result<(), Refused> {
+async fn refuse_bare_reset(place: &AgentContext, journals: &Journals, lease: &Header) -> Result<(), Refused> {
     let Some(reset) = lease.steps.iter().position(|step| matches!(step, Step::KubeadmReset { .. })) else {
         return Ok(());
     };
@@ -262,30 +262,34 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
 
 /// Returns the hashes of the cluster's CA. Looks for them in the agent's configuration, then in the
 /// node's files, then in [`PINNED_CA`]. The result is empty if the CA is unknown.
-async fn own_cluster(place: &Workplace) -> Result<Vec<String>, Refused> {
+async fn own_cluster(place: &AgentContext) -> Result<Vec<String>, Refused> {
     let configured = &place.resources.signing.cluster_ca;
     let own = if configured.is_empty() { cluster_ca::own(&place.host).await? } else { configured.clone() };
     if own.is_empty() { Ok(read(place, PINNED_CA)?.unwrap_or_default()) } else { Ok(own) }
 }
 
 /// Stores the cluster's CA before the machine leaves or joins the cluster.
-async fn pin_cluster(place: &Workplace, lease: &Header, share: Option<&Share>) -> Result<(), Refused> {
+async fn pin_cluster(
+    place: &AgentContext,
+    lease: &Header,
+    share: Option<&NodeAuthorization>,
+) -> Result<(), Refused> {
     if !lease.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. } | Step::KubeadmReset { .. })) {
         return Ok(());
     }
     let own = own_cluster(place).await?;
-    let cluster = share.map(|share| cluster_ca::among(&share.cluster_ca, &own)).unwrap_or(own);
+    let cluster = share.map(|share| cluster_ca::filter_known(&share.cluster_ca, &own)).unwrap_or(own);
     if cluster.is_empty() { Ok(()) } else { write(place, PINNED_CA, &cluster) }
 }
 
 /// Returns the hashes of the pinned CA. This machine may join only a cluster that has this CA. The
 /// result is empty if the lease has no join step, or if no CA is pinned.
-fn pinned(place: &Workplace, lease: &Header) -> Result<Vec<String>, Refused> {
+fn pinned(place: &AgentContext, lease: &Header) -> Result<Vec<String>, Refused> {
     let joins = lease.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. }));
     Ok(if joins { read(place, PINNED_CA)?.unwrap_or_default() } else { Vec::new() })
 }
 
-fn read<T: DeserializeOwned>(place: &Workplace, name: &str) -> Result<Option<T>, Refused> {
+fn read<T: DeserializeOwned>(place: &AgentContext, name: &str) -> Result<Option<T>, Refused> {
     let path = place.host.layout.state_dir.join(name);
     let parse = |json: Vec<u8>| {
         let damaged = |error| io::Error::other(format!("it is damaged ({error}): remove it, and try again"));
@@ -295,7 +299,7 @@ fn read<T: DeserializeOwned>(place: &Workplace, name: &str) -> Result<Option<T>,
     read.map_err(|source| Refused::File { path, source })
 }
 
-fn write(place: &Workplace, name: &str, value: &impl Serialize) -> Result<(), Refused> {
+fn write(place: &AgentContext, name: &str, value: &impl Serialize) -> Result<(), Refused> {
     let path = place.host.layout.state_dir.join(name);
     let json = serde_json::to_vec(value).map_err(io::Error::other);
     json.and_then(|json| place.disk.replace(&path, &json)).map_err(|source| Refused::File { path, source })

@@ -2,20 +2,20 @@
 //! rollout has upgraded every node.
 
 use crate::backup::inventory::Inventory;
-use crate::backup::prune::{Wish, prune};
+use crate::backup::prune::{PruneOptions, prune};
 use crate::engine::recovery::Journals;
 use crate::host::idle::Idle;
 use crate::packages::cleanup;
 use crate::redeploy::store;
-use crate::session::Workplace;
+use crate::session::AgentContext;
 
 /// Removes old backups, packages, journals and exports. An export holds the files that the agent
 /// saved before the host's operating system was replaced. Backups are removed first, because the
 /// remaining backups determine which other files must stay. If something cannot be removed, the
 /// next call tries again.
-pub(crate) async fn tidy(place: &Workplace, journals: &Journals, idle: &Idle) {
-    let Workplace { host, node, retention, resources, .. } = place;
-    let wish = Wish { retention: *retention, kubeadm_leftovers: false, dry_run: false };
+pub(crate) async fn tidy(place: &AgentContext, journals: &Journals, idle: &Idle) {
+    let AgentContext { host, node, retention, resources, .. } = place;
+    let wish = PruneOptions { retention: *retention, kubeadm_leftovers: false, dry_run: false };
     if let Err(error) = prune(host, node, idle, wish).await {
         tracing::warn!(%error, "cannot remove old backups");
     }

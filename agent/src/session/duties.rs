@@ -16,11 +16,11 @@ use crate::disk::Disk;
 use crate::engine::fence::{Fence, FenceError};
 use crate::engine::journal::{Header, Journal};
 use crate::engine::recovery::{Journals, LeaseAction};
-use crate::engine::runner::{Engine, Gear, Stopped};
+use crate::engine::runner::{Engine, EngineDeps, Stopped};
 use crate::engine::step::{Preparation, StepRunner};
 use crate::engine::transition::{End, Spent};
 use crate::host::Host;
-use crate::host::idle::Turn;
+use crate::host::idle::WorkLock;
 use crate::host::lease::Lease;
 use crate::resources::Resources;
 use crate::session::StartError;
@@ -47,7 +47,7 @@ pub type PreparationTable = dyn Fn(&Step) -> Option<Box<dyn Preparation>> + Send
 
 /// Everything that the agent's tasks need: the machine, the settings, and the code of the steps.
 #[derive(Clone)]
-pub struct Workplace {
+pub struct AgentContext {
     /// The machine.
     pub host: Host,
     /// Settings of this node that only some steps need.
@@ -74,7 +74,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// All work in progress.
 pub(crate) struct Duties {
-    place: Workplace,
+    place: AgentContext,
     journals: Journals,
     fence: Arc<Mutex<Fence>>,
     outbox: Arc<Outbox>,
@@ -87,7 +87,7 @@ pub(crate) struct Duties {
     questions: Questions,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) marking: TaintRequests,
-    turn: Turn,
+    turn: WorkLock,
     /// The error from reading the journal of the current lease. If this is set, the agent does not
     /// know which lease it has.
     unreadable: Option<String>,
@@ -176,7 +176,7 @@ pub(crate) struct EngineFailed(String);
 impl Duties {
     /// Opens the journals, and the file that stores the highest fencing token. Then finds the lease
     /// that an earlier agent process was working on.
-    pub(crate) fn open(place: Workplace, outbox: Arc<Outbox>) -> Result<Self, StartError> {
+    pub(crate) fn open(place: AgentContext, outbox: Arc<Outbox>) -> Result<Self, StartError> {
         let state_dir = place.host.layout.state_dir.clone();
         let folder = state_dir.join("journal");
         let journals = Journals::new(Arc::clone(&place.disk), folder, place.node.clone())?;
@@ -221,7 +221,7 @@ impl Duties {
             questions: Questions::default(),
             mailbox: Arc::default(),
             marking: TaintRequests::default(),
-            turn: Turn::default(),
+            turn: WorkLock::default(),
             unreadable,
         })
     }
@@ -292,9 +292,9 @@ impl Duties {
     ///
     /// The previous session may have left a request for facts unanswered. The agent still sends
     /// those facts, but no longer marks them as a reply.
-    pub(crate) fn of_another_session(&mut self) {
-        self.inquiry.of_another_session();
-        self.outbox.forget_what_facts_answer();
+    pub(crate) fn start_new_session(&mut self) {
+        self.inquiry.start_new_session();
+        self.outbox.clear_facts_request_numbers();
         self.outbox.repeat(self.step_reports());
     }
 
@@ -385,7 +385,11 @@ impl Duties {
     /// Handles the coordinator's message that a lease is over. The coordinator sends this message
     /// when it has revoked the lease or recorded its end. The agent starts no further step of the
     /// lease, and closes the lease's journal.
-    pub(crate) async fn over(&mut self, token: FencingToken, why: &str) -> Result<(), StartError> {
+    pub(crate) async fn handle_lease_over(
+        &mut self,
+        token: FencingToken,
+        why: &str,
+    ) -> Result<(), StartError> {
         match &mut self.held {
             Some(Held { token: held, stage: Stage::Running(running), .. }) if *held == token => {
                 tracing::warn!(%token, why, "the coordinator revoked the lease");
@@ -400,7 +404,7 @@ impl Duties {
             }
             Some(Held { token: held, stage: Stage::Ended(_), .. }) if *held == token => {
                 tracing::info!(%token, why, "the coordinator confirmed the end of the lease, so the agent closes the lease's journal");
-                self.put_away().await
+                self.close_lease().await
             }
             _ => Ok(()),
         }
@@ -462,7 +466,7 @@ impl Duties {
             }
         }
         if taken_back {
-            self.put_away().await.map_err(|error| EngineFailed(error.to_string()))?;
+            self.close_lease().await.map_err(|error| EngineFailed(error.to_string()))?;
         }
         if let Some(next) = self.next.take() {
             self.begin(next);
@@ -475,7 +479,7 @@ impl Duties {
         let Granted { lease: header, ttl, deadline, known, approval } = granted;
         let (plan, token) = (header.plan.clone(), header.token);
         tracing::info!(%plan, %token, steps = header.steps.len(), "running the steps of a lease");
-        let lease = Arc::new(Lease::new(token, deadline).knowing(known));
+        let lease = Arc::new(Lease::new(token, deadline).with_rewritten_files(known));
         let (place, outbox, mailbox) =
             (self.place.clone(), Arc::clone(&self.outbox), Arc::clone(&self.mailbox));
         let (fence, journals) = (Arc::clone(&self.fence), self.journals.clone());
@@ -493,7 +497,7 @@ impl Duties {
                 tracing::info!(%token, "this node has already completed the signed plan, so it does not run the steps again");
                 return Outcome::Ended(not_run(None));
             }
-            let gear = gear(&place, &header.plan, held, admitted, outbox, mailbox);
+            let gear = engine_deps(&place, &header.plan, held, admitted, outbox, mailbox);
             let outcome = carry_out(&fence, &journals, *header, gear).await;
             if matches!(outcome, Outcome::Ended(End { failure: None, .. })) {
                 record_success(&place, token);
@@ -510,7 +514,7 @@ impl Duties {
     /// If the coordinator revoked the lease, the agent also reports that none of the lease's steps
     /// is running. A coordinator whose store was restored from an older copy waits for this report
     /// before it grants another lease.
-    async fn put_away(&mut self) -> Result<(), StartError> {
+    async fn close_lease(&mut self) -> Result<(), StartError> {
         if let Some(Held { plan, token, stage }) = self.held.take() {
             if let Stage::Open = stage {
                 self.refuse(
@@ -546,7 +550,7 @@ impl Stage {
     /// find out whether they still run, it keeps waiting. The wait has no time limit. The agent
     /// reports which command it is waiting for, so that an operator can identify a command that
     /// hangs.
-    fn awaiting_commands(place: &Workplace, outbox: &Arc<Outbox>) -> Self {
+    fn awaiting_commands(place: &AgentContext, outbox: &Arc<Outbox>) -> Self {
         let (host, outbox) = (place.host.clone(), Arc::clone(outbox));
         let commands = async move {
             let waits = |unit: &str| {
@@ -586,7 +590,7 @@ impl Held {
 
 /// Records that the work under a lease has succeeded. The agent uses this record to check later
 /// leases against a signed plan.
-fn record_success(place: &Workplace, token: FencingToken) {
+fn record_success(place: &AgentContext, token: FencingToken) {
     if let Err(error) = admission::succeeded(place, token) {
         tracing::warn!(%error, "cannot record that this node has completed the signed plan");
     }
@@ -594,7 +598,7 @@ fn record_success(place: &Workplace, token: FencingToken) {
 
 /// Returns an `Idle` guard if this node holds no lease and the agent has no other task. Otherwise
 /// the error says why the node may be busy.
-fn idle(turn: &Turn, held: Option<&Held>, unreadable: Option<&str>) -> Idleness {
+fn idle(turn: &WorkLock, held: Option<&Held>, unreadable: Option<&str>) -> Idleness {
     match (held, unreadable) {
         (Some(held), _) => {
             Err(format!("this node holds lease {}: wait until the lease has ended", held.token))
@@ -623,14 +627,14 @@ async fn engine(held: &mut Option<Held>) -> Result<Outcome, TaskFailed> {
 }
 
 /// Gathers everything that the engine needs to run the steps of a lease.
-fn gear(
-    place: &Workplace,
+fn engine_deps(
+    place: &AgentContext,
     plan: &PlanId,
     lease: Arc<Lease>,
     admitted: admission::Admitted,
     outbox: Arc<Outbox>,
     mailbox: Arc<Mailbox>,
-) -> Gear {
+) -> EngineDeps {
     let clock = Arc::clone(&place.host.clock);
     let reporter =
         Arc::new(LeaseReporter::new(Arc::clone(&outbox), Arc::clone(&clock), plan.clone(), lease.token()));
@@ -640,7 +644,7 @@ fn gear(
     let resources =
         Resources { invitations, package_digests: admitted.package_digests, ..place.resources.clone() };
     let steps = Arc::clone(&place.steps);
-    Gear {
+    EngineDeps {
         host: place.host.clone(),
         node: place.node.clone(),
         lease,
@@ -652,7 +656,12 @@ fn gear(
 
 /// Runs a lease: stores its fencing token, opens its journal, and runs its steps. No journal is
 /// opened for a rollback that has nothing to undo.
-async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header, gear: Gear) -> Outcome {
+async fn carry_out(
+    fence: &Mutex<Fence>,
+    journals: &Journals,
+    mut header: Header,
+    gear: EngineDeps,
+) -> Outcome {
     let admitted = fence.lock().unwrap_or_else(PoisonError::into_inner).admit(header.token);
     if let Err(error) = admitted {
         return Outcome::Refused(error.to_string());

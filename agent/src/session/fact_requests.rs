@@ -9,7 +9,7 @@ use crate::facts;
 use crate::host::outputs::Origin;
 use crate::host::{Host, Lines};
 use crate::resources::Resources;
-use crate::session::duties::Workplace;
+use crate::session::duties::AgentContext;
 use crate::session::tasks::Task;
 
 /// Handles the coordinator's requests for facts about this node. One request is processed at a
@@ -26,7 +26,7 @@ pub(crate) struct FactRequests {
 impl FactRequests {
     /// Collects the node's facts for the coordinator. If a collection is already running, queues
     /// another one, because the coordinator needs facts that were collected after its request.
-    pub(crate) fn ask(&mut self, place: &Workplace, asked: FactsRequest) {
+    pub(crate) fn ask(&mut self, place: &AgentContext, asked: FactsRequest) {
         if self.under_way.is_some() {
             // If another request is already queued, merge the two. Use the smaller `pause_ms` (the
             // delay before facts are collected), because an early answer does no harm.
@@ -44,7 +44,7 @@ impl FactRequests {
     /// Call this when a new session with the coordinator starts. The agent may still be collecting
     /// facts for a request of the previous session. These facts must not count as an answer in the
     /// new session, because a restarted coordinator may use the same request numbers again.
-    pub(crate) fn of_another_session(&mut self) {
+    pub(crate) fn start_new_session(&mut self) {
         if let Some((number, _)) = &mut self.under_way {
             *number = 0;
         }
@@ -55,7 +55,7 @@ impl FactRequests {
 
     /// Waits until the node's facts have been collected. Waits forever if the coordinator has
     /// requested no facts.
-    pub(crate) async fn done(&mut self, place: &Workplace) -> NodeFacts {
+    pub(crate) async fn done(&mut self, place: &AgentContext) -> NodeFacts {
         let Some((number, under_way)) = &mut self.under_way else {
             return std::future::pending().await;
         };

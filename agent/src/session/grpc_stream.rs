@@ -20,7 +20,7 @@ use tonic::Status;
 use crate::host::Clock;
 use crate::session::duties::{Done, EngineFailed, Finished};
 use crate::session::order::{self, Unreadable};
-use crate::session::transport::{Heard, TransportError};
+use crate::session::transport::{IncomingMessages, TransportError};
 use crate::session::{Agent, StartError};
 
 /// How long to wait for the coordinator's `Welcome`.
@@ -76,7 +76,7 @@ enum Due {
 }
 
 /// The state of one gRPC stream to the coordinator.
-struct Talk {
+struct StreamState {
     welcomed: bool,
     /// The unanswered requests to renew a lease, oldest first. Each entry has the lease's token and
     /// the time at which the request was sent.
@@ -88,12 +88,12 @@ struct Talk {
 impl Agent {
     /// Connects, sends the `Hello` and serves the coordinator until the stream ends. Returns why it
     /// ended.
-    pub(crate) async fn converse(&mut self) -> Broken {
-        let Err(broken) = self.talk().await;
+    pub(crate) async fn run_stream(&mut self) -> Broken {
+        let Err(broken) = self.try_run_stream().await;
         broken
     }
 
-    async fn talk(&mut self) -> Result<std::convert::Infallible, Broken> {
+    async fn try_run_stream(&mut self) -> Result<std::convert::Infallible, Broken> {
         let clock = Arc::clone(&self.place.host.clock);
         let outbox = Arc::clone(&self.outbox);
         let (sender, outgoing) = mpsc::channel(IN_FLIGHT);
@@ -102,13 +102,13 @@ impl Agent {
         while let Some(finished) = self.duties.finished().now_or_never() {
             self.duties.take(finished).await?;
         }
-        self.duties.of_another_session();
+        self.duties.start_new_session();
         self.greet(&sender).await;
         let mut heard = self.connect(outgoing).await?;
 
         let now = clock.monotonic();
         let greet_by = now.saturating_add(WELCOME);
-        let mut talk = Talk {
+        let mut talk = StreamState {
             welcomed: false,
             renewals: VecDeque::new(),
             renew_at: now,
@@ -140,8 +140,8 @@ impl Agent {
                 () = until(clock.as_ref(), greet_by) => Next::NoWelcome,
             };
             match next {
-                Next::Heard(message) => self.hear(message, &mut talk).await?,
-                Next::Say(place, due) => self.say(place, due, &mut talk),
+                Next::Heard(message) => self.handle_message(message, &mut talk).await?,
+                Next::Say(place, due) => self.send_due(place, due, &mut talk),
                 Next::Finished(finished) => {
                     let done = self.duties.take(finished).await?;
                     self.show_status("connected");
@@ -172,7 +172,7 @@ impl Agent {
         let _ = sender.send(self.message(hello)).await;
     }
 
-    async fn connect(&self, outgoing: mpsc::Receiver<AgentMessage>) -> Result<Heard, Broken> {
+    async fn connect(&self, outgoing: mpsc::Receiver<AgentMessage>) -> Result<IncomingMessages, Broken> {
         let coordinator = self.enrolled.coordinator.clone();
         tokio::select! {
             biased;
@@ -186,10 +186,10 @@ impl Agent {
         }
     }
 
-    async fn hear(
+    async fn handle_message(
         &mut self,
         message: Result<Option<CoordinatorMessage>, Status>,
-        talk: &mut Talk,
+        talk: &mut StreamState,
     ) -> Result<(), Broken> {
         let message = message.map_err(|status| self.ended(&status))?;
         let message = message.ok_or_else(|| self.ended(&Status::ok("it gave no reason")))?;
@@ -229,10 +229,12 @@ impl Agent {
             }
             Order::LeaseEndRecorded(recorded) => {
                 let token = FencingToken(recorded.fencing_token);
-                self.duties.over(token, "the coordinator has recorded the end of the lease").await?;
+                self.duties
+                    .handle_lease_over(token, "the coordinator has recorded the end of the lease")
+                    .await?;
             }
             Order::LeaseRefused(refused) => {
-                self.duties.over(FencingToken(refused.fencing_token), &refused.reason).await?;
+                self.duties.handle_lease_over(FencingToken(refused.fencing_token), &refused.reason).await?;
             }
             Order::CertificatePem(pem) => {
                 if self.take_certificate(pem) {
@@ -252,7 +254,7 @@ impl Agent {
         Ok(())
     }
 
-    fn say(&self, place: Permit<'_, AgentMessage>, due: Due, talk: &mut Talk) {
+    fn send_due(&self, place: Permit<'_, AgentMessage>, due: Due, talk: &mut StreamState) {
         let now = self.place.host.clock.monotonic();
         let message = match due {
             Due::Message(message) => *message,

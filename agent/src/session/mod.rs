@@ -32,9 +32,9 @@ mod unchanged;
 
 pub use admission::PINNED_CA;
 pub use connection_status::ConnectionStatus;
-pub use duties::{LeasedSteps, PreparationTable, Workplace};
+pub use duties::{AgentContext, LeasedSteps, PreparationTable};
 pub use tasks::{Tasks, Threads};
-pub use transport::{Heard, TlsTransport, Transport, TransportError, jitter};
+pub use transport::{IncomingMessages, TlsTransport, Transport, TransportError, jitter};
 
 use backoff::Backoff;
 use duties::Duties;
@@ -61,7 +61,7 @@ pub enum StartError {
 
 /// The agent of one node.
 pub struct Agent {
-    place: Workplace,
+    place: AgentContext,
     store: IdentityStore,
     enrolled: Enrolled,
     outbox: Arc<Outbox>,
@@ -85,7 +85,7 @@ impl Agent {
     /// agent last stopped, loads that lease too. The agent starts no work until the coordinator
     /// asks for it.
     pub async fn open(
-        place: Workplace,
+        place: AgentContext,
         store: IdentityStore,
         enrolled: Enrolled,
     ) -> Result<Self, StartError> {
@@ -110,7 +110,7 @@ impl Agent {
     }
 
     /// A shared handle that always shows the current state of the connection to the coordinator.
-    pub fn contact(&self) -> Arc<ConnectionStatus> {
+    pub fn connection_status(&self) -> Arc<ConnectionStatus> {
         Arc::clone(&self.contact)
     }
 
@@ -131,7 +131,7 @@ impl Agent {
         self.show_status("connecting");
         loop {
             self.replace_expired_certificate().await;
-            match self.converse().await {
+            match self.run_stream().await {
                 Broken::EngineFailed(error) => return StartError::Engine(error.to_string()),
                 Broken::State(error) => return error,
                 broken => self.lost(&broken.to_string()),

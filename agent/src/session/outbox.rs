@@ -69,7 +69,7 @@ impl Outbox {
     /// Clears the request number in every queued `Facts` message. These messages answer requests of
     /// the previous session. The agent still sends them, but the coordinator must not mistake them
     /// for answers to new requests.
-    pub(crate) fn forget_what_facts_answer(&self) {
+    pub(crate) fn clear_facts_request_numbers(&self) {
         for message in &mut self.lock().messages {
             if let Message::Facts(facts) = message {
                 facts.answers = 0;

@@ -9,7 +9,7 @@ use liftlock_proto::v1::{Approval, PrepareReport};
 
 use crate::engine::context::{PrepareContext, Reporter};
 use crate::session::admission;
-use crate::session::duties::Workplace;
+use crate::session::duties::AgentContext;
 use crate::session::lease_reporter::LeaseReporter;
 use crate::session::outbox::Outbox;
 use crate::session::tasks::Task;
@@ -25,7 +25,7 @@ impl Preparing {
     /// node and do no harm.
     pub(crate) fn begin(
         &mut self,
-        place: &Workplace,
+        place: &AgentContext,
         outbox: &Arc<Outbox>,
         plan: PlanId,
         steps: Vec<Step>,
@@ -64,7 +64,7 @@ impl Preparing {
 }
 
 async fn prepare(
-    place: Workplace,
+    place: AgentContext,
     plan: PlanId,
     steps: Vec<Step>,
     approval: Option<Approval>,

@@ -18,7 +18,7 @@ use prost::Message;
 use crate::addons::Addons;
 use crate::addons::preview::preview;
 use crate::backup::inventory::{Inventory, Stored};
-use crate::backup::prune::{Wish, prune};
+use crate::backup::prune::{PruneOptions, prune};
 use crate::backup::rehearsal::{Rehearsal, rehearse};
 use crate::backup::snapshot;
 use crate::backup::verification::Verdict;
@@ -32,13 +32,13 @@ use crate::invitation::{self, NotInvited};
 use crate::packages::agent_package;
 use crate::protect::report;
 use crate::session::admission;
-use crate::session::duties::Workplace;
+use crate::session::duties::AgentContext;
 use crate::session::fact_requests::ToLog;
 use crate::session::tasks::{Task, TaskFailed};
 
 /// How many questions from operators the agent answers at the same time. The number is limited
 /// because one answer may require reading a whole disk.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_QUESTIONS: usize = 4;
 
 /// The maximum size of a workload description, in bytes. The limit exists because a coordinator of
 /// Liftlock's first release accepts at most 1 MiB per agent message.
@@ -77,7 +77,7 @@ impl Questions {
     /// `lease` is the fencing token of the current lease, or 0 if there is none.
     pub(crate) fn ask(
         &mut self,
-        place: &Workplace,
+        place: &AgentContext,
         question: v1::Question,
         idle: impl FnOnce() -> Idleness,
         lease: FencingToken,
@@ -88,11 +88,12 @@ impl Questions {
                 "the agent on {node} {UNKNOWN_QUESTION}: install the same version of Liftlock on this \
                  node and on the coordinator"
             ))),
-            // The limit `AT_ONCE` does not apply to a request for join credentials. A joining
-            // machine must not have to wait until the agent has answered operators' questions.
-            Some(kind) if self.0.len() >= AT_ONCE && !matches!(kind, Kind::Invite(_)) => {
+            // The limit `MAX_CONCURRENT_QUESTIONS` does not apply to a request for join
+            // credentials. A joining machine must not have to wait until the agent has answered
+            // operators' questions.
+            Some(kind) if self.0.len() >= MAX_CONCURRENT_QUESTIONS && !matches!(kind, Kind::Invite(_)) => {
                 Err(NoReply::Refused(format!(
-                    "the agent on {node} is already answering {AT_ONCE} other requests: try again later"
+                    "the agent on {node} is already answering {MAX_CONCURRENT_QUESTIONS} other requests: try again later"
                 )))
             }
             Some(kind) => Ok((needs_idleness(&kind).then(idle), kind)),
@@ -139,7 +140,7 @@ fn needs_idleness(kind: &Kind) -> bool {
 /// Answers a question. Some questions require an idle node, that is, a node with no running lease.
 /// For those, `idle` says whether the node is idle. For other questions, `idle` is `None`.
 async fn reply(
-    place: &Workplace,
+    place: &AgentContext,
     kind: Kind,
     idle: Option<Idleness>,
     lease: FencingToken,
@@ -177,7 +178,7 @@ async fn reply(
         }
         Kind::VerifyBackups(wanted) => verify(host, node, &wanted.backup).await,
         Kind::PruneBackups(wanted) => {
-            let wish = Wish {
+            let wish = PruneOptions {
                 retention: wanted.retention.map_or(place.retention, Into::into),
                 kubeadm_leftovers: wanted.kubeadm_leftovers,
                 dry_run: wanted.dry_run,
@@ -249,7 +250,7 @@ async fn previewed(host: &Host, addons: &Addons, wanted: &v1::PreviewAddons) -> 
 }
 
 /// Creates the credentials that another machine needs to join the cluster.
-async fn invitation(place: &Workplace, idle: &Idle, wanted: v1::Invite) -> Result<ReplyKind, NoReply> {
+async fn invitation(place: &AgentContext, idle: &Idle, wanted: v1::Invite) -> Result<ReplyKind, NoReply> {
     let role = Role::try_from(wanted.role).map_err(|error| refused(&error))?;
     let joining: NodeName = wanted.node.parse().map_err(|error: NameError| refused(&error))?;
     let key = admission::invitation(place, &joining, role, &wanted.invitation_key, wanted.approval.as_ref());

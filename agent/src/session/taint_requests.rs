@@ -11,7 +11,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::NodesMarked;
 
 use crate::host::{Host, HostError, HostResult, Marked};
-use crate::session::duties::Workplace;
+use crate::session::duties::AgentContext;
 use crate::session::tasks::Task;
 
 /// The time limit for all taint changes that one request asks for. A limit is needed because the
@@ -40,7 +40,7 @@ impl TaintRequests {
     /// Starts to set and remove taints as the coordinator requests. If an earlier request is still
     /// running, the new request waits until that request has finished. If another request is
     /// already waiting, the new request replaces it.
-    pub(crate) fn ask(&mut self, place: &Workplace, order: Order) {
+    pub(crate) fn ask(&mut self, place: &AgentContext, order: Order) {
         if self.under_way.is_some() {
             self.next = Some(order);
         } else {
@@ -52,7 +52,7 @@ impl TaintRequests {
 
     /// Waits until the agent has carried out the coordinator's request to taint Nodes. Waits
     /// forever if there is no request.
-    pub(crate) async fn done(&mut self, place: &Workplace) -> NodesMarked {
+    pub(crate) async fn done(&mut self, place: &AgentContext) -> NodesMarked {
         let Some((id, under_way)) = &mut self.under_way else {
             return std::future::pending().await;
         };

@@ -62,7 +62,7 @@ impl Transport for FakeTransport {
         _: &CoordinatorUrl,
         _: &Identity,
         from_agent: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, TransportError> {
+    ) -> Result<IncomingMessages, TransportError> {
         let (to_agent, from_coordinator) = mpsc::channel(16);
         let stream = Stream { from_agent, to_agent, passed: VecDeque::new() };
         let gone = |_| TransportError::Unreachable("the test has ended".to_owned());
@@ -343,7 +343,7 @@ impl Bench {
     async fn start_certified(&self, since: u64, ends: u64) -> Running {
         let (node, preparation) = (self.node.clone(), self.node.clone());
         let disk: Arc<dyn Disk> = Arc::new(LocalDisk);
-        let place = Workplace {
+        let place = AgentContext {
             host: self.host(),
             resources: Resources::default(),
             node: "cp1".parse().unwrap(),
@@ -358,7 +358,7 @@ impl Bench {
         let certificate_pem = certificate(&self.key, since, ends);
         let identity = Identity { key_pem: self.key.serialize_pem(), certificate_pem, ca_pem: String::new() };
         let coordinator = "https://coordinator:7443".parse().unwrap();
-        let enrolled = store.keep(identity, &coordinator, &place.node).unwrap();
+        let enrolled = store.validate_and_store(identity, &coordinator, &place.node).unwrap();
         let agent = Agent::open(place, store, enrolled).await.unwrap();
         let (stop, stopped) = watch::channel(false);
         Running { stop, agent: tokio::spawn(agent.run(stopped)) }

@@ -15,7 +15,7 @@ use tonic::Status;
 use crate::identity::Issuer;
 
 /// The coordinator's messages in order, until the stream ends.
-pub type Heard = BoxStream<'static, Result<CoordinatorMessage, Status>>;
+pub type IncomingMessages = BoxStream<'static, Result<CoordinatorMessage, Status>>;
 
 /// Opens streams to the coordinator.
 #[async_trait]
@@ -27,7 +27,7 @@ pub trait Transport: Issuer {
         coordinator: &CoordinatorUrl,
         identity: &Identity,
         outgoing: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, TransportError>;
+    ) -> Result<IncomingMessages, TransportError>;
     /// A random number between 0 and the largest `u32`. The backoff uses it as jitter, so that
     /// agents do not all reconnect at the same time.
     fn jitter(&self) -> u32;
@@ -53,7 +53,7 @@ impl Transport for TlsTransport {
         coordinator: &CoordinatorUrl,
         identity: &Identity,
         outgoing: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, TransportError> {
+    ) -> Result<IncomingMessages, TransportError> {
         let endpoint = identity.endpoint(coordinator);
         let endpoint = endpoint.map_err(|error| TransportError::Unreachable(causes(&error)))?;
         let channel = dial(&endpoint).await.map_err(|error| TransportError::Unreachable(causes(&error)))?;

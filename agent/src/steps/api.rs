@@ -7,11 +7,11 @@ use crate::host::{HostError, HostResult};
 
 /// The pause before a failed request is repeated. The agent must poll, because no event reports
 /// that the server is available again.
-pub(super) const ASK_EVERY: Duration = Duration::from_secs(1);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Repeats a request while it fails with a transient API error. When the configured API timeout has
 /// passed, returns the last of these errors. An error that is not transient is returned at once.
-pub(super) async fn patiently<T, A>(cx: &Context, mut ask: impl FnMut() -> A) -> HostResult<T>
+pub(super) async fn retry_transient<T, A>(cx: &Context, mut ask: impl FnMut() -> A) -> HostResult<T>
 where
     A: Future<Output = HostResult<T>>,
 {
@@ -25,7 +25,7 @@ where
                     cx.reporter.line(cx.step, &format!("{error}; retrying"));
                     retry_logged = true;
                 }
-                clock.sleep(ASK_EVERY).await;
+                clock.sleep(RETRY_INTERVAL).await;
             }
             answer => return answer,
         }

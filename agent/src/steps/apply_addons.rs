@@ -9,15 +9,15 @@ use async_trait::async_trait;
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
-use super::api::{ASK_EVERY, patiently};
+use super::api::{RETRY_INTERVAL, retry_transient};
 use crate::addons::Addons;
-use crate::addons::difference::asked_for;
+use crate::addons::difference::without_generated_fields;
 use crate::addons::manifest::Manifest;
 use crate::addons::preview::changed_since;
 use crate::addons::record::{Record, union};
-use crate::addons::saved_objects::Earlier;
+use crate::addons::saved_objects::SavedObjects;
 use crate::addons::set::Set;
-use crate::addons::{crd, is_left, is_ours, live, order, rollout, uid};
+use crate::addons::{crd, is_never_deleted, is_ours, live, order, rollout, uid};
 use crate::backup::Backup;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
@@ -37,14 +37,14 @@ pub(super) struct ApplyAddons {
 const ROLLOUT: Duration = Duration::from_mins(5);
 /// How long to wait for an API server to serve a custom resource after its
 /// `CustomResourceDefinition` was applied.
-const DEFINED: Duration = Duration::from_mins(1);
+const CRD_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[async_trait]
 impl StepRunner for ApplyAddons {
     /// The step is done if all of this plan's objects are recorded as applied and still exist. The
     /// record is stored in the cluster.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
-        let read = patiently(cx, || Record::read(cx.host.objects.as_ref())).await?;
+        let read = retry_transient(cx, || Record::read(cx.host.objects.as_ref())).await?;
         let Some(record) = read.filter(|record| record.plan == cx.plan.as_str()) else {
             return Ok(Observed::Absent);
         };
@@ -52,7 +52,7 @@ impl StepRunner for ApplyAddons {
             return Ok(Observed::Partial);
         }
         for name in &record.objects {
-            if patiently(cx, || live(cx.host.objects.as_ref(), name)).await?.is_none() {
+            if retry_transient(cx, || live(cx.host.objects.as_ref(), name)).await?.is_none() {
                 return Ok(Observed::Partial);
             }
         }
@@ -62,9 +62,9 @@ impl StepRunner for ApplyAddons {
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::require(cx).await?;
         let set = self.set(cx).await?;
-        let earlier = match Earlier::read(cx, &backup).await? {
+        let earlier = match SavedObjects::read(cx, &backup).await? {
             Some(earlier) => earlier,
-            None => patiently(cx, || Earlier::keep(cx, &backup, &set)).await?,
+            None => retry_transient(cx, || SavedObjects::keep(cx, &backup, &set)).await?,
         };
         let mut record = self.begin(cx, &set).await?;
         let mut applied = Vec::new();
@@ -92,10 +92,10 @@ impl StepRunner for ApplyAddons {
     /// objects may be large, and a retry under a new lease can still read the backup.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
-        let Some(earlier) = Earlier::read(cx, &backup).await? else { return Ok(()) };
+        let Some(earlier) = SavedObjects::read(cx, &backup).await? else { return Ok(()) };
         for one in &earlier.objects {
             if let Some(object) = &one.object {
-                put_back(cx, &one.name, object).await?;
+                restore(cx, &one.name, object).await?;
             }
         }
         for one in earlier.objects.iter().rev().filter(|one| one.object.is_none()) {
@@ -103,7 +103,7 @@ impl StepRunner for ApplyAddons {
         }
         match earlier.record {
             Some(record) => write(cx, &record).await,
-            None => Ok(patiently(cx, || Record::remove(cx)).await?),
+            None => Ok(retry_transient(cx, || Record::remove(cx)).await?),
         }
     }
 
@@ -137,7 +137,7 @@ impl ApplyAddons {
     /// Stores a list of the add-on objects in the cluster: both those applied earlier and those
     /// about to be applied. Call this method before applying any object.
     async fn begin(&self, cx: &Context, set: &Set) -> Result<Record, StepFailure> {
-        let present = patiently(cx, || Record::read(cx.host.objects.as_ref())).await?;
+        let present = retry_transient(cx, || Record::read(cx.host.objects.as_ref())).await?;
         let applied = present.map_or_else(Vec::new, |record| record.objects);
         let record = Record {
             set: set.name.clone(),
@@ -152,24 +152,26 @@ impl ApplyAddons {
 }
 
 async fn write(cx: &Context, record: &Record) -> Result<(), StepFailure> {
-    Ok(patiently(cx, || record.write(cx)).await?)
+    Ok(retry_transient(cx, || record.write(cx)).await?)
 }
 
 /// Looks up the API path for objects of the same kind as `name`. Returns `None` if the API server
 /// does not know this kind.
 async fn resource(cx: &Context, name: &ObjectName) -> HostResult<Option<Resource>> {
-    patiently(cx, || cx.host.objects.resource(&name.api_version, &name.kind)).await
+    retry_transient(cx, || cx.host.objects.resource(&name.api_version, &name.kind)).await
 }
 
 /// Applies one object and returns its uid.
 async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, StepFailure> {
     let Manifest { file, name, object } = manifest;
     let defined = set.defines(&name.api_version, &name.kind);
-    let deadline = cx.host.clock.monotonic() + DEFINED;
+    let deadline = cx.host.clock.monotonic() + CRD_TIMEOUT;
     let resource = loop {
         match resource(cx, name).await? {
             Some(resource) => break resource,
-            None if defined && cx.host.clock.monotonic() < deadline => cx.host.clock.sleep(ASK_EVERY).await,
+            None if defined && cx.host.clock.monotonic() < deadline => {
+                cx.host.clock.sleep(RETRY_INTERVAL).await;
+            }
             None => {
                 return Err(StepFailure::Refused(format!(
                     "{file}: the API server does not know the kind {} in apiVersion {}: correct the apiVersion or \
@@ -209,8 +211,10 @@ async fn send(
     object: &Value,
     take_over: bool,
 ) -> HostResult<Applied> {
-    patiently(cx, || async { cx.host.objects.apply(&cx.permit()?, resource, name, object, take_over).await })
-        .await
+    retry_transient(cx, || async {
+        cx.host.objects.apply(&cx.permit()?, resource, name, object, take_over).await
+    })
+    .await
 }
 
 /// Waits until an object is ready. A workload is ready when it is rolled out. A
@@ -219,9 +223,10 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     let started = cx.host.clock.monotonic();
     let waiting = async {
         loop {
-            let object = patiently(cx, || live(cx.host.objects.as_ref(), name)).await?.unwrap_or_default();
+            let object =
+                retry_transient(cx, || live(cx.host.objects.as_ref(), name)).await?.unwrap_or_default();
             let served = !crd::is_definition(&object) || crd::is_established(&object);
-            let missing = match rollout::missing(&object) {
+            let missing = match rollout::incomplete_reason(&object) {
                 None if served => return Ok(()),
                 None => "the API server does not serve its kind yet".to_owned(),
                 Some(missing) => missing,
@@ -234,7 +239,7 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
                     cx.node
                 )));
             }
-            cx.host.clock.sleep(ASK_EVERY).await;
+            cx.host.clock.sleep(RETRY_INTERVAL).await;
         }
     };
     cx.timed(TimeSpent::Wait, waiting).await
@@ -245,12 +250,12 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
 /// Liftlock did not create.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };
-    let found = patiently(cx, || cx.host.objects.object(&resource, name)).await?;
+    let found = retry_transient(cx, || cx.host.objects.object(&resource, name)).await?;
     let Some(object) = found.filter(|object| is_ours(object) && !but.iter().any(|one| one == uid(object)))
     else {
         return Ok(());
     };
-    if is_left(&name.kind) {
+    if is_never_deleted(&name.kind) {
         let line = format!(
             "kept the {name}, because deleting it could also delete objects that Liftlock did not create; if nobody \
              needs the {name}, delete it yourself"
@@ -258,17 +263,19 @@ async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), S
         cx.reporter.line(cx.step, &line);
         return Ok(());
     }
-    patiently(cx, || async { cx.host.objects.delete(&cx.permit()?, &resource, name, uid(&object)).await })
-        .await?;
+    retry_transient(cx, || async {
+        cx.host.objects.delete(&cx.permit()?, &resource, name, uid(&object)).await
+    })
+    .await?;
     cx.reporter.line(cx.step, &format!("deleted {name}"));
     Ok(())
 }
 
 /// Restores an object to its earlier state.
-async fn put_back(cx: &Context, name: &ObjectName, object: &Value) -> Result<(), StepFailure> {
+async fn restore(cx: &Context, name: &ObjectName, object: &Value) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };
-    let now = patiently(cx, || cx.host.objects.object(&resource, name)).await?;
-    if now.map(asked_for).as_ref() == Some(object) {
+    let now = retry_transient(cx, || cx.host.objects.object(&resource, name)).await?;
+    if now.map(without_generated_fields).as_ref() == Some(object) {
         return Ok(());
     }
     match send(cx, &resource, name, object, true).await? {

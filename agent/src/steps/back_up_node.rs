@@ -9,7 +9,7 @@ use liftlock_proto::v1::EditedFile;
 use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::{kubeadm_addons, kubelet, late_edits, static_pods};
 use crate::backup::digest::FileDigest;
 use crate::backup::index::{Entry, Index};
@@ -89,10 +89,10 @@ impl BackUpNode {
     }
 
     async fn copy_config_maps(cx: &Context, folder: &Folder) -> HostResult<Vec<Entry>> {
-        let mut names = patiently(cx, || cx.host.kube.config_map_names()).await?;
+        let mut names = retry_transient(cx, || cx.host.kube.config_map_names()).await?;
         names.retain(|name| CONFIG_MAPS.contains(&name.as_str()) || name.starts_with(KUBELET_CONFIG_MAPS));
         let read = names.into_iter().map(|name| async move {
-            let yaml = patiently(cx, || cx.host.kube.config_map(&name)).await?;
+            let yaml = retry_transient(cx, || cx.host.kube.config_map(&name)).await?;
             Ok::<_, HostError>(yaml.map(|yaml| (name, yaml)))
         });
         let config_maps = try_join_all(read).await?;
@@ -116,7 +116,7 @@ impl BackUpNode {
         if !self.role.is_control_plane() {
             return Ok((None, Vec::new()));
         }
-        let version = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
+        let version = retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await?;
         let config_maps = Self::copy_config_maps(cx, folder).await?;
         Ok((Some(version), [config_maps, kubeadm_addons::keep(cx, folder).await?].concat()))
     }
@@ -134,7 +134,7 @@ async fn keep_edits(cx: &Context, role: Role, folder: &Folder) -> HostResult<(Ve
     }
     let kubeadm = host.packages.binary_version("kubeadm").await?;
     let manifests = if role.is_control_plane() { Some(manifests(cx, kubeadm).await?) } else { None };
-    let found = patiently(cx, || Edits::find(host, kubeadm, manifests.as_deref())).await?;
+    let found = retry_transient(cx, || Edits::find(host, kubeadm, manifests.as_deref())).await?;
     let edits = found.unwrap_or_default();
     for file in &edits.files {
         for edit in &file.edits {
@@ -160,7 +160,7 @@ async fn keep_edits(cx: &Context, role: Role, folder: &Folder) -> HostResult<(Ve
 async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<diff::Difference>> {
     let running = static_pods::Manifest::read(cx, "kube-apiserver").await?;
     let Some(running) = running.and_then(|manifest| manifest.version()) else { return Ok(Vec::new()) };
-    if let Some(why) = diff::unseen(kubeadm, running) {
+    if let Some(why) = diff::uncheckable_reason(kubeadm, running) {
         cx.reporter.remark(
             cx.step,
             &format!(
@@ -172,7 +172,7 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         return Ok(Vec::new());
     }
     // Wait until the API server answers, because kubeadm does not retry its request.
-    patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
+    retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await?;
     diff::find(&cx.host, running).await
 }
 
@@ -195,7 +195,7 @@ impl StepRunner for BackUpNode {
         folder.create(cx).await?;
         // Record the container runtime's socket path in the Node object first, because the kubeadm
         // commands below may need it.
-        kubelet::name_runtime(cx).await?;
+        kubelet::ensure_cri_socket(cx).await?;
         // Run these in parallel: the disk, the API and the package manager do not depend on each
         // other.
         let (files, (cluster_version, cluster), installed, node, (patches, edited)) = try_join5(

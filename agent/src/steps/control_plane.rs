@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use liftlock_proto::version::KubernetesVersion;
 
-use super::api::{ASK_EVERY, patiently};
+use super::api::{RETRY_INTERVAL, retry_transient};
 use super::kubeadm::{self, Command};
 use super::mark::Mark;
-use super::static_pods::Earlier;
+use super::static_pods::OldContainers;
 use super::{
     kubeadm_addons, kubelet, late_edits, missing_manifests, missing_mirror_pods, shortcuts, static_pods,
 };
@@ -27,7 +27,8 @@ const READY_WITHIN: Duration = Duration::from_mins(5);
 pub(super) async fn observe(cx: &Context, version: KubernetesVersion) -> Result<Observed, StepFailure> {
     let backup = Backup::find(cx).await?;
     let expected = static_pods::expected(cx, backup.as_ref()).await?;
-    let unlike = static_pods::unlike_manifests(cx, &expected, Some(version), Earlier::MayLinger).await?;
+    let unlike =
+        static_pods::unlike_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;
     let ended_well = Mark::read(cx).await?.is_some_and(|mark| mark.version == version);
     if ended_well && unlike.is_empty() {
         return Ok(Observed::Done);
@@ -51,16 +52,16 @@ pub(super) async fn upgrade(
     let backup = Backup::require(cx).await?;
     let mut command = command.clone();
     if !command.is_there(cx).await? {
-        missing_manifests::put_back(cx, Some(&backup)).await?;
+        missing_manifests::restore(cx, Some(&backup)).await?;
         static_pods::settle(cx, Some(&backup)).await?;
         kubeadm::require_space(cx, &backup).await?;
         wait_until_kubeadm_can_run(cx, &backup).await?;
         let patches = late_edits::patches(cx, &backup).await?;
-        command = kubeadm_addons::as_they_are(cx, version, command.patched(patches.as_deref())).await?;
+        command = kubeadm_addons::skip_absent(cx, version, command.patched(patches.as_deref())).await?;
     }
     shortcuts::taken_during(cx, pre, &backup, command.run(cx)).await?;
     let expected = static_pods::expected(cx, Some(&backup)).await?;
-    static_pods::wait_until_like_manifests(cx, &expected, Some(version), Earlier::MayLinger).await?;
+    static_pods::wait_until_like_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;
     static_pods::wait_for_own_api_server(cx).await?;
     Ok(Mark { version, seen: [].into() }.write(cx).await?)
 }
@@ -82,7 +83,7 @@ async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
     let mut last_logged = Vec::new();
     cx.timed(TimeSpent::Wait, async {
         loop {
-            let nodes = patiently(cx, || cx.host.kube.nodes()).await?;
+            let nodes = retry_transient(cx, || cx.host.kube.nodes()).await?;
             let unready = nodes.into_iter().filter(|node| node.control_plane && !node.ready);
             let unready: Vec<String> = unready.map(|node| node.name).collect();
             if unready.is_empty() {
@@ -100,7 +101,7 @@ async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
                 );
                 last_logged = unready;
             }
-            clock.sleep(ASK_EVERY).await;
+            clock.sleep(RETRY_INTERVAL).await;
         }
     })
     .await
@@ -108,20 +109,20 @@ async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
 
 /// Restores the node's control plane from the backup, and waits until it runs. Then undoes
 /// kubeadm's changes to the Node object and to the add-ons.
-pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     static_pods::refuse_etcd_downgrade(cx, backup).await?;
-    put_back_files(cx, backup).await?;
+    restore_files(cx, backup).await?;
     let expected = static_pods::expected(cx, Some(backup)).await?;
-    static_pods::wait_until_like_manifests(cx, &expected, None, Earlier::Gone).await?;
+    static_pods::wait_until_like_manifests(cx, &expected, None, OldContainers::Gone).await?;
     static_pods::wait_for_own_api_server(cx).await?;
-    kubelet::put_back_node(cx, backup).await?;
-    kubeadm_addons::put_back(cx, backup).await
+    kubelet::restore_node(cx, backup).await?;
+    kubeadm_addons::restore(cx, backup).await
 }
 
 /// Restores the files of the control plane and of the kubelet from the backup. Certificates and
 /// kubeconfigs are restored before the manifests, because the manifests start the programs that
 /// read these files. The manifest of etcd is restored before the manifest of the API server.
-pub(super) async fn put_back_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+pub(super) async fn restore_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     // Take all files in the backup, not only those in /etc/kubernetes, because certificates may be
     // in another folder.
     let (manifests, rest): (Vec<_>, Vec<_>) = backup
@@ -130,9 +131,9 @@ pub(super) async fn put_back_files(cx: &Context, backup: &Backup) -> Result<(), 
         .partition(|(path, _)| path.starts_with("/etc/kubernetes/manifests/"));
     missing_manifests::wait_until_stopped(cx, &missing_manifests::find(cx, Some(backup)).await?).await?;
     for (path, entry) in rest.into_iter().chain(manifests) {
-        if backup.put_back(cx, &path, entry).await? {
+        if backup.restore_file(cx, &path, entry).await? {
             cx.reporter.line(cx.step, &format!("restored {path} from the backup"));
         }
     }
-    kubelet::put_back_files(cx, backup).await
+    kubelet::restore_files(cx, backup).await
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use liftlock_proto::kube_proxy::FEW_NODES;
+use liftlock_proto::kube_proxy::MAX_NODES_TO_WAIT_FOR;
 
 use super::service_forwarder;
 use super::static_pods::{self, Manifest};
@@ -18,7 +18,7 @@ const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 /// How long the agent watches a component's Lease to find out whether the component has a leader. A
 /// leader renews its Lease every 2 s, and stops leading after 10 s without a renewal
 /// (`--leader-elect-renew-deadline`).
-const AT_ONCE: Duration = Duration::from_secs(10);
+const QUICK_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the agent waits for kube-controller-manager or kube-scheduler to have a leader. Both
 /// programs exit whenever their API server is unavailable. The kubelet restarts them, and doubles
@@ -31,25 +31,25 @@ const LIMIT: Duration = Duration::from_mins(6);
 /// On a worker this function returns at once, because a worker is not allowed to read which
 /// instance is the leader. Skipping the wait there is safe: only the upgrade of a control plane can
 /// stop a leader, and that upgrade does not end until there is a leader again.
-pub(super) async fn wait_until_led(cx: &Context) -> HostResult<()> {
-    if are_led(cx).await {
+pub(super) async fn wait_for_leaders(cx: &Context) -> HostResult<()> {
+    if have_leaders(cx).await {
         return Ok(());
     }
     cx.reporter.line(
         cx.step,
         "waiting up to 6 min for kube-controller-manager and kube-scheduler to elect their leaders",
     );
-    led_within(cx, LIMIT).await
+    wait_for_leaders_within(cx, LIMIT).await
 }
 
 /// Whether kube-controller-manager and kube-scheduler have leaders. Always true on a worker,
 /// because a worker is not allowed to read which instance is the leader.
-pub(super) async fn are_led(cx: &Context) -> bool {
-    led_within(cx, AT_ONCE).await.is_ok()
+pub(super) async fn have_leaders(cx: &Context) -> bool {
+    wait_for_leaders_within(cx, QUICK_CHECK_TIMEOUT).await.is_ok()
 }
 
-async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
-    if !static_pods::are_here(cx).await? {
+async fn wait_for_leaders_within(cx: &Context, limit: Duration) -> HostResult<()> {
+    if !static_pods::is_control_plane(cx).await? {
         return Ok(());
     }
     let mut leaders = Vec::new();
@@ -63,7 +63,7 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
 
 /// A drain waits for the new kube-proxy pods only if the cluster has at most this many nodes. This
 /// limit is for drains that evict only `kube-system` pods, as is usual on a control plane. Other
-/// drains use the higher limit [`FEW_NODES`].
+/// drains use the higher limit [`MAX_NODES_TO_WAIT_FOR`].
 ///
 /// The wait matters less in `kube-system`: the important pods there have a second replica, and DNS
 /// clients retry.
@@ -76,9 +76,9 @@ const KUBE_PROXY: Duration = Duration::from_mins(1);
 /// A drain waits for the new kube-proxy pods before it evicts the pods in `going`, but only in a
 /// small cluster. Returns the maximum number of nodes in such a cluster, and the timeout of the
 /// wait.
-fn patience(going: &[PodState]) -> (u32, Duration) {
+fn kube_proxy_wait_limits(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
-    let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };
+    let few = if apps { MAX_NODES_TO_WAIT_FOR } else { FEW_NODES_WITHOUT_APPS };
     (few, KUBE_PROXY * (few + 1))
 }
 
@@ -95,9 +95,9 @@ fn patience(going: &[PodState]) -> (u32, Duration) {
 /// because the gate `kube-proxy-rolling` delays the worker's upgrade until the new kube-proxy pods
 /// run.
 pub(super) async fn wait_until_services_follow(cx: &Context, going: &[PodState]) -> Result<(), StepFailure> {
-    wait_until_led(cx).await?;
-    if static_pods::are_here(cx).await? {
-        let (few, limit) = patience(going);
+    wait_for_leaders(cx).await?;
+    if static_pods::is_control_plane(cx).await? {
+        let (few, limit) = kube_proxy_wait_limits(going);
         let there = cx.host.kube.wait_for_kube_proxies(few, limit);
         if !cx.timed(TimeSpent::Wait, there).await? {
             cx.reporter.line(
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn drain_waits_longer_for_kube_proxy_if_application_pods_are_evicted() {
         let pod = |namespace: &str| PodState { namespace: namespace.to_owned(), ..PodState::default() };
-        assert_eq!(patience(&[pod("kube-system")]), (3, Duration::from_mins(4)));
-        assert_eq!(patience(&[pod("kube-system"), pod("shop")]), (10, Duration::from_mins(11)));
+        assert_eq!(kube_proxy_wait_limits(&[pod("kube-system")]), (3, Duration::from_mins(4)));
+        assert_eq!(kube_proxy_wait_limits(&[pod("kube-system"), pod("shop")]), (10, Duration::from_mins(11)));
     }
 }

@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use liftlock_proto::name::NodeName;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use crate::engine::context::Context;
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 use crate::host::HostResult;
@@ -16,7 +16,7 @@ pub(super) struct DeleteNode {
 impl DeleteNode {
     /// The Nodes that the step must still delete.
     async fn left_over(&self, cx: &Context) -> HostResult<Vec<&NodeName>> {
-        let nodes = patiently(cx, || cx.host.kube.nodes()).await?;
+        let nodes = retry_transient(cx, || cx.host.kube.nodes()).await?;
         let is_there = |leaver: &&NodeName| nodes.iter().any(|node| node.name == leaver.as_str());
         Ok(self.leavers.iter().filter(is_there).collect())
     }
@@ -35,7 +35,7 @@ impl StepRunner for DeleteNode {
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         for leaver in self.left_over(cx).await? {
-            patiently(cx, || async { cx.host.kube.delete_node(&cx.permit()?, leaver).await }).await?;
+            retry_transient(cx, || async { cx.host.kube.delete_node(&cx.permit()?, leaver).await }).await?;
         }
         Ok(())
     }

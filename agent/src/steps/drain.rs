@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 
 use liftlock_proto::blocked::{NOT_EVICTED, OnBlocked};
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::controllers;
 use super::kubeadm_join::has_cluster_files;
 use crate::engine::context::{Context, TimeSpent};
@@ -18,7 +18,7 @@ use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 use crate::host::{Eviction, HostError, HostResult, NodeState, PodState};
 
 /// How many evictions run at the same time.
-const SIDE_BY_SIDE: usize = 32;
+const MAX_CONCURRENT_EVICTIONS: usize = 32;
 
 /// How long a drain waits before it first retries a blocked eviction. Later pauses grow up to
 /// [`LONGEST_PAUSE`]. A pause ends early when a pod has terminated.
@@ -27,10 +27,10 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// How often a drain asks the container runtime which pods still run. The drain must poll, because
 /// CRI has no events before Kubernetes 1.25.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often to log what the drain is waiting for.
-const SAY_EVERY: Duration = Duration::from_secs(15);
+const LOG_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The maximum number of pod names in one message.
 const NAMES: usize = 10;
@@ -113,7 +113,7 @@ impl Drain {
         if self.allow_only_schedulable_node {
             return Ok(());
         }
-        let nodes = match patiently(cx, || cx.host.kube.nodes()).await {
+        let nodes = match retry_transient(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
                     "the agent cannot check whether another node can take the pods, because this node \
@@ -162,12 +162,12 @@ impl Drain {
                 wait = Waiting::new(clock.monotonic(), self.timeout);
                 continue;
             }
-            wait.say(cx, now, &left, &blocked);
+            wait.log_progress(cx, now, &left, &blocked);
             let pause = if blocked.is_empty() { wait.remaining(now) } else { wait.pause(now) };
             for blocked in &blocked {
                 uids.remove(&blocked.pod.uid);
             }
-            one_ended(cx, &uids, pause).await?;
+            wait_until_one_ends(cx, &uids, pause).await?;
         }
     }
 
@@ -185,8 +185,10 @@ impl Drain {
         );
         cx.reporter.remark(cx.step, &text);
         for blocked in refused {
-            patiently(cx, || async { cx.host.kube.delete_pod(&cx.permit()?, &blocked.pod, None).await })
-                .await?;
+            retry_transient(cx, || async {
+                cx.host.kube.delete_pod(&cx.permit()?, &blocked.pod, None).await
+            })
+            .await?;
         }
         Ok(())
     }
@@ -232,7 +234,7 @@ struct Blocked {
 /// 1.20 kubelet deletes the object only at its next garbage collection of sandboxes.
 async fn unfinished(cx: &Context, mut pods: Vec<PodState>) -> HostResult<Vec<PodState>> {
     if pods.iter().any(|pod| pod.terminating) {
-        let present = patiently(cx, || cx.host.runtime.pods_with_sandboxes()).await?;
+        let present = retry_transient(cx, || cx.host.runtime.pods_with_sandboxes()).await?;
         pods.retain(|pod| !pod.terminating || present.contains(&pod.uid));
     }
     Ok(pods)
@@ -240,13 +242,13 @@ async fn unfinished(cx: &Context, mut pods: Vec<PodState>) -> HostResult<Vec<Pod
 
 /// Waits until the API server or the container runtime reports that one of these terminating pods
 /// has ended.
-async fn one_ended(cx: &Context, uids: &BTreeSet<String>, limit: Duration) -> HostResult<()> {
+async fn wait_until_one_ends(cx: &Context, uids: &BTreeSet<String>, limit: Duration) -> HostResult<()> {
     let names: Vec<String> = uids.iter().cloned().collect();
     let by_the_api = cx.host.kube.wait_for_pods_gone(&names, limit);
     let by_the_runtime = async {
         loop {
-            cx.host.clock.sleep(LOOK_EVERY).await;
-            let present = patiently(cx, || cx.host.runtime.pods_with_sandboxes()).await?;
+            cx.host.clock.sleep(POLL_INTERVAL).await;
+            let present = retry_transient(cx, || cx.host.runtime.pods_with_sandboxes()).await?;
             if uids.iter().any(|uid| !present.contains(uid)) {
                 return Ok(());
             }
@@ -272,7 +274,7 @@ async fn evict(cx: &Context, pods: Vec<PodState>) -> Result<Vec<Blocked>, StepFa
             };
             Ok(Some(Blocked { why: format!("{}: {why}", name(&pod)), pod, refused }))
         })
-        .buffer_unordered(SIDE_BY_SIDE);
+        .buffer_unordered(MAX_CONCURRENT_EVICTIONS);
     let mut blocked = Vec::new();
     while let Some(answer) = answers.next().await {
         blocked.extend(answer?);
@@ -304,12 +306,12 @@ impl Waiting {
         pause
     }
 
-    /// Logs the pods that the drain is still waiting for. Logs at most once per [`SAY_EVERY`], but
-    /// logs immediately if an eviction is blocked for a new reason.
-    fn say(&mut self, cx: &Context, now: Duration, left: &[String], blocked: &[Blocked]) {
+    /// Logs the pods that the drain is still waiting for. Logs at most once per [`LOG_INTERVAL`],
+    /// but logs immediately if an eviction is blocked for a new reason.
+    fn log_progress(&mut self, cx: &Context, now: Duration, left: &[String], blocked: &[Blocked]) {
         let what: Vec<String> = blocked.iter().map(|blocked| blocked.why.clone()).collect();
         if let Some((at, reasons)) = &self.last_logged
-            && now < *at + SAY_EVERY
+            && now < *at + LOG_INTERVAL
             && what.iter().all(|what| reasons.contains(what))
         {
             return;
@@ -347,7 +349,7 @@ async fn is_a_node(cx: &Context) -> HostResult<bool> {
 
 /// The pods bound to this node.
 async fn pods(cx: &Context) -> HostResult<Vec<PodState>> {
-    patiently(cx, || cx.host.kube.pods()).await
+    retry_transient(cx, || cx.host.kube.pods()).await
 }
 
 fn name(pod: &PodState) -> String {
@@ -368,7 +370,7 @@ impl StepRunner for Drain {
         if !is_a_node(cx).await? {
             return Ok(Observed::Done);
         }
-        let node = patiently(cx, || cx.host.kube.node()).await?;
+        let node = retry_transient(cx, || cx.host.kube.node()).await?;
         if !node.unschedulable {
             return Ok(Observed::Absent);
         }
@@ -381,8 +383,8 @@ impl StepRunner for Drain {
         self.require_another_node(cx).await?;
         let mut going = self.select(cx, pods(cx).await?)?;
         going.retain(|pod| !pod.terminating);
-        if !patiently(cx, || cx.host.kube.node()).await?.unschedulable {
-            patiently(cx, || async { cx.host.kube.cordon(&cx.permit()?, &cx.plan).await }).await?;
+        if !retry_transient(cx, || cx.host.kube.node()).await?.unschedulable {
+            retry_transient(cx, || async { cx.host.kube.cordon(&cx.permit()?, &cx.plan).await }).await?;
         }
         if !going.is_empty() {
             controllers::wait_until_services_follow(cx, &going).await?;
@@ -393,8 +395,8 @@ impl StepRunner for Drain {
     /// Uncordons the node if an annotation on the Node shows that Liftlock cordoned it. Evicted
     /// pods are not moved back.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
-        if patiently(cx, || cx.host.kube.node()).await?.cordoned_by.is_some() {
-            patiently(cx, || async { cx.host.kube.uncordon(&cx.permit()?).await }).await?;
+        if retry_transient(cx, || cx.host.kube.node()).await?.cordoned_by.is_some() {
+            retry_transient(cx, || async { cx.host.kube.uncordon(&cx.permit()?).await }).await?;
         }
         Ok(())
     }

@@ -22,13 +22,13 @@ pub(super) struct EtcdQuorumGate {
 /// may be booting after a power cut.
 const OPENS_WITHIN: Duration = Duration::from_mins(5);
 
-const ASK_EVERY: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 impl EtcdQuorumGate {
     /// Returns `Ok` if the gate is open. Returns [`StepFailure::Refused`] if only an operator can
     /// open the gate. Any other error means that the gate may still open by itself, for example
     /// once the previous node's etcd member has restarted.
-    async fn look(&self, cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
+    async fn check_once(&self, cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
         if !static_pods::etcd_is_local(cx, backup).await? {
             // kubeadm does not touch an external etcd, so the upgrade does not stop any etcd
             // member.
@@ -45,7 +45,7 @@ impl EtcdQuorumGate {
         let deadline = clock.monotonic() + OPENS_WITHIN;
         let mut last_logged = String::new();
         loop {
-            let why = match self.look(cx, backup).await {
+            let why = match self.check_once(cx, backup).await {
                 Err(failure @ StepFailure::Refused(_)) => return Err(failure),
                 Err(failure) if clock.monotonic() < deadline => failure.to_string(),
                 ended => return ended,
@@ -59,7 +59,7 @@ impl EtcdQuorumGate {
                 );
                 last_logged = why;
             }
-            clock.sleep(ASK_EVERY).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -155,7 +155,7 @@ fn one_minor_apart(members: &[EtcdMember]) -> Result<(), StepFailure> {
 impl StepRunner for EtcdQuorumGate {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let backup = Backup::find(cx).await?;
-        let open = self.look(cx, backup.as_ref()).await.is_ok();
+        let open = self.check_once(cx, backup.as_ref()).await.is_ok();
         Ok(if open { Observed::Done } else { Observed::Absent })
     }
 
@@ -169,15 +169,14 @@ impl StepRunner for EtcdQuorumGate {
     /// wait for a change that never comes.
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::find(cx).await?;
-        if !kubeadm::replaces_manifests(cx).await? && missing_manifests::put_back(cx, backup.as_ref()).await?
-        {
+        if !kubeadm::replaces_manifests(cx).await? && missing_manifests::restore(cx, backup.as_ref()).await? {
             static_pods::settle(cx, backup.as_ref()).await?;
         }
         cx.timed(TimeSpent::Wait, self.wait(cx, backup.as_ref())).await
     }
 
     fn policy(&self) -> StepPolicy {
-        StepPolicy { attempts: 2, pause: ASK_EVERY }
+        StepPolicy { attempts: 2, pause: POLL_INTERVAL }
     }
 }
 

@@ -10,11 +10,11 @@ use std::io::ErrorKind;
 
 use async_trait::async_trait;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::back_up_node::{choose_folder, chosen_folder};
 use super::static_pods;
 use crate::backup::Folder;
-use crate::backup::digest::{SnapshotProof, SnapshotWriter};
+use crate::backup::digest::{SnapshotVerifier, SnapshotWriter};
 use crate::backup::rehearsal::{Rehearsal, rehearse};
 use crate::backup::snapshot::{self, SnapshotFacts};
 use crate::engine::context::{Context, TimeSpent};
@@ -27,7 +27,7 @@ pub(super) struct EtcdSnapshot;
 impl EtcdSnapshot {
     /// Whether the snapshot on the disk is valid. `None` if there is no snapshot.
     async fn proven(cx: &Context, folder: &Folder) -> HostResult<Option<bool>> {
-        let mut proof = SnapshotProof::default();
+        let mut proof = SnapshotVerifier::default();
         let there = cx.host.files.stream(&snapshot::path(folder), &mut proof).await?;
         if !there {
             return Ok(None);
@@ -40,7 +40,7 @@ impl EtcdSnapshot {
     /// snapshot's revision and key count with those of the running etcd.
     async fn take(cx: &Context, folder: &Folder) -> Result<(), StepFailure> {
         // Retry the request, because after a power cut the agent may start before etcd does.
-        let before = patiently(cx, || cx.host.etcd.head()).await?;
+        let before = retry_transient(cx, || cx.host.etcd.head()).await?;
         let file = cx.host.files.create(&cx.permit()?, &snapshot::path(folder)).await?;
         let mut writer = SnapshotWriter::new(file);
         cx.host.etcd.snapshot(&mut writer).await?;
@@ -55,7 +55,7 @@ impl EtcdSnapshot {
             }
             Err(error) => return Err(error.into()),
         };
-        let keys = patiently(cx, || cx.host.etcd.keys(contents.revision)).await?;
+        let keys = retry_transient(cx, || cx.host.etcd.keys(contents.revision)).await?;
         let found = format!("the snapshot {} has revision {}", snapshot::path(folder), contents.revision);
         if contents.revision < before.revision {
             let why = format!(
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn full_disk_is_not_mistaken_for_a_damaged_snapshot() {
         let failed = |output: &str| HostError::Command {
-            argv: liftlock_proto::argv::etcd_rehearse("etcdutl", "snapshot.db", "rehearsal"),
+            argv: liftlock_proto::argv::etcd_test_restore("etcdutl", "snapshot.db", "rehearsal"),
             status: "exit status 1".to_owned(),
             output: output.to_owned(),
         };

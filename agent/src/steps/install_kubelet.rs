@@ -36,7 +36,7 @@ impl StepRunner for InstallKubelet {
         let backup = Backup::original(cx).await?;
         let before: PackageState = serde_json::from_value(pre.clone())?;
         self.0.undo(cx, pre).await?;
-        kubelet::put_back_files(cx, &backup).await?;
+        kubelet::restore_files(cx, &backup).await?;
         let earlier = before.installed.get("kubelet").and_then(|version| kubernetes_version(version));
         let Some(earlier) = earlier else { return Ok(()) };
         // Restart the kubelet even if it already runs the earlier version, because a previous agent
@@ -44,7 +44,7 @@ impl StepRunner for InstallKubelet {
         // to end. It then removes the restart's temporary systemd unit.
         kubelet::restart(cx).await?;
         kubelet::wait_until_ready(cx, Some(earlier)).await?;
-        if static_pods::are_here(cx).await? {
+        if static_pods::is_control_plane(cx).await? {
             static_pods::settle(cx, Some(&backup)).await?;
         }
         Ok(())

@@ -120,7 +120,7 @@ impl StepRunner for InstallPackages {
 
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let before: PackageState = serde_json::from_value(pre.clone())?;
-        put_back(cx, &before, self.names).await
+        restore(cx, &before, self.names).await
     }
 
     fn policy(&self) -> StepPolicy {
@@ -148,10 +148,10 @@ impl InstallPackages {
 /// During a rollback, reinstalls the previous package versions. This is needed even if the packages
 /// look unchanged: a package manager started by an earlier agent process may be about to change
 /// them. The reinstallation waits for that package manager to release its lock.
-pub(super) async fn put_back(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
+pub(super) async fn restore(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {
-        switch_repository::lead_to(cx, version).await?;
+        switch_repository::switch_to(cx, version).await?;
     }
     let packages = &cx.host.packages;
     cx.timed(TimeSpent::Child, async {

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use liftlock_proto::argv::{Argv, with_patches};
 
 use super::back_up_node::BackUpNode;
-use super::static_pods::{self, Earlier};
+use super::static_pods::{self, OldContainers};
 use crate::backup::Backup;
 use crate::control_plane_folders;
 use crate::engine::context::Context;
@@ -79,13 +79,15 @@ impl Command {
         if !self.is_there(cx).await? {
             return Ok(());
         }
-        self.end(cx).await.or_else(|error| if error.ended_badly() { Ok(()) } else { Err(error) })
+        self.run_to_completion(cx)
+            .await
+            .or_else(|error| if error.is_command_failure() { Ok(()) } else { Err(error) })
     }
 
     /// Runs the command, or waits for it if it is already running. If the command exceeds a time
     /// limit, the error says what kubeadm was probably waiting for.
     pub(super) async fn run(&self, cx: &Context) -> Result<(), StepFailure> {
-        match self.end(cx).await {
+        match self.run_to_completion(cx).await {
             Err(error @ HostError::CommandLimit { .. }) => {
                 Err(StepFailure::Unproven(format!("{error}. {}", diagnosis(cx).await)))
             }
@@ -96,7 +98,7 @@ impl Command {
     /// Runs the command and waits until it exits. If the command is already running, waits for that
     /// process and starts no new one. Paths with the protection class `sealed` are read-only for
     /// the command.
-    async fn end(&self, cx: &Context) -> HostResult<()> {
+    async fn run_to_completion(&self, cx: &Context) -> HostResult<()> {
         let bounds = Rules::load(&cx.host).await?.bounds(Program::Kubeadm, &cx.host.layout, LIMITS);
         // If the command is already running, use its actual command line. That line may have more
         // options than `self.argv`, such as `--patches`.
@@ -133,7 +135,7 @@ async fn diagnosis(cx: &Context) -> String {
         waits.push(format!("CoreDNS (0 of {wanted} pods are ready)"));
     }
     let expected = static_pods::expected(cx, None).await.unwrap_or_default();
-    match static_pods::unlike_manifests(cx, &expected, None, Earlier::MayLinger).await {
+    match static_pods::unlike_manifests(cx, &expected, None, OldContainers::MayLinger).await {
         Ok(findings) => waits.extend(findings.into_iter().map(|finding| format!("a static pod ({finding})"))),
         Err(error) => waits.push(format!("the container runtime ({error})")),
     }

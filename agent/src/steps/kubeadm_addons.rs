@@ -4,14 +4,14 @@
 //! first control plane.
 
 use camino::Utf8PathBuf;
-use liftlock_proto::argv::{PHASES, without_addons};
+use liftlock_proto::argv::{SKIP_PHASES_MIN_MINOR, without_addons};
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::kubeadm::Command;
 use super::mark::Mark;
-use crate::addons::difference::OF_THE_SERVER;
+use crate::addons::difference::SERVER_SET_FIELDS;
 use crate::backup::digest::FileDigest;
 use crate::backup::index::Entry;
 use crate::backup::{Backup, Folder, workloads};
@@ -28,10 +28,10 @@ pub(super) async fn keep(cx: &Context, folder: &Folder) -> HostResult<Vec<Entry>
     let mut entries = Vec::new();
     cx.host.files.create_dir(&cx.permit()?, &folder.path().join(workloads::FOLDER), 0o700).await?;
     for addon in ADDONS {
-        let Some(mut object) = patiently(cx, || addon.read(&cx.host)).await? else { continue };
+        let Some(mut object) = retry_transient(cx, || addon.read(&cx.host)).await? else { continue };
         // The API server sets these fields itself, so a restored object must not contain them.
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-            metadata.retain(|field, _| !OF_THE_SERVER.contains(&field.as_str()));
+            metadata.retain(|field, _| !SERVER_SET_FIELDS.contains(&field.as_str()));
         }
         let json = object.to_string();
         let path = Utf8PathBuf::from(workloads::file(&addon));
@@ -44,13 +44,13 @@ pub(super) async fn keep(cx: &Context, folder: &Folder) -> HostResult<Vec<Entry>
 /// Returns true if this add-on is not installed in the cluster, for example because another program
 /// replaces it.
 pub(super) async fn is_absent(cx: &Context, addon: &Addon) -> HostResult<bool> {
-    Ok(patiently(cx, || addon.read(&cx.host)).await?.is_none())
+    Ok(retry_transient(cx, || addon.read(&cx.host)).await?.is_none())
 }
 
 /// Prevents kubeadm from installing an add-on that the cluster does not have. For example, a
 /// cluster may have no kube-proxy because its network plugin does that work. Installing kube-proxy
 /// there would break the traffic to Services.
-pub(super) async fn as_they_are(
+pub(super) async fn skip_absent(
     cx: &Context,
     version: KubernetesVersion,
     command: Command,
@@ -69,7 +69,7 @@ pub(super) async fn as_they_are(
     Ok(Command { argv: without_addons(command.argv, version, &absent), ..command })
 }
 
-/// Changes the kubeadm command of a rollback so that it skips kube-proxy. [`put_back`] has already
+/// Changes the kubeadm command of a rollback so that it skips kube-proxy. [`restore`] has already
 /// restored kube-proxy from the backup, with the operator's changes.
 ///
 /// Backups from earlier releases of Liftlock do not contain kube-proxy. With such a backup, the
@@ -87,17 +87,17 @@ pub(super) async fn without_restored(
 /// Restores the add-ons that kubeadm has replaced since the backup. A rollback needs this for two
 /// reasons. First, kube-proxy must not be newer than an API server. Second, the older kubeadm
 /// refuses to run if the cluster has a newer `CoreDNS` than kubeadm itself would install.
-pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons. So when this command rolls the
     // cluster back, it overwrites kube-proxy and `CoreDNS`. These add-ons then use the earlier
     // images again, but have lost the operator's settings.
     let written_again = Mark::read(cx).await?.is_some_and(|mark| {
-        Some(mark.version) == backup.index.cluster_version && mark.version.minor < PHASES
+        Some(mark.version) == backup.index.cluster_version && mark.version.minor < SKIP_PHASES_MIN_MINOR
     });
     for addon in ADDONS {
         let Some(json) = backup.read(cx, &workloads::file(&addon)).await? else { continue };
         let before: Value = serde_json::from_slice(&json)?;
-        let Some(now) = patiently(cx, || addon.read(&cx.host)).await? else { continue };
+        let Some(now) = retry_transient(cx, || addon.read(&cx.host)).await? else { continue };
         let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
         // Restore the add-on only if kubeadm has replaced it: either its images have changed, or
         // the rollback has rewritten the add-ons. In all other cases, keep any differences from the
@@ -125,7 +125,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
 /// Replaces an object in the cluster with its copy from the backup. Does not create an object that
 /// somebody has deleted since the backup.
 async fn replace(cx: &Context, at: &Resource, name: &ObjectName, object: &Value) -> HostResult<()> {
-    patiently(cx, || async { cx.host.objects.replace(&cx.permit()?, at, name, object).await }).await.map(drop)
+    retry_transient(cx, || async { cx.host.objects.replace(&cx.permit()?, at, name, object).await })
+        .await
+        .map(drop)
 }
 
 fn read_yaml(name: &ObjectName, content: &[u8]) -> HostResult<Value> {

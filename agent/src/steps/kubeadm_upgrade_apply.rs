@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use liftlock_proto::argv;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::kubeadm::{Command, RETRY};
 use super::mark::Mark;
 use super::{control_plane, controllers, install_packages, kubeadm_addons, late_edits, shortcuts};
@@ -21,7 +21,7 @@ pub(super) struct KubeadmUpgradeApply {
 
 impl KubeadmUpgradeApply {
     /// The command for the first attempt at `kubeadm upgrade apply` in this plan.
-    fn plain(&self) -> Command {
+    fn first_command(&self) -> Command {
         let argv = argv::kubeadm_upgrade_apply(self.version, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply", argv }
     }
@@ -29,14 +29,14 @@ impl KubeadmUpgradeApply {
     /// The command that retries an interrupted `kubeadm upgrade apply`. It uses `--force`, because
     /// kubeadm's checks would refuse a half-upgraded cluster. Skipping the checks is safe: the
     /// first run has already checked the versions.
-    fn again(&self) -> Command {
+    fn retry_command(&self) -> Command {
         let argv = argv::kubeadm_upgrade_apply_force(self.version, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply-again", argv }
     }
 
     /// The command that rolls the cluster back to its earlier version.
-    fn back(&self, earlier: KubernetesVersion) -> Command {
-        let argv = argv::kubeadm_upgrade_apply_back(earlier, &self.ignore_preflight_errors);
+    fn rollback_command(&self, earlier: KubernetesVersion) -> Command {
+        let argv = argv::kubeadm_upgrade_apply_rollback(earlier, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply-back", argv }
     }
 }
@@ -69,7 +69,7 @@ impl StepRunner for KubeadmUpgradeApply {
     }
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
-        let (plain, again) = (self.plain(), self.again());
+        let (plain, again) = (self.first_command(), self.retry_command());
         let command = if plain.is_there(cx).await? {
             plain
         } else if again.is_there(cx).await? || self.check(cx).await? == Observed::Partial {
@@ -78,11 +78,11 @@ impl StepRunner for KubeadmUpgradeApply {
             // kubeadm first creates a Job as a health check. The Job can run only if the
             // controller-manager and the scheduler each have a leader. Before 1.36, kubeadm waits
             // only 15 s for the Job.
-            controllers::wait_until_led(cx).await?;
+            controllers::wait_for_leaders(cx).await?;
             plain
         };
         control_plane::upgrade(cx, self.version, &command, pre).await?;
-        let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
+        let cluster = retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await?;
         if cluster == self.version {
             return Ok(());
         }
@@ -102,15 +102,15 @@ impl StepRunner for KubeadmUpgradeApply {
     /// the step that installed the new kubeadm.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
-        self.plain().settle(cx).await?;
-        self.again().settle(cx).await?;
+        self.first_command().settle(cx).await?;
+        self.retry_command().settle(cx).await?;
         if let Some(earlier) = backup.index.cluster_version {
-            self.back(earlier).settle(cx).await?;
+            self.rollback_command(earlier).settle(cx).await?;
         }
-        control_plane::put_back(cx, &backup).await?;
+        control_plane::restore(cx, &backup).await?;
         if let Some(earlier) = backup.index.cluster_version
-            && (going_back(cx, earlier).await?
-                || patiently(cx, || cx.host.kube.kubeadm_config_version()).await? != earlier)
+            && (rollback_has_started(cx, earlier).await?
+                || retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await? != earlier)
         {
             // Write a marker file to record that the cluster's rollback has started. If the
             // rollback is interrupted, this file tells the next attempt to run kubeadm again. The
@@ -118,16 +118,16 @@ impl StepRunner for KubeadmUpgradeApply {
             // changes the version first.
             Mark { version: earlier, seen: [].into() }.write(cx).await?;
             let before = PackageState::before(cx, &backup).await?;
-            install_packages::put_back(cx, &before, &["kubeadm"]).await?;
+            install_packages::restore(cx, &before, &["kubeadm"]).await?;
             control_plane::wait_until_kubeadm_can_run(cx, &backup).await?;
             // Pass kubeadm the patches that contain the operator's edits. Without them, etcd would
             // briefly run with its default quota. If the database is larger than this quota, etcd
             // would raise an alarm, and the cluster would accept no more writes.
             let patches = late_edits::existing(cx, &backup).await?;
-            let back = self.back(earlier).patched(patches.as_deref());
+            let back = self.rollback_command(earlier).patched(patches.as_deref());
             let back = kubeadm_addons::without_restored(cx, &backup, earlier, back).await?;
-            kubeadm_addons::as_they_are(cx, earlier, back).await?.run(cx).await?;
-            control_plane::put_back(cx, &backup).await?;
+            kubeadm_addons::skip_absent(cx, earlier, back).await?.run(cx).await?;
+            control_plane::restore(cx, &backup).await?;
         }
         Ok(Mark::remove(cx).await?)
     }
@@ -139,6 +139,6 @@ impl StepRunner for KubeadmUpgradeApply {
 
 /// Whether a previous call of `undo` has already begun to roll the cluster back to the version
 /// `earlier`.
-async fn going_back(cx: &Context, earlier: KubernetesVersion) -> HostResult<bool> {
+async fn rollback_has_started(cx: &Context, earlier: KubernetesVersion) -> HostResult<bool> {
     Ok(Mark::read(cx).await?.is_some_and(|mark| mark.version == earlier))
 }

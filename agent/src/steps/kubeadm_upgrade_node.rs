@@ -13,7 +13,7 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::kubeadm::{Command, RETRY};
 use super::mark::Mark;
 use super::{control_plane, kubelet, late_edits, missing_manifests, shortcuts};
@@ -40,7 +40,7 @@ impl UpgradeNode {
     /// Fails unless kubeadm-config has the target version. `kubeadm upgrade node` takes its version
     /// from kubeadm-config, so without this check it could upgrade the node to the wrong version.
     async fn require_raised_cluster(&self, cx: &Context) -> Result<(), StepFailure> {
-        let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
+        let cluster = retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await?;
         if cluster == self.version {
             return Ok(());
         }
@@ -75,7 +75,7 @@ impl StepRunner for ControlPlane {
         if !self.0.command.is_there(cx).await? {
             // Restore missing manifests before the first request to the API. After a crash, the API
             // may be unavailable because this node's etcd is not running.
-            missing_manifests::put_back(cx, Some(&Backup::require(cx).await?)).await?;
+            missing_manifests::restore(cx, Some(&Backup::require(cx).await?)).await?;
             self.0.require_raised_cluster(cx).await?;
         }
         control_plane::upgrade(cx, self.0.version, &self.0.command, pre).await
@@ -89,7 +89,7 @@ impl StepRunner for ControlPlane {
         let backup = Backup::original(cx).await?;
         self.0.command.settle(cx).await?;
         Mark::remove(cx).await?;
-        control_plane::put_back(cx, &backup).await
+        control_plane::restore(cx, &backup).await
     }
 
     fn policy(&self) -> StepPolicy {
@@ -158,8 +158,8 @@ impl StepRunner for Worker {
         let backup = Backup::original(cx).await?;
         self.0.command.settle(cx).await?;
         Mark::remove(cx).await?;
-        kubelet::put_back_files(cx, &backup).await?;
-        kubelet::put_back_node(cx, &backup).await
+        kubelet::restore_files(cx, &backup).await?;
+        kubelet::restore_node(cx, &backup).await
     }
 
     fn policy(&self) -> StepPolicy {

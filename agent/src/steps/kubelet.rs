@@ -6,7 +6,7 @@ use liftlock_proto::argv;
 use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
 
-use super::api::patiently;
+use super::api::retry_transient;
 use crate::backup::digest::FileDigest;
 use crate::backup::index::Entry;
 use crate::backup::{Backup, Folder, KUBELET_FILES};
@@ -76,7 +76,7 @@ pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Optio
     if !cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(None);
     }
-    let node = patiently(cx, || cx.host.kube.node()).await?;
+    let node = retry_transient(cx, || cx.host.kube.node()).await?;
     let json = serde_json::to_vec(&KeptNode { cri_socket: node.cri_socket }).map_err(|error| {
         HostError::Malformed { what: format!("the Node {}", cx.node), why: error.to_string() }
     })?;
@@ -93,20 +93,20 @@ const INSTANCE_CONFIGURATION: &str = "/var/lib/kubelet/instance-config.yaml";
 ///
 /// The path is lost when a Node is deleted and the kubelet recreates it. Without the path, kubeadm
 /// before 1.35 refuses to run. Newer versions choose containerd if the node has several runtimes.
-pub(super) async fn name_runtime(cx: &Context) -> Result<(), StepFailure> {
+pub(super) async fn ensure_cri_socket(cx: &Context) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
     if !files.exists(&layout.kubelet_kubeconfig()).await?
         || files.exists(&layout.at(INSTANCE_CONFIGURATION)).await?
-        || patiently(cx, || cx.host.kube.node()).await?.cri_socket.is_some()
+        || retry_transient(cx, || cx.host.kube.node()).await?.cri_socket.is_some()
     {
         return Ok(());
     }
     let RuntimeEndpoint { url, .. } = cx.host.runtime.endpoint().await?;
-    name_socket(cx, &url).await
+    set_cri_socket(cx, &url).await
 }
 
-async fn name_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
-    patiently(cx, || async { cx.host.kube.name_cri_socket(&cx.permit()?, socket).await }).await?;
+async fn set_cri_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
+    retry_transient(cx, || async { cx.host.kube.name_cri_socket(&cx.permit()?, socket).await }).await?;
     let line = format!(
         "recorded the CRI socket {socket} in the Node {}, because kubeadm reads it from there",
         cx.node
@@ -120,19 +120,19 @@ async fn name_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
 ///
 /// From 1.34 on, kubeadm moves this path from the Node to instance-config.yaml. A rollback removes
 /// that file. But the older kubeadm refuses to run without the path.
-pub(super) async fn put_back_node(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+pub(super) async fn restore_node(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let Some(json) = backup.read(cx, KEPT_NODE).await? else { return Ok(()) };
     let KeptNode { cri_socket: Some(socket) } = serde_json::from_slice(&json)? else { return Ok(()) };
-    if patiently(cx, || cx.host.kube.node()).await?.cri_socket.is_none() {
-        name_socket(cx, &socket).await?;
+    if retry_transient(cx, || cx.host.kube.node()).await?.cri_socket.is_none() {
+        set_cri_socket(cx, &socket).await?;
     }
     Ok(())
 }
 
-pub(super) async fn put_back_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+pub(super) async fn restore_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     for path in KUBELET_FILES {
         if let Some((_, entry)) = backup.files(path).find(|(found, _)| found == path) {
-            backup.put_back(cx, path, entry).await?;
+            backup.restore_file(cx, path, entry).await?;
             continue;
         }
         let path = cx.host.layout.at(path);

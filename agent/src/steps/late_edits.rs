@@ -9,7 +9,7 @@
 use camino::Utf8PathBuf;
 use liftlock_proto::v1::EditedFile;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::static_pods;
 use crate::backup::digest::FileDigest;
 use crate::backup::{Backup, PATCHES};
@@ -43,7 +43,7 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
         } else {
             let copy = files.read(&backup.folder.copy_of(path)).await?.unwrap_or_default();
             let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
-            patiently(cx, || Edits::since(&cx.host, kubeadm, path, &copy)).await?
+            retry_transient(cx, || Edits::since(&cx.host, kubeadm, path, &copy)).await?
         };
         let Some(found) = found else { continue };
         for name in late_patches(path) {
@@ -76,7 +76,7 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
 /// After this failure, `liftlock retry` gives the node another lease. The edit then no longer
 /// counts as new, so kubeadm overwrites it.
 pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Result<(), StepFailure> {
-    let known = cx.lease.known();
+    let known = cx.lease.rewritten_files();
     if known.is_empty() {
         return Ok(());
     }

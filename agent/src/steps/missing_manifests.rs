@@ -3,14 +3,14 @@
 //! kubeadm first moves the old manifest into its backup folder, and then moves the new one into
 //! place. A crash between these two moves leaves the node without the manifest. If
 //! `kube-apiserver.yaml` is missing, for example, `kubeadm upgrade node` treats the node as a
-//! worker and reports success. To prevent this, the agent calls [`put_back`] before every kubeadm
+//! worker and reports success. To prevent this, the agent calls [`restore`] before every kubeadm
 //! command.
 
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::kubelet;
 use super::static_pods::{Manifest, expected, kubeadm_backups, name_of, path_of, wait_until_none};
 use crate::backup::Backup;
@@ -27,7 +27,7 @@ const STOPS_WITHIN: Duration = Duration::from_mins(2);
 ///
 /// Uses the newest copy that kubeadm saved during this plan. That copy is the last version that was
 /// in use. If kubeadm saved no copy, uses Liftlock's own backup.
-pub(super) async fn put_back(cx: &Context, backup: Option<&Backup>) -> Result<bool, StepFailure> {
+pub(super) async fn restore(cx: &Context, backup: Option<&Backup>) -> Result<bool, StepFailure> {
     let missing = find(cx, backup).await?;
     let mut copies = Vec::new();
     for component in &missing {
@@ -86,7 +86,7 @@ async fn still_running(cx: &Context, missing: &[&str]) -> HostResult<Vec<String>
     if kubelet::state(cx).await?.main_pid == 0 {
         return Ok(Vec::new());
     }
-    let running = patiently(cx, || cx.host.runtime.running()).await?;
+    let running = retry_transient(cx, || cx.host.runtime.running()).await?;
     let runs = |component: &&&str| {
         let pod = name_of(cx, component);
         running.iter().any(|container| container.namespace == "kube-system" && container.pod == pod)

@@ -9,7 +9,7 @@
 //! until its next periodic sync (`tryReconcileMirrorPods` in `pkg/kubelet/kubelet.go`). Each of
 //! these two waits can take a minute.
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::static_pods::{self, name_of};
 use crate::engine::context::Context;
 use crate::host::HostResult;
@@ -23,7 +23,7 @@ pub(super) async fn wait_until_created(cx: &Context, components: &[&str]) -> Hos
 
 /// Describes each mirror pod that is missing or outdated.
 async fn find(cx: &Context, components: &[&str]) -> HostResult<Vec<String>> {
-    let running = patiently(cx, || cx.host.runtime.running()).await?;
+    let running = retry_transient(cx, || cx.host.runtime.running()).await?;
     let mut findings = Vec::new();
     for name in components.iter().map(|component| name_of(cx, component)) {
         match cx.host.kube.mirror_pod(&name).await {

@@ -34,7 +34,7 @@ const CLEANED_UP: Duration = Duration::from_secs(2);
 
 /// How often the agent asks the container runtime which containers run. The runtime has no call
 /// that waits for the end of a container.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A static pod as it was before kubeadm replaced its manifest.
 struct Old {
@@ -51,7 +51,7 @@ struct Old {
 /// replaced before this call.
 pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     for old in find(cx).await? {
-        if old.is_waited_for(cx).await? {
+        if old.wait_until_stopped(cx).await? {
             let text =
                 format!("deleting the mirror pod of the old {}, so that the new one starts", old.component);
             cx.reporter.line(cx.step, &text);
@@ -95,7 +95,7 @@ async fn kubelet_watches(cx: &Context) -> bool {
 impl Old {
     /// Waits until the manifest has been replaced and the old pod has stopped. Returns true if the
     /// kubelet has not started the new pod yet.
-    async fn is_waited_for(&self, cx: &Context) -> HostResult<bool> {
+    async fn wait_until_stopped(&self, cx: &Context) -> HostResult<bool> {
         let (clock, pod) = (&cx.host.clock, name_of(cx, self.component));
         let mut stopped = None;
         loop {
@@ -111,7 +111,7 @@ impl Old {
                     return Ok(false);
                 }
             }
-            clock.sleep(ASK_EVERY).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -32,7 +32,7 @@ const COMPONENTS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manage
 
 /// How often the agent asks the container runtime which containers run. The runtime has no call
 /// that waits for the start of a container.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sets the phase of each pending mirror pod to `Running` as soon as its static pod runs. Loops
 /// forever, and returns only on an error.
@@ -59,7 +59,7 @@ pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
                 }
             }
         }
-        cx.host.clock.sleep(ASK_EVERY).await;
+        cx.host.clock.sleep(POLL_INTERVAL).await;
     }
 }
 

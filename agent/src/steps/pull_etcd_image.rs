@@ -19,6 +19,6 @@ impl Preparation for PullEtcdImage {
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
         let registry = cx.host.kube.etcd_pin().await?.registry;
         let image = format!("{registry}/etcd:{}", self.release.image_tag());
-        pull_images::bring(cx, self.version, &[image]).await
+        pull_images::fetch_missing(cx, self.version, &[image]).await
     }
 }

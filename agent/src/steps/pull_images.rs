@@ -37,7 +37,7 @@ const LARGEST: u64 = 64 << 20;
 
 /// How many images are pulled at the same time. Three parallel pulls are enough to saturate a
 /// registry and a disk.
-const SIDE_BY_SIDE: usize = 3;
+const MAX_CONCURRENT_PULLS: usize = 3;
 
 pub(super) struct PullImages {
     pub(super) version: KubernetesVersion,
@@ -137,13 +137,13 @@ impl Preparation for PullImages {
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
         let mut images = cx.host.packages.images_of(self.version).await?;
         images.retain(|image| self.wanted(image));
-        bring(cx, self.version, &images).await
+        fetch_missing(cx, self.version, &images).await
     }
 }
 
 /// Fetches the images that are missing on the node. If the node gets its packages from a folder,
 /// the images are imported from archives. Otherwise they are pulled from their registry.
-pub(super) async fn bring(
+pub(super) async fn fetch_missing(
     cx: &PrepareContext,
     version: KubernetesVersion,
     images: &[String],
@@ -161,7 +161,7 @@ pub(super) async fn bring(
             cx.reporter.line(cx.step, &format!("pulling the image {image}"));
             cx.host.runtime.pull(&image).await.err().map(|error| format!("{image}: {error}"))
         })
-        .buffer_unordered(SIDE_BY_SIDE)
+        .buffer_unordered(MAX_CONCURRENT_PULLS)
         .filter_map(std::future::ready)
         .collect()
         .await;

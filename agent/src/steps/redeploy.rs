@@ -41,7 +41,7 @@ const PROGRAMS: [&str; 2] = ["kubeadm", "kubelet"];
 
 /// How long the agent waits for the reboot into the new operating system. The wait starts when the
 /// replacement command succeeds. If the old system still runs after this time, the step fails.
-const LEAVES_WITHIN: Duration = Duration::from_mins(10);
+const REBOOT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Keys in the step's [`Mark`]. They describe the command that replaces the operating system:
 /// - `LEASE`: the lease under which the command started.
@@ -162,10 +162,10 @@ impl Redeploy {
                 Mark::read(cx).await?.filter(|earlier| earlier.seen.get(LEASE) == mark.seen.get(LEASE));
             match earlier {
                 Some(earlier) if earlier.seen.contains_key(ENDED) => {
-                    return Err(self.still_here(cx, "the command has succeeded"));
+                    return Err(self.not_replaced_error(cx, "the command has succeeded"));
                 }
                 Some(earlier) if earlier.seen.get(BOOT) != mark.seen.get(BOOT) => {
-                    return Err(self.still_here(cx, "the machine has rebooted since then"));
+                    return Err(self.not_replaced_error(cx, "the machine has rebooted since then"));
                 }
                 // Do not export again: the redeploy command may already have started to remove the
                 // host's files.
@@ -192,8 +192,8 @@ impl Redeploy {
         cx.run(UNIT, &replacement.argv(&cx.host.layout), &replacement.limits.into()).await?;
         mark.seen.insert(ENDED.to_owned(), "well".to_owned());
         mark.write(cx).await?;
-        cx.timed(TimeSpent::Wait, cx.host.clock.sleep(LEAVES_WITHIN)).await;
-        Err(self.still_here(cx, "the command succeeded ten minutes ago"))
+        cx.timed(TimeSpent::Wait, cx.host.clock.sleep(REBOOT_TIMEOUT)).await;
+        Err(self.not_replaced_error(cx, "the command succeeded ten minutes ago"))
     }
 
     /// Whether this lease has a complete, up-to-date export of the host's files. The export counts
@@ -214,7 +214,7 @@ impl Redeploy {
         Ok(kubelet::stop_with_containers(cx).await?)
     }
 
-    fn still_here(&self, cx: &Context, since: &str) -> StepFailure {
+    fn not_replaced_error(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
             "`{1}` was started on {0} ({since}), but the old operating system is still running. The agent \
              still has a complete copy of the host's files. Check what the command did. Then run \
@@ -231,7 +231,7 @@ impl Redeploy {
             && cx.is_running(UNIT).await?
         {
             match cx.run(UNIT, &replacement.argv(&cx.host.layout), &replacement.limits.into()).await {
-                Err(error) if error.ended_badly() => {}
+                Err(error) if error.is_command_failure() => {}
                 ended => ended?,
             }
         }

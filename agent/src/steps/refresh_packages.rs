@@ -11,14 +11,14 @@ use crate::host::HostError;
 /// How long the step keeps retrying to update the package lists while another package manager
 /// process runs. Each attempt (`refresh`) has a much shorter timeout, because `liftlock plan` also
 /// uses `refresh` and can wait only one minute.
-const PATIENCE: Duration = Duration::from_mins(15);
+const RETRY_TIMEOUT: Duration = Duration::from_mins(15);
 
 pub(super) struct RefreshPackages;
 
 #[async_trait]
 impl Preparation for RefreshPackages {
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
-        let end = cx.host.clock.monotonic() + PATIENCE;
+        let end = cx.host.clock.monotonic() + RETRY_TIMEOUT;
         loop {
             match cx.host.packages.refresh(cx).await {
                 Err(HostError::Timeout { .. }) if cx.host.clock.monotonic() < end => {}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 
@@ -19,17 +19,17 @@ pub(super) struct RestoreSchedulability;
 #[async_trait]
 impl StepRunner for RestoreSchedulability {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
-        let node = patiently(cx, || cx.host.kube.node()).await?;
+        let node = retry_transient(cx, || cx.host.kube.node()).await?;
         Ok(if node.cordoned_by.is_none() { Observed::Done } else { Observed::Absent })
     }
 
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
-        let node = patiently(cx, || cx.host.kube.node()).await?;
+        let node = retry_transient(cx, || cx.host.kube.node()).await?;
         Ok(PreState::Bool(node.cordoned_by.is_some()))
     }
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
-        patiently(cx, || async { cx.host.kube.uncordon(&cx.permit()?).await }).await?;
+        retry_transient(cx, || async { cx.host.kube.uncordon(&cx.permit()?).await }).await?;
         // Wait until the `unschedulable` taint is removed. Only then can this node receive the pods
         // that the next drain evicts. Otherwise these pods would move to nodes that still have to
         // be drained.
@@ -46,7 +46,7 @@ impl StepRunner for RestoreSchedulability {
     /// earlier steps are undone. Later in the rollback, the undo of `drain` uncordons the node.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         if *pre == PreState::Bool(true) {
-            patiently(cx, || async { cx.host.kube.cordon(&cx.permit()?, &cx.plan).await }).await?;
+            retry_transient(cx, || async { cx.host.kube.cordon(&cx.permit()?, &cx.plan).await }).await?;
         }
         Ok(())
     }

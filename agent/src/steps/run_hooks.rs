@@ -16,7 +16,7 @@ use crate::host::{Bounds, HostError, Limits};
 use crate::node_hooks::Hooks;
 
 /// The value that marks a hook as successful in the step's [`Mark`] file.
-const WELL: &str = "well";
+const SUCCEEDED: &str = "well";
 
 /// Calls the hooks of a plan. The step records each successful hook in its [`Mark`] file, because
 /// the machine's state does not show which hooks have succeeded. An interrupted hook is called
@@ -48,7 +48,7 @@ impl StepRunner for RunHooks {
             self.hooks.iter().filter(|hook| !mark.seen.contains_key(&hook.name)).collect();
         for hook in left {
             self.call(cx, hook).await?;
-            mark.seen.insert(hook.name.clone(), WELL.to_owned());
+            mark.seen.insert(hook.name.clone(), SUCCEEDED.to_owned());
             mark.write(cx).await?;
         }
         Ok(())

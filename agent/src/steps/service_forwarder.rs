@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::kubeadm_addons;
 use super::static_pods::name_of;
 use crate::engine::context::{Context, TimeSpent};
@@ -59,7 +59,7 @@ pub(super) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
 /// server. The wait counts from the last start of etcd or the API server on this node. Restarting
 /// the agent does not reset the wait.
 async fn time_left(cx: &Context) -> HostResult<Duration> {
-    let running = patiently(cx, || cx.host.runtime.running()).await?;
+    let running = retry_transient(cx, || cx.host.runtime.running()).await?;
     let pods = API.map(|component| name_of(cx, component));
     let is_api =
         |container: &&RunningContainer| container.namespace == "kube-system" && pods.contains(&container.pod);
@@ -74,6 +74,6 @@ async fn time_left(cx: &Context) -> HostResult<Duration> {
     // In a single-node cluster, skip the wait: the evicted pods have no other node to run on.
     let is_needed = !left.is_zero()
         && kubeadm_addons::is_absent(cx, &KUBE_PROXY).await?
-        && patiently(cx, || cx.host.kube.nodes()).await?.len() > 1;
+        && retry_transient(cx, || cx.host.kube.nodes()).await?.len() > 1;
     Ok(if is_needed { left } else { Duration::ZERO })
 }

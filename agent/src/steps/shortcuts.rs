@@ -31,7 +31,7 @@ pub(super) async fn taken_during<T>(
     let allowed: Shortcuts = serde_json::from_value(pre.clone()).unwrap_or_default();
     let api_server = async {
         if allowed.end_useless_api_server
-            && let Err(error) = useless_api_server::end_each_time(cx, backup).await
+            && let Err(error) = useless_api_server::stop_when_useless(cx, backup).await
         {
             let text = format!(
                 "cannot stop this node's old API server to speed up kubeadm; the upgrade \

@@ -10,7 +10,7 @@ use liftlock_proto::version::KubernetesVersion;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use crate::backup::Backup;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::StepFailure;
@@ -34,18 +34,18 @@ const KUBEADM_BACKUP: &str = "kubeadm-backup-manifests-";
 pub(super) const LIMIT: Duration = Duration::from_mins(5);
 
 /// The short time limit for a check of static pods that should already be healthy.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const QUICK_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often the agent polls the container runtime for static pods. The agent must poll, because
 /// the runtime's API offers no way to wait for a container.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Whether a check of the static pods accepts an old container that still runs beside the new one.
 ///
 /// Both can run at once, because the old API server keeps its watches open for up to 30 seconds
 /// while it stops. Meanwhile the new API server already answers requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Earlier {
+pub(super) enum OldContainers {
     /// The check passes even if a container with an earlier image is still stopping.
     MayLinger,
     /// The check fails if an old container has not stopped yet. It also fails if the kubelet will
@@ -130,7 +130,7 @@ pub(super) fn path_of(component: &str) -> String {
 }
 
 /// Whether this node is a control plane.
-pub(super) async fn are_here(cx: &Context) -> HostResult<bool> {
+pub(super) async fn is_control_plane(cx: &Context) -> HostResult<bool> {
     Ok(Manifest::read(cx, "kube-apiserver").await?.is_some())
 }
 
@@ -180,7 +180,7 @@ fn config_map_has_local_etcd(yaml: &str) -> bool {
 /// its minor version. Without this wait, the next kubeadm run could find etcd unhealthy.
 pub(super) async fn settle(cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
     let expected = expected(cx, backup).await?;
-    wait_until_like_manifests(cx, &expected, None, Earlier::Gone).await?;
+    wait_until_like_manifests(cx, &expected, None, OldContainers::Gone).await?;
     wait_for_own_api_server(cx).await
 }
 
@@ -217,11 +217,11 @@ pub(super) async fn unlike_manifests(
     cx: &Context,
     expected: &[&str],
     version: Option<KubernetesVersion>,
-    earlier: Earlier,
+    earlier: OldContainers,
 ) -> HostResult<Vec<String>> {
     // The container runtime may not answer at once: it may still be starting after a boot, or an
     // upgrade of its package may be in progress.
-    let running = patiently(cx, || cx.host.runtime.running()).await?;
+    let running = retry_transient(cx, || cx.host.runtime.running()).await?;
     let mut findings = Vec::new();
     for component in expected {
         let Some(manifest) = Manifest::read(cx, component).await? else {
@@ -244,12 +244,12 @@ pub(super) async fn unlike_manifests(
         if like.is_empty() && unlike.is_empty() {
             findings.push(format!("no container of {component} is running"));
         }
-        if like.is_empty() || earlier == Earlier::Gone {
+        if like.is_empty() || earlier == OldContainers::Gone {
             findings
                 .extend(unlike.iter().map(|old| format!("{component} still runs {}", old.images.join(", "))));
         }
     }
-    if findings.is_empty() && earlier == Earlier::Gone {
+    if findings.is_empty() && earlier == OldContainers::Gone {
         findings = about_to_end(cx, &running, expected).await;
     }
     Ok(findings)
@@ -311,7 +311,7 @@ pub(super) async fn wait_until_like_manifests(
     cx: &Context,
     expected: &[&str],
     version: Option<KubernetesVersion>,
-    earlier: Earlier,
+    earlier: OldContainers,
 ) -> Result<(), StepFailure> {
     Ok(wait(cx, expected, version, earlier, LIMIT).await?)
 }
@@ -323,7 +323,7 @@ pub(super) async fn are_settled(
     expected: &[&str],
     version: KubernetesVersion,
 ) -> HostResult<bool> {
-    match wait(cx, expected, Some(version), Earlier::Gone, AT_ONCE).await {
+    match wait(cx, expected, Some(version), OldContainers::Gone, QUICK_CHECK_TIMEOUT).await {
         Ok(()) => Ok(true),
         Err(HostError::Timeout { .. }) => Ok(false),
         Err(error) => Err(error),
@@ -334,7 +334,7 @@ async fn wait(
     cx: &Context,
     expected: &[&str],
     version: Option<KubernetesVersion>,
-    earlier: Earlier,
+    earlier: OldContainers,
     limit: Duration,
 ) -> HostResult<()> {
     let what = version.map_or_else(
@@ -371,7 +371,7 @@ where
             if clock.monotonic() >= deadline {
                 return Err(HostError::Timeout { what, limit, seen: findings.join("; ") });
             }
-            clock.sleep(ASK_EVERY).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
     })
     .await

@@ -18,7 +18,7 @@ use crate::backup::Backup;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use crate::host::HostResult;
-use crate::packages::minor::{SplitFile, led_to, minors_of, split_files};
+use crate::packages::minor::{PerMinorSource, minors_of, per_minor_sources, switched_to_minor};
 
 pub(super) struct SwitchRepository {
     pub(super) version: KubernetesVersion,
@@ -40,11 +40,16 @@ impl StepRunner for SwitchRepository {
     /// version, and the package manager has refreshed its lists.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let found = split(cx).await?;
-        Ok(match (led_to(&found, self.version.minor).is_empty(), leads_to(cx, self.version).await?) {
-            (true, true) => Observed::Done,
-            (true, false) => Observed::Partial,
-            (false, _) => Observed::Absent,
-        })
+        Ok(
+            match (
+                switched_to_minor(&found, self.version.minor).is_empty(),
+                is_installable(cx, self.version).await?,
+            ) {
+                (true, true) => Observed::Done,
+                (true, false) => Observed::Partial,
+                (false, _) => Observed::Absent,
+            },
+        )
     }
 
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
@@ -56,7 +61,7 @@ impl StepRunner for SwitchRepository {
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Backup::require(cx).await?;
-        lead_to(cx, self.version).await
+        switch_to(cx, self.version).await
     }
 
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
@@ -69,7 +74,7 @@ impl StepRunner for SwitchRepository {
         match installed {
             // Refresh the package lists only if they no longer offer the earlier version. If they
             // still offer it, the rollback of this step needs no network.
-            Some(version) if !leads_to(cx, version).await? => {
+            Some(version) if !is_installable(cx, version).await? => {
                 refresh(cx, files.into_iter().map(|(path, _)| path).collect()).await
             }
             _ => Ok(()),
@@ -87,19 +92,19 @@ impl StepRunner for SwitchRepository {
 /// A rollback calls this function right before it reinstalls the earlier packages. It cannot rely
 /// on undoing the step `switch-repository`, because that step is undone only after the
 /// reinstallation.
-pub(super) async fn lead_to(cx: &Context, version: KubernetesVersion) -> Result<(), StepFailure> {
+pub(super) async fn switch_to(cx: &Context, version: KubernetesVersion) -> Result<(), StepFailure> {
     let found = split(cx).await?;
     if found.is_empty() {
         return Ok(());
     }
-    for SplitFile { path, content } in led_to(&found, version.minor) {
+    for PerMinorSource { path, content } in switched_to_minor(&found, version.minor) {
         cx.host.files.rewrite(&cx.permit()?, &path, content.as_bytes()).await?;
     }
-    if leads_to(cx, version).await? {
+    if is_installable(cx, version).await? {
         return Ok(());
     }
     refresh(cx, found.into_iter().map(|file| file.path).collect()).await?;
-    if leads_to(cx, version).await? {
+    if is_installable(cx, version).await? {
         return Ok(());
     }
     let minors: Vec<String> =
@@ -113,11 +118,11 @@ pub(super) async fn lead_to(cx: &Context, version: KubernetesVersion) -> Result<
     )))
 }
 
-async fn split(cx: &Context) -> HostResult<Vec<SplitFile>> {
-    split_files(cx.host.files.as_ref(), &cx.host.layout).await
+async fn split(cx: &Context) -> HostResult<Vec<PerMinorSource>> {
+    per_minor_sources(cx.host.files.as_ref(), &cx.host.layout).await
 }
 
-async fn leads_to(cx: &Context, version: KubernetesVersion) -> HostResult<bool> {
+async fn is_installable(cx: &Context, version: KubernetesVersion) -> HostResult<bool> {
     cx.timed(TimeSpent::Child, cx.host.packages.installable(version)).await
 }
 

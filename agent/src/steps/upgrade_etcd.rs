@@ -11,10 +11,10 @@ use liftlock_proto::argv;
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::api::patiently;
+use super::api::retry_transient;
 use super::kubeadm::{Command, RETRY};
 use super::mark::Mark;
-use super::static_pods::{self, Earlier, Manifest};
+use super::static_pods::{self, Manifest, OldContainers};
 use super::{control_plane, missing_manifests, shortcuts};
 use crate::backup::Backup;
 use crate::engine::context::Context;
@@ -36,13 +36,13 @@ impl UpgradeEtcd {
         let manifest = Manifest::read(cx, "etcd").await?;
         let release = manifest.and_then(|manifest| manifest.etcd_release());
         Ok(release.is_some_and(|release| release >= self.release)
-            && static_pods::unlike_manifests(cx, &["etcd"], None, Earlier::Gone).await?.is_empty())
+            && static_pods::unlike_manifests(cx, &["etcd"], None, OldContainers::Gone).await?.is_empty())
     }
 
     /// Sets etcd's image tag in kubeadm-config to `tag`. If `tag` is `None`, restores the setting
     /// to what the operator had configured.
-    async fn name(cx: &Context, tag: Option<&str>) -> HostResult<()> {
-        patiently(cx, || async { cx.host.kube.pin_etcd(&cx.permit()?, tag).await }).await
+    async fn set_image_tag(cx: &Context, tag: Option<&str>) -> HostResult<()> {
+        retry_transient(cx, || async { cx.host.kube.pin_etcd(&cx.permit()?, tag).await }).await
     }
 
     /// Checks that kubeadm-config has the planned Kubernetes version, and that the installed
@@ -51,7 +51,7 @@ impl UpgradeEtcd {
     /// The static pod manifests that kubeadm generates depend on both versions. If either version
     /// were wrong, kubeadm would replace other static pods in addition to etcd.
     async fn require_same_version(&self, cx: &Context) -> Result<(), StepFailure> {
-        let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
+        let cluster = retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await?;
         let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
         let (planned, node) = (self.version, &cx.node);
         let why = if cluster != planned {
@@ -77,7 +77,7 @@ impl StepRunner for UpgradeEtcd {
         let (runs, kube) = (self.runs(cx).await?, &cx.host.kube);
         // Retry the API request only if etcd already runs the planned release. Otherwise the step
         // is incomplete anyway, so one attempt is enough.
-        let pin = if runs { patiently(cx, || kube.etcd_pin()).await } else { kube.etcd_pin().await };
+        let pin = if runs { retry_transient(cx, || kube.etcd_pin()).await } else { kube.etcd_pin().await };
         // This step temporarily changes etcd's image tag in kubeadm-config. If the API server does
         // not answer, assume that the tag has not been changed back yet.
         let replaced = pin.map_or(true, |pin| pin.replaced_by.is_some());
@@ -101,12 +101,12 @@ impl StepRunner for UpgradeEtcd {
         // If kubeadm is already running, skip these preparations. They need an API server, and all
         // API servers may be down while kubeadm runs.
         if !command.is_there(cx).await? {
-            missing_manifests::put_back(cx, Some(&Backup::require(cx).await?)).await?;
+            missing_manifests::restore(cx, Some(&Backup::require(cx).await?)).await?;
             self.require_same_version(cx).await?;
-            Self::name(cx, Some(&self.release.image_tag())).await?;
+            Self::set_image_tag(cx, Some(&self.release.image_tag())).await?;
         }
         control_plane::upgrade(cx, self.version, &command, pre).await?;
-        Self::name(cx, None).await?;
+        Self::set_image_tag(cx, None).await?;
         if self.runs(cx).await? {
             return Ok(());
         }
@@ -124,8 +124,8 @@ impl StepRunner for UpgradeEtcd {
         let backup = Backup::original(cx).await?;
         Self::command().settle(cx).await?;
         Mark::remove(cx).await?;
-        control_plane::put_back(cx, &backup).await?;
-        Ok(Self::name(cx, None).await?)
+        control_plane::restore(cx, &backup).await?;
+        Ok(Self::set_image_tag(cx, None).await?)
     }
 
     fn policy(&self) -> StepPolicy {

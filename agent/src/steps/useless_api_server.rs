@@ -39,16 +39,16 @@ const GRACE: Duration = Duration::from_secs(3);
 /// How long the agent waits before it stops the old API server. This gives the kubelet time to
 /// notice the new manifest through inotify. Otherwise the kubelet would restart the API server from
 /// the old manifest.
-const NOTICED: Duration = Duration::from_secs(3);
+const KUBELET_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// The kubelet checks repeatedly whether an old static pod has stopped. These are the shortest and
 /// the longest interval between its checks (`backOffPeriod` and its jitter in
 /// `pkg/kubelet/pod_workers.go`).
-const LOOKS_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(15));
+const KUBELET_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(15));
 
 /// How often the agent asks the container runtime which containers run. The runtime has no call
 /// that waits for the end of a container.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The reason why a running API server can no longer serve any client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +88,7 @@ fn useless<'a>(
 /// Stops this node's API server when the server can no longer serve any client. The server is
 /// stopped at most twice: once after kubeadm has replaced etcd's manifest, and once after kubeadm
 /// has replaced the API server's manifest.
-pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+pub(super) async fn stop_when_useless(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let before = Before::read(cx, backup).await?;
     let clock = &cx.host.clock;
     let (mut etcd_replaced, mut etcd_gone, mut ended) = (None, None, false);
@@ -99,36 +99,36 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
         }
         match before.useless(cx).await? {
             Some((Useless::Replaced, _)) => {
-                clock.sleep(NOTICED).await;
+                clock.sleep(KUBELET_NOTICE_DELAY).await;
                 // Check again, because the old API server may have stopped on its own during the
                 // pause.
                 if let Some((why, old)) = before.useless(cx).await? {
-                    end(cx, why, &old).await?;
+                    stop_api_server(cx, why, &old).await?;
                 }
                 return Ok(());
             }
             Some((Useless::WithoutEtcd, old)) if !ended => {
                 let gone = *etcd_gone.get_or_insert(now);
-                if now >= asked_by(etcd_replaced.unwrap_or(gone), gone) {
-                    end(cx, Useless::WithoutEtcd, &old).await?;
+                if now >= mirror_pod_deletion_time(etcd_replaced.unwrap_or(gone), gone) {
+                    stop_api_server(cx, Useless::WithoutEtcd, &old).await?;
                     ended = true;
                 }
             }
             _ => {}
         }
-        clock.sleep(ASK_EVERY).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The kubelet polls the old etcd. When it sees that etcd has stopped, it asks the API server to
 /// delete etcd's mirror pod. Returns the time by which the kubelet will have sent this request.
-fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
-    let (earliest, latest) = LOOKS_AGAIN;
+fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
+    let (earliest, latest) = KUBELET_BACKOFF_RANGE;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
     from + latest
 }
 
-async fn end(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
+async fn stop_api_server(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
             "this API server cannot answer without etcd, and the kubelet waits for its answer before it \
@@ -197,8 +197,12 @@ mod tests {
     #[test]
     fn agent_gives_the_kubelet_time_to_delete_the_etcd_mirror_pod() {
         let at = Duration::from_secs;
-        assert_eq!(asked_by(at(100), at(108)), at(115));
-        assert_eq!(asked_by(at(100), at(112)), at(127), "the kubelet may have checked at 110");
+        assert_eq!(mirror_pod_deletion_time(at(100), at(108)), at(115));
+        assert_eq!(
+            mirror_pod_deletion_time(at(100), at(112)),
+            at(127),
+            "the kubelet may have checked at 110"
+        );
     }
 
     const NEW: Option<&str> = Some("registry.k8s.io/kube-apiserver:v1.36.2");

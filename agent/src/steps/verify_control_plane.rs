@@ -6,14 +6,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::api::patiently;
-use super::static_pods::{self, Earlier};
+use super::api::retry_transient;
+use super::static_pods::{self, OldContainers};
 use crate::backup::Backup;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 
 /// How long an already running API server may take to answer.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const QUICK_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct VerifyControlPlane {
     pub(super) version: KubernetesVersion,
@@ -25,21 +25,23 @@ impl StepRunner for VerifyControlPlane {
         let backup = Backup::find(cx).await?;
         let expected = static_pods::expected(cx, backup.as_ref()).await?;
         let kube = &cx.host.kube;
-        let proven = static_pods::unlike_manifests(cx, &expected, Some(self.version), Earlier::MayLinger)
-            .await?
-            .is_empty()
-            && kube.wait_for_own_api_server(self.version, AT_ONCE).await.is_ok()
-            && kube.kubeadm_config_version().await.is_ok_and(|cluster| cluster == self.version);
+        let proven =
+            static_pods::unlike_manifests(cx, &expected, Some(self.version), OldContainers::MayLinger)
+                .await?
+                .is_empty()
+                && kube.wait_for_own_api_server(self.version, QUICK_CHECK_TIMEOUT).await.is_ok()
+                && kube.kubeadm_config_version().await.is_ok_and(|cluster| cluster == self.version);
         Ok(if proven { Observed::Done } else { Observed::Absent })
     }
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::find(cx).await?;
         let expected = static_pods::expected(cx, backup.as_ref()).await?;
-        static_pods::wait_until_like_manifests(cx, &expected, Some(self.version), Earlier::MayLinger).await?;
+        static_pods::wait_until_like_manifests(cx, &expected, Some(self.version), OldContainers::MayLinger)
+            .await?;
         let answered = cx.host.kube.wait_for_own_api_server(self.version, static_pods::LIMIT);
         cx.timed(TimeSpent::Wait, answered).await?;
-        let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
+        let cluster = retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await?;
         if cluster == self.version {
             return Ok(());
         }

@@ -14,8 +14,8 @@ use async_trait::async_trait;
 use futures::join;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::api::patiently;
-use super::static_pods::{self, Earlier};
+use super::api::retry_transient;
+use super::static_pods::{self, OldContainers};
 use super::{controllers, kubelet, service_forwarder};
 use crate::backup::Backup;
 use crate::engine::context::Context;
@@ -28,7 +28,7 @@ pub(super) struct VerifyNode {
 
 /// The static pods that this node must have. A worker has none.
 async fn expected(cx: &Context) -> HostResult<Vec<&'static str>> {
-    if !static_pods::are_here(cx).await? {
+    if !static_pods::is_control_plane(cx).await? {
         return Ok(Vec::new());
     }
     static_pods::expected(cx, Backup::find(cx).await?.as_ref()).await
@@ -40,14 +40,14 @@ impl StepRunner for VerifyNode {
     /// condition alone is not enough, because a Node stays Ready for some time after its kubelet
     /// has stopped.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
-        if !patiently(cx, || cx.host.kube.has_node()).await? {
+        if !retry_transient(cx, || cx.host.kube.has_node()).await? {
             return Ok(Observed::Absent);
         }
-        let node = patiently(cx, || cx.host.kube.node()).await?;
+        let node = retry_transient(cx, || cx.host.kube.node()).await?;
         let raised = node.ready
             && node.kubelet_version == self.version.to_string()
             && static_pods::are_settled(cx, &expected(cx).await?, self.version).await?
-            && controllers::are_led(cx).await
+            && controllers::have_leaders(cx).await
             && service_forwarder::has_reconnected(cx).await?;
         Ok(if raised { Observed::Done } else { Observed::Absent })
     }
@@ -59,7 +59,7 @@ impl StepRunner for VerifyNode {
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let expected = expected(cx).await?;
         let version = Some(self.version);
-        let settled = static_pods::wait_until_like_manifests(cx, &expected, version, Earlier::Gone);
+        let settled = static_pods::wait_until_like_manifests(cx, &expected, version, OldContainers::Gone);
         let (ready, settled) = join!(kubelet::wait_until_ready(cx, version), settled);
         ready?;
         settled?;
@@ -67,7 +67,7 @@ impl StepRunner for VerifyNode {
             return Ok(());
         }
         static_pods::wait_for_own_api_server(cx).await?;
-        controllers::wait_until_led(cx).await?;
+        controllers::wait_for_leaders(cx).await?;
         service_forwarder::wait_until_reconnected(cx).await?;
         Ok(kubelet::wait_until_ready(cx, version).await?)
     }

@@ -26,7 +26,7 @@ impl StepRunner for VerifyProtectedPaths {
             )));
         };
         let findings = find(&cx.host, &cx.plan, &Rules::load(&cx.host).await?, &manifest).await?;
-        if findings.iter().any(Finding::is_upgrades) {
+        if findings.iter().any(Finding::may_be_from_upgrade) {
             return Ok(Observed::Partial);
         }
         repair::report_others(cx, &findings);

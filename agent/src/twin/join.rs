@@ -13,7 +13,7 @@ use super::model::manifest::{Node, kubelet_config};
 use super::model::membership::{AUTHORITY, Newcomer};
 use super::model::release::Release;
 use super::world::World;
-use crate::host::idle::Turn;
+use crate::host::idle::WorkLock;
 use crate::host::lease::Permit;
 use crate::host::{HostError, HostResult};
 use crate::invitation::{self, Invitation, Invitations, NotInvited};
@@ -55,8 +55,9 @@ impl Invitations for Inviter {
             world.cluster.etcd_members.iter().find(runs).cloned()
         };
         let host = host.ok_or_else(|| refused("no control plane runs".to_owned()))?;
-        let idle =
-            Turn::default().idle().ok_or_else(|| refused("another task is changing the node".to_owned()))?;
+        let idle = WorkLock::default()
+            .idle()
+            .ok_or_else(|| refused("another task is changing the node".to_owned()))?;
         let node = self.node.parse().map_err(|error| refused(format!("{error}")))?;
         invitation::make(&self.twin.host(&host), &idle, &node, Role::ControlPlane).await.map_err(|error| {
             match error {

@@ -16,7 +16,7 @@ use super::model::manifest::kubelet_config;
 use super::model::release::Release;
 use super::node::{NodeTwin, refusal};
 use super::world::World;
-use crate::addons::difference::asked_for;
+use crate::addons::difference::without_generated_fields;
 use crate::host::BootstrapToken;
 use crate::host::idle::Idle;
 use crate::host::lease::Permit;
@@ -127,7 +127,7 @@ impl Kube for NodeTwin {
 
     async fn name_cri_socket(&self, _: &Permit, socket: &str) -> HostResult<()> {
         self.api_write_node("name the CRI socket", &self.name, |node| {
-            node.cri_socket = Some(socket.to_owned())
+            node.cri_socket = Some(socket.to_owned());
         })
         .await
     }
@@ -245,7 +245,7 @@ impl Kube for NodeTwin {
                 "kubelet-config" => json!({"data": {"kubelet": kubelet_config(Release(cluster.version))}}),
                 _ => {
                     let stored = cluster.stored.get(&config_map(name)).cloned();
-                    stored.map_or_else(|| json!({"data": {"of": name}}), asked_for)
+                    stored.map_or_else(|| json!({"data": {"of": name}}), without_generated_fields)
                 }
             };
             Some(names.iter().any(|known| known == name).then(|| map.to_string()))

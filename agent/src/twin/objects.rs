@@ -43,9 +43,9 @@ impl Stored {
     /// The path and the JSON text of each object. The JSON omits the fields that are added by the
     /// API server or by controllers.
     pub(super) fn lines(&self) -> impl Iterator<Item = (String, String)> {
-        self.0
-            .iter()
-            .map(|(path, managed)| (path.clone(), difference::asked_for(managed.object.clone()).to_string()))
+        self.0.iter().map(|(path, managed)| {
+            (path.clone(), difference::without_generated_fields(managed.object.clone()).to_string())
+        })
     }
 }
 

@@ -21,7 +21,7 @@ const FORMAT: u32 = 1;
 const START: &[u8] = b"{\"liftlockBackup\":";
 
 /// How many bytes are read from the start of a file to check whether it is a backup.
-const FIRST: u64 = 64;
+const PROBE_BYTES: u64 = 64;
 
 /// The size of the checksum in the file, in bytes: 64 hexadecimal digits, with a line break before
 /// and after them.
@@ -110,7 +110,7 @@ impl Backup {
         let undecrypted = |why: String| BackupError::Undecrypted { file: path.to_owned(), why };
         // Check the first bytes before reading the whole file. The file may not be a backup at all,
         // and may be huge.
-        let start = files::first_bytes(path, FIRST)?.ok_or_else(missing)?;
+        let start = files::first_bytes(path, PROBE_BYTES)?.ok_or_else(missing)?;
         let bytes = match (keys.first(), start.starts_with(AGE_HEADER), start.starts_with(START)) {
             (None, _, true) => whole()?,
             (Some(first), true, _) => {

@@ -17,7 +17,7 @@ use crate::clock::Clock;
 use crate::identity::authority::{KeyAndCertificate, ca_fingerprint, read_ca, remove_ca, write_ca};
 use crate::identity::files::{self, FileError};
 use crate::identity::rotation;
-use crate::store::{Batch, Exchange, SledStore, Store as _, StoreError};
+use crate::store::{Batch, SledStore, Store as _, StoreError, StoreSwap};
 
 /// `STORE` and `CA` name the folders of the store and of the CA within the state folder.
 const STORE: &str = "store";
@@ -75,7 +75,7 @@ fn exchange_state(
         return Err(BackupError::NotOwner(state_dir.to_owned()));
     }
     let (store, now_ms) = (state_dir.join(STORE), clock.unix_ms());
-    let exchange = Exchange::begin(&store, state_dir.join(name(clock))).map_err(|error| match error {
+    let exchange = StoreSwap::begin(&store, state_dir.join(name(clock))).map_err(|error| match error {
         StoreError::Locked { .. } => BackupError::Running(state_dir.to_owned()),
         error => BackupError::NotRestored(error),
     })?;

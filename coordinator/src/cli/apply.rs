@@ -4,14 +4,14 @@ use clap::Args;
 use liftlock_proto::plan::{Plan, Policy, Purpose};
 use liftlock_proto::v1::{self, ApplyRequest, MakePlanRequest};
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::approve::{self, DigestArgs, SignArgs};
 use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, Format, OutputArgs};
-use crate::cli::upgrade_options::WantedArgs;
+use crate::cli::upgrade_options::UpgradeSpecArgs;
 use crate::cli::{follow, plan, progress, screen};
 use crate::core::approval::Proposal;
 use crate::view::plan::PlanAnswerView;
@@ -22,7 +22,7 @@ use crate::view::{View as _, counted};
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
     #[command(flatten)]
-    wanted: WantedArgs,
+    wanted: UpgradeSpecArgs,
     #[command(flatten)]
     start: StartArgs,
 }
@@ -82,7 +82,7 @@ impl Planned {
     fn proposal(&self, digests: &DigestArgs) -> Result<Proposal, CliError> {
         let plans = self.order.plan.iter().chain(&self.order.onward).cloned().collect();
         let mut proposal = Proposal::try_from(v1::Proposal { plans, terms: self.terms.clone() })?;
-        digests.begin(&mut proposal)?;
+        digests.set_terms(&mut proposal)?;
         let policy = Policy::try_from(self.asked.policy.clone().unwrap_or_default())?;
         let is_asked = |plan: &Plan| {
             // A request to replace a node does not specify a version, because the cluster keeps its
@@ -99,7 +99,7 @@ impl Planned {
     }
 }
 
-pub(crate) async fn run(desk: &Desk, args: ApplyArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: ApplyArgs) -> Result<Exit, CliError> {
     let (request, document) = args.wanted.request()?;
     let to_version = request.to_version.clone();
     let mut client = desk.whereabouts.connect().await?;
@@ -125,7 +125,7 @@ impl StartArgs {
     /// `--dry-run` it only shows the plan.
     pub(super) async fn start(
         self,
-        desk: &Desk,
+        desk: &CliContext,
         mut client: Client,
         planned: Planned,
         question: String,
@@ -147,7 +147,7 @@ impl StartArgs {
             Format::Json | Format::Yaml => output::note(answer.table(desk.error_paint).trim_end()),
         }
         if let Some((_, proposal)) = &signing {
-            output::note(approve::terms(proposal).trim_end());
+            output::note(approve::describe_terms(proposal).trim_end());
         }
         if !self.confirm.yes {
             confirm(question).await?;

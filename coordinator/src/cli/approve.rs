@@ -10,7 +10,7 @@ use liftlock_proto::checksums;
 use liftlock_proto::plan::Purpose;
 use liftlock_proto::v1::{self, ApproveRequest, GetProposalRequest, GetProposalResponse};
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
 use crate::cli::connect::Client;
 use crate::cli::duration::parse_seconds;
@@ -19,13 +19,13 @@ use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
 use crate::cli::signing_key::SigningKey;
 use crate::clock::{Clock as _, SystemClock};
-use crate::core::approval::{MOST_DIGESTS, Proposal};
+use crate::core::approval::{MAX_DIGESTS, Proposal};
 use crate::identity::files;
 use crate::printable;
 use crate::view::View as _;
 use crate::view::plan::{PlanAnswerView, PlanView};
 use crate::view::rollout::RolloutView;
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// The options for signing a plan: `--sign` and `--valid-for`.
 #[derive(Debug, Args)]
@@ -88,7 +88,7 @@ fn validity(text: &str) -> Result<u32, String> {
         .ok_or_else(|| "a signature's validity must be between 1 minute and 90 days".to_owned())
 }
 
-pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, CliError> {
     let signer = args.signing.signer()?;
     if signer.is_none() && !args.confirm.dry_run {
         return Err(CliError::Usage(
@@ -101,7 +101,7 @@ pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError
         client.get_proposal(GetProposalRequest {}).await?.into_inner();
     let mut proposal = Proposal::try_from(proposal.unwrap_or_default())?;
     if signatures.is_empty() {
-        args.digests.begin(&mut proposal)?;
+        args.digests.set_terms(&mut proposal)?;
     } else if args.digests.read()?.is_some_and(|digests| digests != proposal.terms.package_digests) {
         return Err(CliError::Refused(
             "the plan was already signed with different package digests: leave out --package-digests, or \
@@ -120,7 +120,7 @@ pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError
     output::note(&format!(
         "{}\n{}{}",
         view.table(desk.error_paint),
-        terms(&proposal),
+        describe_terms(&proposal),
         signed_by(&signatures)
     ));
     if args.rollback {
@@ -156,7 +156,7 @@ impl SignArgs {
 impl DigestArgs {
     /// Adds the current time and the package digests to a proposal. Only the first signer of a plan
     /// sets these values.
-    pub(super) fn begin(&self, proposal: &mut Proposal) -> Result<(), CliError> {
+    pub(super) fn set_terms(&self, proposal: &mut Proposal) -> Result<(), CliError> {
         proposal.terms.proposed_at_ms = SystemClock.unix_ms();
         proposal.terms.package_digests = self.read()?.unwrap_or_default();
         Ok(())
@@ -172,9 +172,9 @@ fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
         |why: String| CliError::Usage(format!("cannot use the digests in {}: {why}", file.display()));
     let text = files::read(file)?.ok_or_else(|| CliError::NoFile(file.to_owned()))?;
     let digests = checksums::digests(&text).map_err(unusable)?;
-    if !(1..=MOST_DIGESTS).contains(&digests.len()) {
+    if !(1..=MAX_DIGESTS).contains(&digests.len()) {
         return Err(unusable(format!(
-            "this file lists {} digests, but must list between 1 and {MOST_DIGESTS}",
+            "this file lists {} digests, but must list between 1 and {MAX_DIGESTS}",
             digests.len()
         )));
     }
@@ -184,7 +184,7 @@ fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
 impl Signer {
     /// Fails if this signer's key cannot sign, or if no connected agent accepts the key. `accepted`
     /// has the fingerprints of the keys that the agents accept.
-    pub(super) async fn check(&self, desk: &Desk, accepted: &[String]) -> Result<(), CliError> {
+    pub(super) async fn check(&self, desk: &CliContext, accepted: &[String]) -> Result<(), CliError> {
         if accepted.contains(&self.key.fingerprint) {
             return self.key.check(desk.ssh_agent.as_deref()).await;
         }
@@ -199,7 +199,7 @@ impl Signer {
     /// the signature is for an upgrade, the caller must first check the proposal with [`review`].
     pub(super) async fn sign(
         &self,
-        desk: &Desk,
+        desk: &CliContext,
         proposal: Proposal,
         purpose: Purpose,
     ) -> Result<ApproveRequest, CliError> {
@@ -212,7 +212,11 @@ impl Signer {
 
     /// Signs the rollback of the current rollout. No [`review`] is needed here. Agents roll back
     /// only signed upgrades, and the proposal was reviewed when the upgrade was signed.
-    pub(super) async fn approve_rollback(&self, desk: &Desk, client: &mut Client) -> Result<(), CliError> {
+    pub(super) async fn approve_rollback(
+        &self,
+        desk: &CliContext,
+        client: &mut Client,
+    ) -> Result<(), CliError> {
         let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
         self.check(desk, &answer.signer_keys).await?;
         let proposal = Proposal::try_from(answer.proposal.unwrap_or_default())?;
@@ -235,7 +239,7 @@ pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
 
 /// Describes what a signature covers besides the plans, such as the cluster's CA and the package
 /// digests.
-pub(super) fn terms(proposal: &Proposal) -> String {
+pub(super) fn describe_terms(proposal: &Proposal) -> String {
     let terms = &proposal.terms;
     let mut text = format!(
         "The signature is for the cluster with the CA {}.\n",
@@ -264,7 +268,7 @@ fn signed_by(signatures: &[v1::SignatureEntry]) -> String {
         let what = if entry.purpose() == v1::Purpose::RollBack { "rollback" } else { "plan" };
         let validity =
             if entry.expires_at_ms > SystemClock.unix_ms() { "valid until" } else { "expired since" };
-        let until = clock(moment(entry.expires_at_ms));
+        let until = format_timestamp(from_unix_ms(entry.expires_at_ms));
         printable::line(&format!(
             "{} has signed the {what} with {}, {validity} {until}.",
             entry.operator, entry.key

@@ -11,7 +11,7 @@ use liftlock_proto::v1::ReadStoreRequest;
 use crate::backup::{Backup, BackupError};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::{Desk, output};
+use crate::cli::{CliContext, output};
 use crate::clock::{Clock as _, SystemClock};
 use crate::identity::authority::{KeyAndCertificate, read_ca};
 use crate::identity::{files, rotation};
@@ -32,7 +32,7 @@ pub struct BackupArgs {
     place: StateArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: BackupArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, CliError> {
     let BackupArgs { file: path, encrypt_to, place } = args;
     // Parse the keys here instead of in clap. clap's error message would print the invalid value,
     // which could be a private key.
@@ -97,7 +97,7 @@ pub(super) fn own_ca(state_dir: &Path) -> Result<KeyAndCertificate, CliError> {
 /// Asks the running coordinator for all records of its store. `ca` is the CA in `state_dir`. Fails
 /// if the coordinator has a different CA, because `state_dir` then belongs to another coordinator.
 async fn records(
-    desk: &Desk,
+    desk: &CliContext,
     state_dir: &Path,
     ca: &KeyAndCertificate,
 ) -> Result<BTreeMap<String, Vec<u8>>, CliError> {

@@ -6,7 +6,7 @@ use liftlock_proto::retention::{Age, Retention, Size};
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{ListBackups, PruneBackups, VerifyBackups};
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::ask::{NodeArgs, answer, ask};
 use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
 use crate::cli::error::CliError;
@@ -72,7 +72,7 @@ struct PruneArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: BackupsArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: BackupsArgs) -> Result<Exit, CliError> {
     match args.verb {
         BackupsVerb::List(args) => list(desk, args).await,
         BackupsVerb::Verify(args) => verify(desk, args).await,
@@ -80,23 +80,23 @@ pub(crate) async fn run(desk: &Desk, args: BackupsArgs) -> Result<Exit, CliError
     }
 }
 
-async fn list(desk: &Desk, args: NodeArgs) -> Result<Exit, CliError> {
+async fn list(desk: &CliContext, args: NodeArgs) -> Result<Exit, CliError> {
     let mut client = desk.whereabouts.connect().await?;
     let asked = Kind::ListBackups(ListBackups {});
     let backups = ask(&mut client, &args.node, asked, answer!(Backups)).await?;
     desk.show(&BackupsView::new(&args.node, backups), args.output)
 }
 
-async fn verify(desk: &Desk, args: VerifyArgs) -> Result<Exit, CliError> {
+async fn verify(desk: &CliContext, args: VerifyArgs) -> Result<Exit, CliError> {
     let mut client = desk.whereabouts.connect().await?;
     let asked = Kind::VerifyBackups(VerifyBackups { backup: args.backup.unwrap_or_default() });
     let verdicts = ask(&mut client, &args.node, asked, answer!(Verdicts)).await?;
     let view = VerdictsView::new(&args.node, verdicts);
     desk.show(&view, args.output)?;
-    Ok(if view.all_whole() { Exit::Done } else { Exit::NotRaised })
+    Ok(if view.all_intact() { Exit::Done } else { Exit::NotRaised })
 }
 
-async fn prune(desk: &Desk, args: PruneArgs) -> Result<Exit, CliError> {
+async fn prune(desk: &CliContext, args: PruneArgs) -> Result<Exit, CliError> {
     args.confirm.check()?;
     let retention = Retention { keep: args.keep, age: args.older_than, size: args.max_size };
     let mut wanted = PruneBackups {

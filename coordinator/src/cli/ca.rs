@@ -9,7 +9,7 @@ use crate::backup::BackupError;
 use crate::cli::backup::own_ca;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::{Desk, output};
+use crate::cli::{CliContext, output};
 use crate::clock::SystemClock;
 use crate::identity::{files, rotation};
 use crate::serve::StateArgs;
@@ -41,7 +41,7 @@ enum CaVerb {
     },
 }
 
-pub(crate) async fn run(desk: &Desk, args: CaArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: CaArgs) -> Result<Exit, CliError> {
     match args.verb {
         CaVerb::Rotate(place) => rotate(&place.state_dir()?)?,
         CaVerb::Finish { force, place } => finish(desk, &place.state_dir()?, force).await?,
@@ -60,7 +60,7 @@ fn rotate(state_dir: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliError> {
+async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), CliError> {
     become_owner(state_dir)?;
     let ca = state_dir.join("ca");
     let next = rotation::next_ca(&ca)?.ok_or_else(|| {

@@ -62,7 +62,7 @@ pub async fn confirm(question: String) -> Result<(), CliError> {
 pub async fn ask(question: String) -> Result<String, CliError> {
     let answer = spawn_blocking(move || {
         let mut stderr = io::stderr().lock();
-        stderr.write_all(output::for_people(&question).as_bytes())?;
+        stderr.write_all(output::escape_control_chars(&question).as_bytes())?;
         stderr.flush()?;
         let mut answer = String::new();
         io::stdin().read_line(&mut answer).map(|_| answer)

@@ -14,7 +14,7 @@ use crate::cli::error::CliError;
 use crate::clock::{Clock, SystemClock};
 use crate::identity::files;
 use crate::identity::subject::Peer;
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// The client of the coordinator's operator service.
 pub type Client = OperatorServiceClient<Channel>;
@@ -26,7 +26,7 @@ pub const LOCAL_OPERATOR: &str = "/var/lib/liftlock-coordinator/operator";
 /// Where the command looks for the user's identity (key and certificates), and which coordinator it
 /// connects to.
 #[derive(Debug, Clone)]
-pub struct Whereabouts {
+pub struct ConnectOptions {
     /// `--identity` or `LIFTLOCK_IDENTITY`.
     pub identity: Option<PathBuf>,
     /// The coordinator's URL, from `--coordinator` or `LIFTLOCK_COORDINATOR`.
@@ -37,13 +37,13 @@ pub struct Whereabouts {
 
 /// An identity, and the coordinator to connect to.
 #[derive(Debug)]
-pub struct Found {
+pub struct LoadedIdentity {
     folder: PathBuf,
     identity: Identity,
     coordinator: CoordinatorUrl,
 }
 
-impl Whereabouts {
+impl ConnectOptions {
     /// Lists the folders in which to look for the user's identity (key and certificate). If the
     /// user has named a folder, returns only that folder. Otherwise returns `~/.config/liftlock`
     /// and [`LOCAL_OPERATOR`].
@@ -55,7 +55,7 @@ impl Whereabouts {
     }
 
     /// Loads the identity from the first folder that has one.
-    pub fn find(&self) -> Result<Found, CliError> {
+    pub fn find(&self) -> Result<LoadedIdentity, CliError> {
         let mut looked = Vec::new();
         for folder in self.candidates() {
             match files::read(&folder.join(CERTIFICATE)) {
@@ -70,7 +70,7 @@ impl Whereabouts {
         Err(CliError::NoIdentity(looked))
     }
 
-    fn load(&self, folder: PathBuf, certificate_pem: String) -> Result<Found, CliError> {
+    fn load(&self, folder: PathBuf, certificate_pem: String) -> Result<LoadedIdentity, CliError> {
         let part = |missing: &'static str| {
             files::read(&folder.join(missing))?
                 .ok_or_else(|| CliError::BrokenIdentity { folder: folder.clone(), missing })
@@ -82,13 +82,13 @@ impl Whereabouts {
                 CliError::Failed(format!("in the file {}, {error}", folder.join(COORDINATOR).display()))
             })?,
         };
-        Ok(Found { folder, identity, coordinator })
+        Ok(LoadedIdentity { folder, identity, coordinator })
     }
 
     /// Connects to the coordinator.
     pub async fn connect(&self) -> Result<Client, CliError> {
         let found = self.find()?;
-        found.refuse_ended(SystemClock.unix_ms())?;
+        found.ensure_not_expired(SystemClock.unix_ms())?;
         let endpoint =
             found.identity.endpoint(&found.coordinator).map_err(|error| found.unusable(causes(&error)))?;
         let channel = dial(&endpoint).await.map_err(|error| not_connected(&found.coordinator, &error))?;
@@ -98,7 +98,7 @@ impl Whereabouts {
     }
 }
 
-impl Found {
+impl LoadedIdentity {
     /// The coordinator to connect to.
     pub fn coordinator(&self) -> &CoordinatorUrl {
         &self.coordinator
@@ -110,7 +110,7 @@ impl Found {
     }
 
     /// The time at which the identity's certificate expires, in milliseconds since the Unix epoch.
-    pub(crate) fn ends_at_ms(&self) -> Result<u64, CliError> {
+    pub(crate) fn expires_at_ms(&self) -> Result<u64, CliError> {
         let peer = Peer::of_pem(&self.identity.certificate_pem);
         let peer = peer.map_err(|error| self.unusable(error.to_string()))?;
         Ok(u64::try_from(peer.not_after_s).unwrap_or(0).saturating_mul(1000))
@@ -118,12 +118,15 @@ impl Found {
 
     /// Fails if the identity's certificate has expired. Call this before you connect, because the
     /// coordinator would close the connection without giving a reason.
-    pub(crate) fn refuse_ended(&self, now_ms: u64) -> Result<(), CliError> {
-        let end_ms = self.ends_at_ms()?;
+    pub(crate) fn ensure_not_expired(&self, now_ms: u64) -> Result<(), CliError> {
+        let end_ms = self.expires_at_ms()?;
         if now_ms <= end_ms {
             return Ok(());
         }
-        Err(CliError::CertificateEnded { folder: self.folder.clone(), ended: clock(moment(end_ms)) })
+        Err(CliError::CertificateEnded {
+            folder: self.folder.clone(),
+            ended: format_timestamp(from_unix_ms(end_ms)),
+        })
     }
 
     fn unusable(&self, why: String) -> CliError {
@@ -172,8 +175,8 @@ mod tests {
     use crate::identity::authority::Authority;
     use crate::testing::assert_fails;
 
-    fn whereabouts(folder: &Path) -> Whereabouts {
-        Whereabouts { identity: Some(folder.to_owned()), coordinator: None, own_folder: None }
+    fn whereabouts(folder: &Path) -> ConnectOptions {
+        ConnectOptions { identity: Some(folder.to_owned()), coordinator: None, own_folder: None }
     }
 
     struct At(u64);
@@ -245,9 +248,9 @@ mod tests {
         let operator = folder.path().join("operator");
         files::write(&operator.join(COORDINATOR), "https://lift.example").unwrap();
         let found = whereabouts(&operator).find().unwrap();
-        assert!(found.refuse_ended(NOON).is_ok());
+        assert!(found.ensure_not_expired(NOON).is_ok());
         let in_a_hundred_years = NOON + 100 * 366 * 24 * 3_600 * 1_000;
-        let error = found.refuse_ended(in_a_hundred_years).unwrap_err();
+        let error = found.ensure_not_expired(in_a_hundred_years).unwrap_err();
         assert_eq!(error.exit(), Exit::NotPermitted);
         assert!(error.to_string().contains("liftlock login"), "{error}");
     }

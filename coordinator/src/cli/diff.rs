@@ -3,7 +3,7 @@
 use clap::Args;
 use liftlock_proto::v1::ListNodesRequest;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::connect::newest_rollout;
 use crate::cli::document::DocumentArgs;
 use crate::cli::error::CliError;
@@ -24,24 +24,24 @@ pub struct DiffArgs {
 
 /// Runs `liftlock diff`. Errors have their own exit code, so that a script can tell whether the
 /// command failed or found a difference.
-pub(crate) async fn run(desk: &Desk, args: DiffArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: DiffArgs) -> Result<Exit, CliError> {
     diff(desk, args).await.map_err(|error| match error.exit() {
         Exit::Error => CliError::NotCompared(Box::new(error)),
         _ => error,
     })
 }
 
-async fn diff(desk: &Desk, args: DiffArgs) -> Result<Exit, CliError> {
+async fn diff(desk: &CliContext, args: DiffArgs) -> Result<Exit, CliError> {
     let view = compare(desk, &args.document.read()?.spec).await?;
     desk.show(&view, args.output)?;
     Ok(if view.differences.is_empty() { Exit::Done } else { Exit::Different })
 }
 
-async fn compare(desk: &Desk, spec: &Spec) -> Result<DiffView, CliError> {
+async fn compare(desk: &CliContext, spec: &Spec) -> Result<DiffView, CliError> {
     let mut client = desk.whereabouts.connect().await?;
     let newest = newest_rollout(&mut client).await?;
     if let Some(running) = newest.filter(|rollout| rollout.ended_at_ms == 0) {
-        return Ok(DiffView::beside_rollout(spec, running.try_into()?)?);
+        return Ok(DiffView::against_rollout(spec, running.try_into()?)?);
     }
     let NodesView(nodes) = client.list_nodes(ListNodesRequest { ask_anew: true }).await?.into_inner().into();
     if nodes.is_empty() {
@@ -50,5 +50,5 @@ async fn compare(desk: &Desk, spec: &Spec) -> Result<DiffView, CliError> {
                 .to_owned(),
         ));
     }
-    Ok(DiffView::beside_nodes(spec.to_version, &nodes))
+    Ok(DiffView::against_nodes(spec.to_version, &nodes))
 }

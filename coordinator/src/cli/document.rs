@@ -16,7 +16,7 @@ const STDIN: &str = "-";
 
 /// The maximum size of an `UpgradePlan` document, in bytes. Even the output of `liftlock get` for a
 /// very large cluster is smaller than this limit.
-const LONGEST: u64 = 256 * 1024 * 1024;
+const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The option that names the `UpgradePlan` document for a subcommand.
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ impl DocumentArgs {
 
 /// Reads and parses the document in a file. If it is invalid, the error has the line and column.
 pub fn read(path: &Path) -> Result<UpgradePlan, CliError> {
-    let content = content(path, LONGEST, "an upgrade plan")?;
+    let content = content(path, MAX_DOCUMENT_BYTES, "an upgrade plan")?;
     document::parse_file(&content).map_err(|error| CliError::Document { name: name(path), error })
 }
 

@@ -225,7 +225,7 @@ impl From<Status> for CliError {
             Code::NotFound => Self::NotFound(message),
             Code::InvalidArgument => Self::Usage(message),
             Code::Unimplemented => Self::OtherVersion,
-            _ if is_cut(&status) => Self::Lost(status.source().map_or(message, causes)),
+            _ if is_connection_lost(&status) => Self::Lost(status.source().map_or(message, causes)),
             Code::Unknown | Code::DeadlineExceeded => Self::Agent(message),
             code => Self::Coordinator { code, message },
         }
@@ -238,7 +238,7 @@ impl From<Status> for CliError {
 ///
 /// The connection can also break because the coordinator rejects the client's certificate. In TLS
 /// 1.3, a server can do this after the client has established the connection.
-pub(crate) fn is_cut(status: &Status) -> bool {
+pub(crate) fn is_connection_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable || status.source().is_some()
 }
 

@@ -6,7 +6,7 @@ use liftlock_proto::v1;
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{DescribeEtcd, ListBackups, ListNodesRequest, RehearseSnapshot};
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::ask::{answer, ask};
 use crate::cli::connect::{Client, newest_rollout};
 use crate::cli::error::CliError;
@@ -15,7 +15,7 @@ use crate::cli::output::{self, OutputArgs};
 use crate::core::restoration::{Loss, Situation, Snapshot};
 use crate::view::counted;
 use crate::view::restoration::RestorationView;
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// Options of `etcd`.
 #[derive(Debug, Args)]
@@ -71,13 +71,13 @@ enum Accepted {
     DataLoss,
 }
 
-pub(crate) async fn run(desk: &Desk, args: EtcdArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: EtcdArgs) -> Result<Exit, CliError> {
     match args.verb {
         EtcdVerb::Restore(args) => restore(desk, args).await,
     }
 }
 
-async fn restore(desk: &Desk, args: RestoreArgs) -> Result<Exit, CliError> {
+async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError> {
     let mut client = desk.whereabouts.connect().await?;
     let situation = situation(&mut client).await?;
     if let Some(node) = &args.scope.node
@@ -206,7 +206,7 @@ async fn rehearse(client: &mut Client, backup: &Backup) -> Result<Snapshot, CliE
         node: backup.node.clone(),
         path: rehearsal.path,
         revision: rehearsal.revision,
-        taken_at: clock(moment(rehearsal.taken_at_ms)),
+        taken_at: format_timestamp(from_unix_ms(rehearsal.taken_at_ms)),
         without_kube_proxy: rehearsal.without_kube_proxy,
     })
 }

@@ -6,9 +6,9 @@ use liftlock_proto::v1::{GetRequest, RolloutPhase};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::connect::Client;
-use crate::cli::error::{CliError, is_cut};
+use crate::cli::error::{CliError, is_connection_lost};
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, Format};
 use crate::cli::progress::Display;
@@ -17,11 +17,11 @@ use crate::view::paint::Paint;
 use crate::view::rollout::RolloutView;
 
 /// How long to wait for a coordinator that does not answer: long enough for a restart.
-const PATIENCE: Duration = Duration::from_mins(2);
+const RECONNECT_TIMEOUT: Duration = Duration::from_mins(2);
 /// The time between two attempts to connect.
 const PAUSE: Duration = Duration::from_secs(1);
 /// If the rollout has not changed for this long, the display checks whether the rollout is stuck.
-const LOOK_AGAIN: Duration = Duration::from_secs(30);
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The message after Ctrl-C. Ctrl-C stops only this command, not the rollout.
 fn stopped(phase: RolloutPhase) -> String {
@@ -63,7 +63,7 @@ pub(super) fn conclude(last: &RolloutView, format: Format, paint: Paint) -> Resu
 /// to standard output. Follows all stops of an upgrade over several minor versions. Ctrl-C makes
 /// this function return early.
 pub(crate) async fn to_the_end(
-    desk: &Desk,
+    desk: &CliContext,
     client: Client,
     plan: &str,
     display: &mut dyn Display,
@@ -89,7 +89,7 @@ pub(crate) async fn to_the_end(
 
 /// Receives each new state of a rollout from the coordinator, and passes it to a [`Display`].
 pub(super) struct Following<'a> {
-    desk: &'a Desk,
+    desk: &'a CliContext,
     /// The id of the current stop's plan.
     plan: String,
     /// The rollout's phase when the display was last updated.
@@ -108,7 +108,7 @@ enum Ended {
 impl<'a> Following<'a> {
     /// Prepares to follow the rollout of the plan with this id. In an upgrade with several stops,
     /// the rollouts of the later stops are followed too.
-    pub(super) fn new(desk: &'a Desk, plan: &str, display: &'a mut dyn Display) -> Self {
+    pub(super) fn new(desk: &'a CliContext, plan: &str, display: &'a mut dyn Display) -> Self {
         Self { desk, plan: plan.to_owned(), phase: RolloutPhase::Unspecified, display, away_since: None }
     }
 
@@ -118,12 +118,14 @@ impl<'a> Following<'a> {
         loop {
             match self.stream(&mut client).await? {
                 Ended::AtRest(last) => return Ok(*last),
-                Ended::Broken(status) if !is_cut(&status) => return Err(status.into()),
-                Ended::Broken(status) => self.wait_or(status).await?,
+                Ended::Broken(status) if !is_connection_lost(&status) => return Err(status.into()),
+                Ended::Broken(status) => self.wait_to_retry(status).await?,
             }
             client = loop {
                 match self.desk.whereabouts.connect().await {
-                    Err(CliError::Unreachable { why, .. }) => self.wait_or(Status::unavailable(why)).await?,
+                    Err(CliError::Unreachable { why, .. }) => {
+                        self.wait_to_retry(Status::unavailable(why)).await?;
+                    }
                     connected => break connected?,
                 }
             };
@@ -138,7 +140,7 @@ impl<'a> Following<'a> {
         };
         loop {
             let message = loop {
-                match timeout(LOOK_AGAIN, rollouts.message()).await {
+                match timeout(STUCK_CHECK_INTERVAL, rollouts.message()).await {
                     Ok(message) => break message,
                     // No new state has arrived for a while, so check whether the rollout is stuck.
                     Err(_) => self.display.look_again()?,
@@ -162,10 +164,10 @@ impl<'a> Following<'a> {
     }
 
     /// Waits before the next attempt to connect. If the coordinator has not answered for
-    /// [`PATIENCE`], gives up and returns `status` as the error.
-    async fn wait_or(&mut self, status: Status) -> Result<(), CliError> {
+    /// [`RECONNECT_TIMEOUT`], gives up and returns `status` as the error.
+    async fn wait_to_retry(&mut self, status: Status) -> Result<(), CliError> {
         match self.away_since {
-            Some(since) if since.elapsed() >= PATIENCE => return Err(status.into()),
+            Some(since) if since.elapsed() >= RECONNECT_TIMEOUT => return Err(status.into()),
             Some(_) => {}
             None => {
                 self.away_since = Some(Instant::now());

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use liftlock_proto::v1::ListGatesRequest;
-use liftlock_proto::version::TypedVersion;
+use liftlock_proto::version::LenientVersion;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
@@ -17,7 +17,7 @@ pub struct GatesArgs {
     /// checked for each minor version [default: the newest version that every node can install, at
     /// most one minor version ahead].
     #[arg(value_name = "VERSION")]
-    version: Option<TypedVersion>,
+    version: Option<LenientVersion>,
     /// Show the result as if you accepted these gates, such as api-outage. Repeatable.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     accept: Vec<String>,
@@ -25,9 +25,9 @@ pub struct GatesArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: GatesArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: GatesArgs) -> Result<Exit, CliError> {
     let has_version = args.version.is_some();
-    let to_version = args.version.map(|TypedVersion(version)| version.to_string()).unwrap_or_default();
+    let to_version = args.version.map(|LenientVersion(version)| version.to_string()).unwrap_or_default();
     let request = ListGatesRequest { to_version, accepted: args.accept };
     let gates = desk.whereabouts.connect().await?.list_gates(request).await?.into_inner();
     let view = GatesView::from(gates);

@@ -6,7 +6,7 @@ use liftlock_proto::v1::GetRequest;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::cli::{Desk, plan_or_node};
+use crate::cli::{CliContext, plan_or_node};
 use crate::view::upgrade_plan::UpgradePlanView;
 
 /// Options of `get`.
@@ -19,7 +19,7 @@ pub struct GetArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: GetArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: GetArgs) -> Result<Exit, CliError> {
     let request = GetRequest { plan_id: args.plan };
     let rollout = desk.whereabouts.connect().await?.get(request).await?.into_inner();
     desk.show(&UpgradePlanView::try_from(rollout)?, args.output)

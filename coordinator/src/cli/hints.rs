@@ -18,7 +18,7 @@ use crate::view::wrap::wrapped;
 /// Subcommand names that users know from other tools, each with the hint that `liftlock` prints for
 /// it. If a name corresponds to exactly one `liftlock` subcommand, make it an alias of that
 /// subcommand instead of listing it here.
-const VAGUE: [(&str, &str); 5] = [
+const SUBCOMMAND_HINTS: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
         "describe",
@@ -34,7 +34,7 @@ const VAGUE: [(&str, &str); 5] = [
 
 /// Options that users know from other tools, each with a hint. `liftlock` prints the hint if the
 /// subcommand does not have the option.
-const OPTIONS: [(&str, &str); 2] = [("--wait", FOLLOWS), ("--watch", FOLLOWS)];
+const OPTION_HINTS: [(&str, &str); 2] = [("--wait", FOLLOWS), ("--watch", FOLLOWS)];
 
 const FOLLOWS: &str = "`liftlock apply` already shows the progress until the upgrade ends; to follow any rollout, run \
      `liftlock status --watch`";
@@ -90,14 +90,14 @@ fn end(error: &Error) -> ! {
 /// tool. The hint replaces clap's own suggestion, which only names a similar word.
 fn with_hint(mut error: Error, arguments: &[OsString]) -> Error {
     let hint = match (error.get(ContextKind::InvalidSubcommand), error.get(ContextKind::InvalidArg)) {
-        (Some(ContextValue::String(verb)), _) => hint_for(&VAGUE, verb),
+        (Some(ContextValue::String(verb)), _) => hint_for(&SUBCOMMAND_HINTS, verb),
         (_, Some(ContextValue::String(option))) if error.kind() == ErrorKind::UnknownArgument => {
             let is_first = arguments
                 .get(1)
                 .and_then(|first| first.to_str())
                 .is_some_and(|first| first.starts_with(option));
             let is_format = is_first && matches!(option.as_str(), "-o" | "--output");
-            hint_for(&OPTIONS, option).or(is_format.then_some(FORMAT_FIRST))
+            hint_for(&OPTION_HINTS, option).or(is_format.then_some(FORMAT_FIRST))
         }
         _ => None,
     };

@@ -3,7 +3,7 @@
 use clap::Args;
 use liftlock_proto::v1::HistoryRequest;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
@@ -21,7 +21,7 @@ pub struct HistoryArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: HistoryArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: HistoryArgs) -> Result<Exit, CliError> {
     let request = HistoryRequest { plan_id: args.about.plan(), node: args.about.node(), newest: 0 };
     let history = desk.whereabouts.connect().await?.history(request).await?.into_inner();
     let missing = match &args.about {

@@ -11,16 +11,16 @@ use nix::unistd::geteuid;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::confirm::{ask, can_ask, can_confirm, confirm};
-use crate::cli::connect::Whereabouts;
+use crate::cli::connect::ConnectOptions;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output;
 use crate::identity::files;
-use crate::serve::{DEFAULT_CONFIG, Installed, host_name, own_name};
+use crate::serve::{DEFAULT_CONFIG, Installed, host_name, parse_name};
 use crate::systemd;
 
 /// How long to wait for the coordinator's first answer after its service has started.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pause between two attempts to connect.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub struct InitArgs {
     /// DNS name or IP address at which the agents reach this machine [default: the name in
     /// /etc/liftlock/coordinator.toml; if there is none, the command asks].
-    #[arg(long, value_name = "NAME", value_parser = own_name)]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
     name: Option<String>,
     /// Ask nothing. If neither --name nor the configuration file sets a name, use the host's name.
     #[arg(short, long)]
@@ -52,7 +52,7 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     let installed = Installed::read(&config).map_err(|error| CliError::Failed(error.to_string()))?;
     output::note("Starting the coordinator's service");
     systemd::start(changed).await.map_err(|error| CliError::Failed(error.to_string()))?;
-    until_answer(&installed.operator).await?;
+    wait_for_coordinator(&installed.operator).await?;
     output::write_wrapped(&format!(
         "The coordinator runs. Agents reach it at {}\n\n\
          Now install the package liftlock-agent on every node. Then run this command here; it prints a join command \
@@ -70,7 +70,7 @@ async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
     let invalid =
         |error: toml::de::Error| CliError::Failed(format!("{} is not valid: {error}", config.display()));
     let folder = config.parent().unwrap_or(Path::new("/"));
-    if files::found(folder)?.is_none() {
+    if files::metadata(folder)?.is_none() {
         return Err(CliError::Failed(format!(
             "this machine has no folder {}: install the package liftlock. If you do not want to use the \
              package, start the coordinator with `liftlock serve`",
@@ -106,7 +106,7 @@ async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
 /// Asks for the name at which agents reach the coordinator. The default is the host name. If `yes`
 /// is true, uses the default without asking.
 async fn choose(yes: bool) -> Result<String, CliError> {
-    let usual = host_name().and_then(|name| own_name(&name).ok());
+    let usual = host_name().and_then(|name| parse_name(&name).ok());
     if yes && let Some(usual) = usual {
         return Ok(usual);
     }
@@ -122,7 +122,7 @@ async fn choose(yes: bool) -> Result<String, CliError> {
     let answer = ask(question).await?;
     match usual {
         Some(usual) if answer.is_empty() => Ok(usual),
-        _ => own_name(&answer).map_err(CliError::Usage),
+        _ => parse_name(&answer).map_err(CliError::Usage),
     }
 }
 
@@ -147,24 +147,24 @@ fn difference(before: &str, after: &str) -> String {
 
 /// Waits until the coordinator answers. Connects with the key and certificate in the folder
 /// `operator`.
-async fn until_answer(operator: &Path) -> Result<(), CliError> {
+async fn wait_for_coordinator(operator: &Path) -> Result<(), CliError> {
     let whereabouts =
-        Whereabouts { identity: Some(operator.to_owned()), coordinator: None, own_folder: None };
-    let end = Instant::now() + PATIENCE;
+        ConnectOptions { identity: Some(operator.to_owned()), coordinator: None, own_folder: None };
+    let end = Instant::now() + STARTUP_TIMEOUT;
     loop {
-        let Err(error) = answers(&whereabouts).await else { return Ok(()) };
+        let Err(error) = ping_coordinator(&whereabouts).await else { return Ok(()) };
         if Instant::now() >= end {
             return Err(CliError::Failed(format!(
                 "the service has started, but the coordinator has not answered within {} s: {error}; \
                  `journalctl -u liftlock -n 30` shows its log",
-                PATIENCE.as_secs()
+                STARTUP_TIMEOUT.as_secs()
             )));
         }
         sleep(PAUSE).await;
     }
 }
 
-async fn answers(whereabouts: &Whereabouts) -> Result<(), CliError> {
+async fn ping_coordinator(whereabouts: &ConnectOptions) -> Result<(), CliError> {
     whereabouts.connect().await?.list_nodes(ListNodesRequest { ask_anew: false }).await?;
     Ok(())
 }

@@ -10,7 +10,7 @@ use liftlock_proto::text_file;
 
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::{Desk, connect, output};
+use crate::cli::{CliContext, connect, output};
 use crate::identity::files;
 
 /// The name of the file that holds a new private key until the coordinator has issued a certificate
@@ -30,7 +30,7 @@ pub struct LoginArgs {
     name: String,
 }
 
-pub(crate) async fn run(desk: &Desk, args: LoginArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: LoginArgs) -> Result<Exit, CliError> {
     let whereabouts = &desk.whereabouts;
     let coordinator = whereabouts.coordinator.as_ref().ok_or(CliError::NoCoordinator)?;
     let folder = whereabouts.identity.as_ref().or(whereabouts.own_folder.as_ref()).ok_or_else(|| {

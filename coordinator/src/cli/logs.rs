@@ -9,7 +9,7 @@ use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{ListCommands, OutputText, ReadOutput};
 use tokio::time::{Instant, sleep};
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::ask::{answer, ask};
 use crate::cli::connect::{Client, newest_rollout};
 use crate::cli::error::CliError;
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long to wait for an agent or a coordinator that does not answer. The time is long because a
 /// machine may reboot during a lease.
-const PATIENCE: Duration = Duration::from_mins(10);
+const RECONNECT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Options of `logs`.
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ pub struct LogsArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: LogsArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: LogsArgs) -> Result<Exit, CliError> {
     let client = desk.whereabouts.connect().await?;
     let mut source = Source::new(client, args.node, args.step);
     if args.follow {
@@ -106,7 +106,7 @@ async fn output_of(mut client: Client, node: &NodeName, wanted: ReadOutput) -> R
 }
 
 struct Following<'a> {
-    desk: &'a Desk,
+    desk: &'a CliContext,
     source: Source,
     format: Format,
     /// For each command, how much of its output has been printed; `None` before the agent's first
@@ -125,21 +125,21 @@ enum Read {
 impl Following<'_> {
     async fn follow(&mut self) -> Result<(), CliError> {
         loop {
-            match self.look().await {
+            match self.print_new_output().await {
                 Ok(true) => {
                     if self.away_since.take().is_some() {
                         output::note(&format!("the agent on {} answers again", self.source.node));
                     }
                 }
                 Ok(false) => return Ok(()),
-                Err(error) => self.wait_or(error).await?,
+                Err(error) => self.wait_to_retry(error).await?,
             }
             sleep(PAUSE).await;
         }
     }
 
     /// Prints the output that is new since the last call. Returns whether more output can follow.
-    async fn look(&mut self) -> Result<bool, CliError> {
+    async fn print_new_output(&mut self) -> Result<bool, CliError> {
         let view = self.source.commands().await?;
         let first = self.read.is_none();
         let newest = view.commands.last().map(|command| command.name.clone());
@@ -190,18 +190,18 @@ impl Following<'_> {
         read.insert(command.name.clone(), Read::UpTo(offset));
         while !listed_only && let Some(page) = self.source.page(&command.name, &mut offset).await? {
             command.output = Some(page);
-            self.say(&command)?;
+            self.print_document(&command)?;
             self.read.get_or_insert_default().insert(command.name.clone(), Read::UpTo(offset));
         }
         if ended {
             command.output = None;
-            self.say(&command)?;
+            self.print_document(&command)?;
             self.read.get_or_insert_default().insert(command.name, Read::Whole);
         }
         Ok(())
     }
 
-    fn say(&self, command: &CommandView) -> Result<(), CliError> {
+    fn print_document(&self, command: &CommandView) -> Result<(), CliError> {
         output::write(&output::render_one_of_many(command, self.format, self.desk.paint)?)
     }
 
@@ -210,13 +210,13 @@ impl Following<'_> {
     /// these cases:
     /// - The error has any other cause.
     /// - The agent has never answered.
-    /// - There has been no answer for [`PATIENCE`].
-    async fn wait_or(&mut self, error: CliError) -> Result<(), CliError> {
+    /// - There has been no answer for [`RECONNECT_TIMEOUT`].
+    async fn wait_to_retry(&mut self, error: CliError) -> Result<(), CliError> {
         let away = matches!(
             error,
             CliError::Refused(_) | CliError::Agent(_) | CliError::Lost(_) | CliError::Unreachable { .. }
         );
-        let patient = self.away_since.is_none_or(|since| since.elapsed() < PATIENCE);
+        let patient = self.away_since.is_none_or(|since| since.elapsed() < RECONNECT_TIMEOUT);
         if self.read.is_none() || !away || !patient {
             return Err(error);
         }

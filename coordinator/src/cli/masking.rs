@@ -1,7 +1,7 @@
 //! Removes secrets from the files that `liftlock bundle` and `liftlock report` write, because
 //! people send these files to others.
 
-use liftlock_proto::secrets::{MASK, is_operators_own, masked, masked_command, masked_output};
+use liftlock_proto::secrets::{MASK, is_operator_command, masked, masked_command, masked_output};
 use liftlock_proto::v1;
 
 use crate::view::history::HistoryEventView;
@@ -47,7 +47,7 @@ pub(super) fn logs(mut logs: LogsView) -> LogsView {
 pub(super) fn plan(mut plan: PlanView) -> PlanView {
     let steps = plan.nodes.iter_mut().flat_map(|node| node.prepare.iter_mut().chain(&mut node.steps));
     for command in steps.flat_map(|step| &mut step.commands) {
-        if command.len() > 1 && command.first().is_some_and(|program| is_operators_own(program)) {
+        if command.len() > 1 && command.first().is_some_and(|program| is_operator_command(program)) {
             command.truncate(1);
             command.push(MASK.to_owned());
         }

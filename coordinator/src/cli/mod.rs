@@ -61,7 +61,7 @@ use std::path::PathBuf;
 use clap::{Arg, Args, ColorChoice, CommandFactory, Parser, Subcommand};
 use liftlock_proto::address::CoordinatorUrl;
 
-use crate::cli::connect::Whereabouts;
+use crate::cli::connect::ConnectOptions;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
@@ -140,8 +140,8 @@ fn unused_connection() -> Vec<Arg> {
 pub enum OperatorVerb {
     /// Set up and start the coordinator on this machine.
     ///
-    /// This command writes the name of this machine to /etc/liftlock/coordinator.toml and starts the
-    /// service `liftlock`. You can run it again at any time.
+    /// This command writes the name of this machine to /etc/liftlock/coordinator.toml and starts
+    /// the service `liftlock`. You can run it again at any time.
     #[command(args = unused_connection())]
     Init(init::InitArgs),
     /// Show what an upgrade would do, or why it is refused.
@@ -309,9 +309,9 @@ pub enum OperatorVerb {
 /// What every subcommand needs from its environment, such as the user's identity, the coordinator's
 /// address and the colour settings.
 #[derive(Debug, Clone)]
-pub struct Desk {
+pub struct CliContext {
     /// Where to look for the user's identity, and which coordinator to connect to.
-    pub whereabouts: Whereabouts,
+    pub whereabouts: ConnectOptions,
     /// The colour settings for standard output.
     pub paint: Paint,
     /// The colour settings for output to standard error.
@@ -325,7 +325,7 @@ pub struct Desk {
     pub ssh_agent: Option<PathBuf>,
 }
 
-impl Desk {
+impl CliContext {
     /// Reads the options and the environment variables. In `cli/`, only this function and clap read
     /// environment variables.
     pub fn new(globals: Globals) -> Self {
@@ -333,15 +333,15 @@ impl Desk {
         let set = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let config = set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config")));
         Self {
-            whereabouts: Whereabouts {
+            whereabouts: ConnectOptions {
                 identity: globals.identity,
                 coordinator: globals.coordinator,
                 own_folder: config.map(|config| config.join("liftlock")),
             },
             paint: Paint::choose(globals.color, stdout().is_terminal(), no_color)
-                .within(output::columns(stdout())),
+                .with_columns(output::columns(stdout())),
             error_paint: Paint::choose(globals.color, stderr().is_terminal(), no_color)
-                .within(output::columns(stderr())),
+                .with_columns(output::columns(stderr())),
             dumb_terminal: env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb"),
             has_windows: set("DISPLAY").or(set("WAYLAND_DISPLAY")).is_some(),
             ssh_agent: set("SSH_AUTH_SOCK"),
@@ -357,7 +357,7 @@ impl Desk {
 
 /// Runs the subcommand and prints its error, if any, to standard error.
 pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
-    let desk = Desk::new(globals);
+    let desk = CliContext::new(globals);
     let done = match verb {
         OperatorVerb::Init(args) => init::run(args).await,
         OperatorVerb::Plan(args) => plan::run(&desk, args).await,
@@ -402,14 +402,14 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
     };
     done.unwrap_or_else(|error: CliError| {
         if !matches!(error, CliError::ReaderGone) {
-            say_error(&error, desk.error_paint);
+            print_error(&error, desk.error_paint);
         }
         error.exit()
     })
 }
 
 /// Prints an error to standard error.
-pub fn say_error(error: &dyn Error, paint: Paint) {
+pub fn print_error(error: &dyn Error, paint: Paint) {
     output::note(&format!("{} {error}", paint.paint(Tone::Bad, "error:")));
 }
 

@@ -11,7 +11,7 @@ use crate::cli::error::CliError;
 
 /// The maximum size of a file with node names, in bytes. This is enough for 60,000 names of the
 /// maximum length.
-const LONGEST: u64 = 16 * 1024 * 1024;
+const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The names of nodes, in the order in which they were given, each once.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl NodeList {
 }
 
 /// Reads node names with commas between them, such as `w1,w2`. Fails if there is no name.
-pub(super) fn typed(text: &str) -> Result<NodeList, NameError> {
+pub(super) fn parse_comma_separated(text: &str) -> Result<NodeList, NameError> {
     let parts = text.split(',').filter(|part| !part.trim().is_empty());
     let nodes: Vec<NodeName> = parts.map(name).collect::<Result<_, _>>()?;
     if nodes.is_empty() {
@@ -42,7 +42,7 @@ pub(super) fn typed(text: &str) -> Result<NodeList, NameError> {
 /// Reads a file with one name in each line. `-` is standard input. Blank lines and lines that start
 /// with `#` are ignored.
 pub(super) fn read(path: &Path) -> Result<NodeList, CliError> {
-    let content = document::content(path, LONGEST, "a list of nodes")?;
+    let content = document::content(path, MAX_FILE_BYTES, "a list of nodes")?;
     let list = parse(&content).map_err(|why| {
         CliError::Usage(format!(
             "{}: {why}; write one name per line, as `kubectl get nodes -o name` prints them",
@@ -88,11 +88,11 @@ mod tests {
 
     #[test]
     fn node_names_on_the_command_line_are_separated_by_commas() {
-        assert_eq!(names(&typed("cp1, CP2,w1,cp1,").unwrap()), ["cp1", "cp2", "w1"]);
+        assert_eq!(names(&parse_comma_separated("cp1, CP2,w1,cp1,").unwrap()), ["cp1", "cp2", "w1"]);
         for (text, expected) in
             [("cp1 cp2", "\"cp1 cp2\" is not a node's name"), (" ,", "\" ,\" is not a list")]
         {
-            let error = typed(text).unwrap_err().to_string();
+            let error = parse_comma_separated(text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
         }
     }

@@ -3,14 +3,14 @@
 use jiff::Timestamp;
 use liftlock_proto::v1::ListNodesRequest;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::connect::newest_rollout;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
 use crate::view::nodes::NodesView;
 
-pub(crate) async fn run(desk: &Desk, args: OutputArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
     let request = ListNodesRequest { ask_anew: false };
     let mut client = desk.whereabouts.connect().await?;
     let mut nodes = NodesView::from(client.list_nodes(request).await?.into_inner());

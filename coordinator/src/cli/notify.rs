@@ -3,7 +3,7 @@
 use clap::Args;
 use liftlock_proto::v1::NotifyRequest;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
@@ -19,7 +19,7 @@ pub struct NotifyArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: NotifyArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: NotifyArgs) -> Result<Exit, CliError> {
     let request = NotifyRequest { test: args.test };
     let answer = desk.whereabouts.connect().await?.notify(request).await?.into_inner();
     let destinations = answer.destinations.into_iter().map(Into::into).collect();

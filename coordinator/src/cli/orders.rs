@@ -11,7 +11,7 @@ use liftlock_proto::v1::{
 };
 use tonic::{Code, Response, Status};
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::approve::{SignArgs, Signer};
 use crate::cli::confirm::{can_ask, confirm};
 use crate::cli::connect::Client;
@@ -90,25 +90,25 @@ pub struct EditArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn pause(desk: &Desk, args: OutputArgs) -> Result<Exit, CliError> {
+pub(crate) async fn pause(desk: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
     show(desk, desk.whereabouts.connect().await?.pause(PauseRequest {}).await?, args)
 }
 
-pub(crate) async fn resume(desk: &Desk, args: OrderArgs) -> Result<Exit, CliError> {
+pub(crate) async fn resume(desk: &CliContext, args: OrderArgs) -> Result<Exit, CliError> {
     args.carry_out(desk, Order::Resume(ResumeRequest {}), None).await
 }
 
-pub(crate) async fn abort(desk: &Desk, args: OrderArgs) -> Result<Exit, CliError> {
+pub(crate) async fn abort(desk: &CliContext, args: OrderArgs) -> Result<Exit, CliError> {
     args.carry_out(desk, Order::Abort(AbortRequest {}), None).await
 }
 
-pub(crate) async fn retry(desk: &Desk, args: RetryArgs) -> Result<Exit, CliError> {
+pub(crate) async fn retry(desk: &CliContext, args: RetryArgs) -> Result<Exit, CliError> {
     let RetryArgs { target: Target { node, named }, order } = args;
     let request = RetryRequest { node: node.or(named).map(String::from).unwrap_or_default() };
     order.carry_out(desk, Order::Retry(request), None).await
 }
 
-pub(crate) async fn rollback(desk: &Desk, args: RollbackArgs) -> Result<Exit, CliError> {
+pub(crate) async fn rollback(desk: &CliContext, args: RollbackArgs) -> Result<Exit, CliError> {
     let RollbackArgs { scope: Scope { node, named, cluster: _ }, order, signing } = args;
     let request = RollbackRequest { node: node.or(named).map(String::from).unwrap_or_default() };
     order.carry_out(desk, Order::Rollback(request), signing.signer()?).await?;
@@ -116,14 +116,14 @@ pub(crate) async fn rollback(desk: &Desk, args: RollbackArgs) -> Result<Exit, Cl
     Ok(Exit::Done)
 }
 
-pub(crate) async fn edit(desk: &Desk, args: EditArgs) -> Result<Exit, CliError> {
+pub(crate) async fn edit(desk: &CliContext, args: EditArgs) -> Result<Exit, CliError> {
     let wanted = document::request(args.document.read()?);
     let request =
         EditRequest { to_version: wanted.to_version, policy: wanted.policy, conduct: wanted.conduct };
     show(desk, desk.whereabouts.connect().await?.edit(request).await?, args.output)
 }
 
-fn show(desk: &Desk, answer: Response<Rollout>, args: OutputArgs) -> Result<Exit, CliError> {
+fn show(desk: &CliContext, answer: Response<Rollout>, args: OutputArgs) -> Result<Exit, CliError> {
     desk.show(&RolloutView::from(answer.into_inner()), args)
 }
 
@@ -132,7 +132,12 @@ impl OrderArgs {
     /// error, and asks for confirmation if there is a terminal. If `order` is a rollback and
     /// `signer` is given, signs the rollback. Then sends `order` to the coordinator and prints the
     /// rollout. Fails if the coordinator refuses.
-    async fn carry_out(self, desk: &Desk, order: Order, signer: Option<Signer>) -> Result<Exit, CliError> {
+    async fn carry_out(
+        self,
+        desk: &CliContext,
+        order: Order,
+        signer: Option<Signer>,
+    ) -> Result<Exit, CliError> {
         let mut client = desk.whereabouts.connect().await?;
         output::note(preview(&mut client, &order, desk.error_paint).await?.trim_end());
         if !self.yes && can_ask() {
@@ -141,12 +146,12 @@ impl OrderArgs {
         if let Some(signer) = signer {
             signer.approve_rollback(desk, &mut client).await?;
         }
-        show(desk, give(&mut client, order).await?, self.output)
+        show(desk, send_order(&mut client, order).await?, self.output)
     }
 }
 
 /// Sends `order` to the coordinator. Returns the rollout as it is afterwards.
-pub(super) async fn give(client: &mut Client, order: Order) -> Result<Response<Rollout>, Status> {
+pub(super) async fn send_order(client: &mut Client, order: Order) -> Result<Response<Rollout>, Status> {
     match order {
         Order::Resume(request) => client.resume(request).await,
         Order::Abort(request) => client.abort(request).await,

@@ -74,7 +74,7 @@ pub(crate) fn write_bytes(bytes: &[u8]) -> Result<(), CliError> {
 /// link or a device such as /dev/null, because the output file must not replace any of these. Call
 /// this function before you start slow work.
 pub(crate) fn check_file(path: &Path) -> Result<(), CliError> {
-    if files::found(path)?.is_some() && !files::is_file(path)? {
+    if files::metadata(path)?.is_some() && !files::is_file(path)? {
         let why = "is a folder, a link or a device: give the name of a file with --output";
         return Err(CliError::Usage(format!("{} {why}", path.display())));
     }
@@ -93,10 +93,10 @@ pub(crate) fn columns(stream: impl AsFd) -> Option<usize> {
     terminal_size_of(stream).map(|(Width(columns), _)| columns.into())
 }
 
-/// Escapes control characters in `text` as [`for_people`] does, and wraps lines that are wider than
-/// `columns`.
+/// Escapes control characters in `text` as [`escape_control_chars`] does, and wraps lines that are
+/// wider than `columns`.
 pub(crate) fn for_terminal(text: &str, columns: Option<usize>) -> Cow<'_, str> {
-    let text = for_people(text);
+    let text = escape_control_chars(text);
     match columns {
         Some(columns) => Cow::Owned(wrapped(&text, columns)),
         None => text,
@@ -105,10 +105,10 @@ pub(crate) fn for_terminal(text: &str, columns: Option<usize>) -> Cow<'_, str> {
 
 /// Escapes control characters, so that names and messages from other machines cannot control the
 /// terminal. Keeps newlines and this program's own colour codes.
-pub fn for_people(text: &str) -> Cow<'_, str> {
+pub fn escape_control_chars(text: &str) -> Cow<'_, str> {
     let mut kept = vec!["\n"];
     kept.extend(SEQUENCES);
-    printable::but_for(text, &kept)
+    printable::escape_except(text, &kept)
 }
 
 /// Writes a line to standard error. A failure is ignored, because there is nowhere to report it.
@@ -149,8 +149,11 @@ mod tests {
     #[test]
     fn control_characters_in_text_from_a_node_are_escaped_before_printing() {
         let painted = Paint::ON.paint(Tone::Bad, "failed");
-        assert_eq!(for_people(&format!("{painted}\n")), format!("{painted}\n"));
+        assert_eq!(escape_control_chars(&format!("{painted}\n")), format!("{painted}\n"));
         let node = "w1\u{1b}[2J\u{1b}]0;owned\u{7}";
-        assert_eq!(for_people(&format!("{painted} {node}")), format!("{painted} {}", node.escape_default()));
+        assert_eq!(
+            escape_control_chars(&format!("{painted} {node}")),
+            format!("{painted} {}", node.escape_default())
+        );
     }
 }

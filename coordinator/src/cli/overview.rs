@@ -11,7 +11,7 @@ use liftlock_proto::version::KubernetesVersion;
 use crate::cli::connect::newest_rollout;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::{Desk, Globals, output, say_error};
+use crate::cli::{CliContext, Globals, output, print_error};
 use crate::core::rollout::absent::enrol_again;
 use crate::view::counted;
 use crate::view::nodes::{NodeView, NodesView};
@@ -37,12 +37,12 @@ const NAMED: usize = 5;
 /// Prints the overview. If no client certificate is found, prints instructions for starting a
 /// coordinator.
 pub async fn run(globals: Globals) -> Exit {
-    let desk = Desk::new(globals);
+    let desk = CliContext::new(globals);
     let error = match overview(&desk).await {
         Ok(()) | Err(CliError::ReaderGone) => return Exit::Done,
         Err(error) => error,
     };
-    say_error(&error, desk.error_paint);
+    print_error(&error, desk.error_paint);
     match error {
         CliError::NoIdentity(_) => {
             output::note(START);
@@ -54,7 +54,7 @@ pub async fn run(globals: Globals) -> Exit {
     error.exit()
 }
 
-async fn overview(desk: &Desk) -> Result<(), CliError> {
+async fn overview(desk: &CliContext) -> Result<(), CliError> {
     let mut client = desk.whereabouts.connect().await?;
     let request = ListNodesRequest { ask_anew: false };
     let NodesView(nodes) = client.list_nodes(request).await?.into_inner().into();

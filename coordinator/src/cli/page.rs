@@ -9,10 +9,10 @@ use liftlock_proto::v1::{OpenPageRequest, OpenPageResponse};
 
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::{Desk, output};
+use crate::cli::{CliContext, output};
 use crate::page::is_loopback;
 
-pub(crate) async fn run(desk: &Desk) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext) -> Result<Exit, CliError> {
     let host = desk.whereabouts.find()?.coordinator().host().to_owned();
     let mut client = desk.whereabouts.connect().await?;
     let page = client.open_page(OpenPageRequest { host: host.clone() }).await?.into_inner();

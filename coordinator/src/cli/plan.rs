@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 
 use clap::Args;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, Format, OutputArgs};
-use crate::cli::upgrade_options::WantedArgs;
+use crate::cli::upgrade_options::UpgradeSpecArgs;
 use crate::view::paint::{Paint, Tone};
 use crate::view::plan::{PlanAnswerView, RefusalView};
 
@@ -16,7 +16,7 @@ use crate::view::plan::{PlanAnswerView, RefusalView};
 #[derive(Debug, Args)]
 pub struct PlanArgs {
     #[command(flatten)]
-    wanted: WantedArgs,
+    wanted: UpgradeSpecArgs,
     /// Also list the commands of each step.
     #[arg(long)]
     commands: bool,
@@ -24,7 +24,7 @@ pub struct PlanArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: PlanArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: PlanArgs) -> Result<Exit, CliError> {
     let (request, _) = args.wanted.request()?;
     let (to_version, conduct) = (request.to_version.clone(), request.conduct.clone());
     let answer = desk.whereabouts.connect().await?.make_plan(request).await?.into_inner();
@@ -36,7 +36,7 @@ pub(crate) async fn run(desk: &Desk, args: PlanArgs) -> Result<Exit, CliError> {
 }
 
 /// Shows a plan, but does not apply it.
-pub(crate) fn show(desk: &Desk, view: &PlanAnswerView, args: OutputArgs) -> Result<Exit, CliError> {
+pub(crate) fn show(desk: &CliContext, view: &PlanAnswerView, args: OutputArgs) -> Result<Exit, CliError> {
     desk.show(view, args)?;
     if args.output == Format::Table && !view.with_commands {
         output::note("`--commands` also lists the commands of each step.");
@@ -53,7 +53,7 @@ pub(crate) fn upgrade_refused(to_version: &str) -> String {
 /// Prints a refusal and its reasons to standard error. With `-o json` or `-o yaml`, also prints
 /// `view` to standard output.
 pub(crate) fn refuse(
-    desk: &Desk,
+    desk: &CliContext,
     what: &str,
     view: &PlanAnswerView,
     args: OutputArgs,

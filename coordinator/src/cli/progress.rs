@@ -4,13 +4,13 @@
 use jiff::Timestamp;
 use liftlock_proto::v1::RolloutPhase;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::output::{self, Format};
 use crate::view::changes::changes;
 use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::RolloutView;
-use crate::view::time::clock;
+use crate::view::time::format_timestamp;
 
 /// Shows a rollout as it changes.
 pub(crate) trait Display {
@@ -36,10 +36,10 @@ pub(crate) trait Display {
 
 /// Creates a display that prints a line for each change of the rollout. With the table format, the
 /// lines go to standard output. With JSON or YAML, they go to standard error.
-pub(crate) fn lines(format: Format, desk: &Desk) -> Box<dyn Display> {
+pub(crate) fn lines(format: Format, desk: &CliContext) -> Box<dyn Display> {
     let to_stdout = format == Format::Table;
     let paint = if to_stdout { desk.paint } else { desk.error_paint };
-    Box::new(Lines { to_stdout, paint, shown: None, alarm: Alarm::default() })
+    Box::new(Lines { to_stdout, paint, shown: None, alarm: StuckWarning::default() })
 }
 
 /// Prints the rollout as a JSON or YAML document after each change, for `status --watch` with
@@ -64,13 +64,13 @@ impl Display for Documents {
 /// Warns when a rollout becomes stuck. Does not repeat the warning while the rollout stays stuck at
 /// the same point.
 #[derive(Default)]
-struct Alarm {
+struct StuckWarning {
     /// The node at which the rollout was stuck, and the time at which it became stuck. `None` if
     /// the last check found that the rollout was not stuck.
     reported: Option<(Option<String>, Option<Timestamp>)>,
 }
 
-impl Alarm {
+impl StuckWarning {
     /// Returns a warning if the rollout has become stuck since the last call. A halted rollout
     /// causes no warning, because the display already shows its failure.
     fn check(&mut self, rollout: &RolloutView, now: Timestamp) -> Option<String> {
@@ -88,14 +88,14 @@ struct Lines {
     to_stdout: bool,
     paint: Paint,
     shown: Option<RolloutView>,
-    alarm: Alarm,
+    alarm: StuckWarning,
 }
 
 impl Lines {
     /// Prints a line that starts with the time `at`. `None` means the current time.
     fn print(&self, at: Option<Timestamp>, tone: Tone, text: &str) -> Result<(), CliError> {
         let at = at.unwrap_or_else(Timestamp::now);
-        let line = format!("{} {}", clock(Some(at)), self.paint.paint(tone, text));
+        let line = format!("{} {}", format_timestamp(Some(at)), self.paint.paint(tone, text));
         if self.to_stdout {
             output::write_wrapped(&format!("{line}\n"))
         } else {
@@ -142,7 +142,7 @@ mod tests {
         };
         let phase = RolloutPhase::Running.into();
         let rollout = RolloutView::from(v1::Rollout { phase, nodes: vec![node], ..v1::Rollout::default() });
-        let mut alarm = Alarm::default();
+        let mut alarm = StuckWarning::default();
         let mut after = |minutes: i64| {
             alarm.check(&rollout, Timestamp::from_second(minutes * 60).unwrap()).unwrap_or_default()
         };

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{CompareProtectedPaths, ShowProtectedPaths};
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::ask::{NodeArgs, answer, ask};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -31,21 +31,21 @@ enum ProtectVerb {
     Verify(NodeArgs),
 }
 
-pub(crate) async fn run(desk: &Desk, args: ProtectArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: ProtectArgs) -> Result<Exit, CliError> {
     match args.verb {
         ProtectVerb::Show(args) => show(desk, args).await,
         ProtectVerb::Verify(args) => verify(desk, args).await,
     }
 }
 
-async fn show(desk: &Desk, args: NodeArgs) -> Result<Exit, CliError> {
+async fn show(desk: &CliContext, args: NodeArgs) -> Result<Exit, CliError> {
     let mut client = desk.whereabouts.connect().await?;
     let asked = Kind::ShowProtectedPaths(ShowProtectedPaths {});
     let paths = ask(&mut client, &args.node, asked, answer!(ProtectedPaths)).await?;
     desk.show(&ProtectedPathsView::new(&args.node, paths), args.output)
 }
 
-async fn verify(desk: &Desk, args: NodeArgs) -> Result<Exit, CliError> {
+async fn verify(desk: &CliContext, args: NodeArgs) -> Result<Exit, CliError> {
     let mut client = desk.whereabouts.connect().await?;
     let asked = Kind::CompareProtectedPaths(CompareProtectedPaths {});
     let verdict = ask(&mut client, &args.node, asked, answer!(ProtectedPathsVerdict)).await?;

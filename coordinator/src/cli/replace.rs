@@ -14,7 +14,7 @@ use crate::cli::apply::{Planned, StartArgs};
 use crate::cli::drain::DrainArgs;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::{Desk, plan};
+use crate::cli::{CliContext, plan};
 
 /// Options of `replace`.
 #[derive(Debug, Args)]
@@ -50,7 +50,7 @@ impl ReplaceArgs {
     }
 }
 
-pub(crate) async fn run(desk: &Desk, args: ReplaceArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: ReplaceArgs) -> Result<Exit, CliError> {
     let mut client = desk.whereabouts.connect().await?;
     let planned = Planned::ask(&mut client, args.request(), String::new()).await?;
     if planned.view.plan.is_none() {

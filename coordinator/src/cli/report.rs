@@ -14,7 +14,7 @@ use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::logs::Source;
-use crate::cli::{Desk, masking, output, plan_or_node};
+use crate::cli::{CliContext, masking, output, plan_or_node};
 use crate::identity::files;
 use crate::page::report::{Upgrade, document};
 use crate::view::history::HistoryView;
@@ -33,7 +33,7 @@ pub struct ReportArgs {
     file: PathBuf,
 }
 
-pub(crate) async fn run(desk: &Desk, args: ReportArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: ReportArgs) -> Result<Exit, CliError> {
     let to_stdout = args.file == Path::new("-");
     if !to_stdout {
         output::check_file(&args.file)?;

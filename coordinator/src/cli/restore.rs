@@ -14,7 +14,7 @@ use crate::clock::SystemClock;
 use crate::identity::files;
 use crate::serve::{StateArgs, state_dir_of};
 use crate::view::restoration::quoted;
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// Options of `restore`.
 #[derive(Debug, Args)]
@@ -101,7 +101,7 @@ fn read_keys(path: &Path) -> Result<Vec<SecretKey>, CliError> {
 /// do next. `use_saved` is the command that restores the configuration file, or `None` if that is
 /// not needed.
 fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Option<&str>) -> String {
-    let taken = clock(moment(taken_at_ms));
+    let taken = format_timestamp(from_unix_ms(taken_at_ms));
     let mut text = format!("Restored the coordinator's state as of {taken} to {}.", state_dir.display());
     if let Some(earlier) = &restored.earlier {
         let _ = write!(text, " The state that was there before is now in {}.", earlier.display());

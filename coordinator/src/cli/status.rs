@@ -10,7 +10,7 @@ use crate::cli::exit::Exit;
 use crate::cli::output::{Format, OutputArgs};
 use crate::cli::plan_or_node::PlanOrNode;
 use crate::cli::progress::Documents;
-use crate::cli::{Desk, follow, progress, screen};
+use crate::cli::{CliContext, follow, progress, screen};
 use crate::view::node::RolloutNodeDetails;
 use crate::view::rollout::RolloutView;
 
@@ -56,8 +56,8 @@ impl From<StatusFormat> for Format {
     }
 }
 
-pub(crate) async fn run(desk: &Desk, args: StatusArgs) -> Result<Exit, CliError> {
-    let wide = Desk { paint: desk.paint.widened(), ..desk.clone() };
+pub(crate) async fn run(desk: &CliContext, args: StatusArgs) -> Result<Exit, CliError> {
+    let wide = CliContext { paint: desk.paint.widened(), ..desk.clone() };
     let desk = if args.format == StatusFormat::Wide { &wide } else { desk };
     let format = Format::from(args.format);
     let output = OutputArgs { output: format };

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Subject};
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -16,7 +16,7 @@ use crate::cli::node_list::{self, NodeList};
 use crate::cli::output::{self, Format, OutputArgs};
 use crate::identity::scope::{NodeRole, Right, Scope};
 use crate::identity::token::MAX_TTL_SECONDS;
-use crate::view::time::clock;
+use crate::view::time::format_timestamp;
 use crate::view::tokens::{NewTokenView, TokensView};
 
 /// Options of `token`.
@@ -60,7 +60,7 @@ struct CreateArgs {
     #[arg(long, value_name = "RIGHT,…", value_delimiter = ',', conflicts_with_all = ["node", "nodes", "nodes_file", "all_nodes", "viewer"])]
     rights: Vec<Right>,
     /// How long the token is valid, such as 30m or 2h; at most 7 days.
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = life)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_lifetime)]
     ttl: u32,
     #[command(flatten)]
     output: OutputArgs,
@@ -75,7 +75,7 @@ struct SubjectArgs {
     node: Option<NodeName>,
     /// Create a token for each of these nodes, such as cp1,cp2,w1. Prints one line for each node:
     /// the command that connects its agent.
-    #[arg(long, value_name = "NAMES", value_parser = node_list::typed)]
+    #[arg(long, value_name = "NAMES", value_parser = node_list::parse_comma_separated)]
     nodes: Option<NodeList>,
     /// Like --nodes, but reads the names from this file; `-` is standard input. One name per line,
     /// at most 5000 names.
@@ -107,7 +107,7 @@ struct RevokeArgs {
 }
 
 /// Parses the lifetime of a token, such as `30m` or `2h`, and returns it in seconds.
-fn life(text: &str) -> Result<u32, String> {
+fn parse_lifetime(text: &str) -> Result<u32, String> {
     let seconds = parse_seconds(text).map_err(|error| error.to_string())?;
     if seconds > MAX_TTL_SECONDS {
         return Err("a join token can be valid for at most 7 days".to_owned());
@@ -115,7 +115,7 @@ fn life(text: &str) -> Result<u32, String> {
     Ok(seconds)
 }
 
-pub(crate) async fn run(desk: &Desk, args: TokenArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: TokenArgs) -> Result<Exit, CliError> {
     match args.verb {
         TokenVerb::Create(args) => create(desk, args).await,
         TokenVerb::List(args) => list(desk, args).await,
@@ -123,7 +123,7 @@ pub(crate) async fn run(desk: &Desk, args: TokenArgs) -> Result<Exit, CliError> 
     }
 }
 
-async fn create(desk: &Desk, args: CreateArgs) -> Result<Exit, CliError> {
+async fn create(desk: &CliContext, args: CreateArgs) -> Result<Exit, CliError> {
     let nodes = match &args.subject {
         SubjectArgs { nodes: Some(nodes), .. } => nodes.clone(),
         SubjectArgs { nodes_file: Some(file), .. } => node_list::read(file)?,
@@ -133,7 +133,7 @@ async fn create(desk: &Desk, args: CreateArgs) -> Result<Exit, CliError> {
     nodes::invite(desk, nodes, &args.scope(), args.ttl, args.output).await
 }
 
-async fn create_one(desk: &Desk, args: CreateArgs) -> Result<Exit, CliError> {
+async fn create_one(desk: &CliContext, args: CreateArgs) -> Result<Exit, CliError> {
     let scope = args.scope();
     let (subject, name) = args.subject.subject()?;
     let request = CreateTokenRequest {
@@ -149,7 +149,7 @@ async fn create_one(desk: &Desk, args: CreateArgs) -> Result<Exit, CliError> {
     if args.output.output == Format::Table {
         output::note(&format!(
             "The token works once, until {}. {}",
-            clock(view.expires_at),
+            format_timestamp(view.expires_at),
             match subject {
                 Subject::Node => format!(
                     "On {name}, write it to /etc/liftlock/join-token (mode 0600) and start liftlock-agent."
@@ -184,12 +184,12 @@ impl SubjectArgs {
     }
 }
 
-async fn list(desk: &Desk, args: OutputArgs) -> Result<Exit, CliError> {
+async fn list(desk: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
     let tokens = desk.whereabouts.connect().await?.list_tokens(ListTokensRequest {}).await?.into_inner();
     desk.show(&TokensView::from(tokens), args)
 }
 
-async fn revoke(desk: &Desk, args: RevokeArgs) -> Result<Exit, CliError> {
+async fn revoke(desk: &CliContext, args: RevokeArgs) -> Result<Exit, CliError> {
     let RevokeArgs { id, fenced } = args;
     let request = RevokeTokenRequest { id: id.clone(), fenced, unused: Vec::new() };
     let answer = desk.whereabouts.connect().await?.revoke_token(request).await?.into_inner();

@@ -19,12 +19,12 @@ use liftlock_proto::v1::{
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::ask::{answer, ask};
 use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
 use crate::cli::connect::Client;
 use crate::cli::duration::parse_seconds;
-use crate::cli::error::{CliError, is_cut};
+use crate::cli::error::{CliError, is_connection_lost};
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
 use crate::core::agent_upgrade::{Agent, AgentState, next};
@@ -32,7 +32,7 @@ use crate::view::agents::AgentsView;
 use crate::view::{View as _, counted};
 
 /// How many agents look for newer packages at the same time.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT_AGENTS: usize = 32;
 
 /// The advice that is printed if no node's repositories offer a newer package of the agent.
 const NOTHING_OFFERED: &str = "The nodes found no newer package liftlock-agent in their package \
@@ -65,13 +65,13 @@ pub struct UpgradeAgentsArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: UpgradeAgentsArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: UpgradeAgentsArgs) -> Result<Exit, CliError> {
     args.confirm.check()?;
     let mut client = desk.whereabouts.connect().await?;
     let known = client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes;
     let nodes = if args.nodes.is_empty() { with_agents(&known)? } else { args.nodes };
     let wanted = args.to.unwrap_or_default().trim_start_matches('v').to_owned();
-    let mut agents = look(&client, nodes, &wanted).await?;
+    let mut agents = check_for_upgrades(&client, nodes, &wanted).await?;
     for agent in agents.iter_mut().filter(|agent| agent.version.is_empty()) {
         agent.version = running_version(&known, &agent.node);
     }
@@ -127,14 +127,18 @@ fn same_reason(agents: &[Agent]) -> Option<&str> {
 
 /// Asks the agents on `nodes` whether their package managers offer a newer agent package. If
 /// `wanted` is not empty, looks only for that version.
-async fn look(client: &Client, mut nodes: Vec<NodeName>, wanted: &str) -> Result<Vec<Agent>, CliError> {
+async fn check_for_upgrades(
+    client: &Client,
+    mut nodes: Vec<NodeName>,
+    wanted: &str,
+) -> Result<Vec<Agent>, CliError> {
     let mut seen = BTreeSet::new();
     nodes.retain(|node| seen.insert(node.clone()));
-    let each = stream::iter(nodes).map(|node| look_at(client.clone(), node, wanted.to_owned()));
-    each.buffered(AT_ONCE).try_collect().await
+    let each = stream::iter(nodes).map(|node| check_for_upgrade(client.clone(), node, wanted.to_owned()));
+    each.buffered(MAX_CONCURRENT_AGENTS).try_collect().await
 }
 
-async fn look_at(mut client: Client, node: NodeName, wanted: String) -> Result<Agent, CliError> {
+async fn check_for_upgrade(mut client: Client, node: NodeName, wanted: String) -> Result<Agent, CliError> {
     let question = DescribeAgentPackage { refresh: true, version: wanted.clone() };
     let asked = Kind::DescribeAgentPackage(question);
     let (version, state) = match ask(&mut client, &node, asked, answer!(AgentPackage)).await {
@@ -197,7 +201,7 @@ async fn upgrade(
         // out if the package installation restarts the agent before the agent has answered. The
         // connection breaks if the coordinator stops. In that case the agent still continues its
         // upgrade.
-        Err(status) if status.code() == Code::DeadlineExceeded || is_cut(&status) => {}
+        Err(status) if status.code() == Code::DeadlineExceeded || is_connection_lost(&status) => {}
         answered => drop(answered?),
     }
     let mut seen = String::new();

@@ -10,7 +10,7 @@ use liftlock_proto::control_planes::ControlPlanes;
 use liftlock_proto::plan::{OnFailure, Policy};
 use liftlock_proto::strategy::Strategy;
 use liftlock_proto::v1::MakePlanRequest;
-use liftlock_proto::version::TypedVersion;
+use liftlock_proto::version::LenientVersion;
 use liftlock_proto::workers::{Canary, SOAK_SECONDS, Share, Workers};
 
 use crate::cli::document;
@@ -22,7 +22,7 @@ use crate::document::UpgradePlan;
 /// The arguments that describe an upgrade: either a version with policy options, or a document that
 /// contains both.
 #[derive(Debug, Args)]
-pub struct WantedArgs {
+pub struct UpgradeSpecArgs {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub struct WantedArgs {
 struct Target {
     /// The version to upgrade to, such as v1.36.2.
     #[arg(value_name = "VERSION")]
-    version: Option<TypedVersion>,
+    version: Option<LenientVersion>,
     /// Read the version and all upgrade settings from this `UpgradePlan` document (YAML or JSON),
     /// not from options. Use `-` for standard input.
     #[arg(short, long, value_name = "FILE", conflicts_with_all = set_by_documents())]
@@ -185,13 +185,13 @@ impl FromStr for BlockedArg {
     }
 }
 
-impl WantedArgs {
+impl UpgradeSpecArgs {
     /// Returns the request for a plan, and the document's name. The name is empty if there is no
     /// document, or if the document has no name.
     pub fn request(&self) -> Result<(MakePlanRequest, String), CliError> {
         let document = match (&self.target.file, self.target.version) {
             (Some(path), _) => document::read(path)?,
-            (None, Some(TypedVersion(version))) => {
+            (None, Some(LenientVersion(version))) => {
                 let wanted = UpgradePlan::new(version, self.policy.policy()?);
                 return Ok((document::request(wanted), String::new()));
             }

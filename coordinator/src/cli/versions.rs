@@ -2,13 +2,13 @@
 
 use liftlock_proto::v1::ListVersionsRequest;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
 use crate::view::versions::VersionsView;
 
-pub(crate) async fn run(desk: &Desk, args: OutputArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
     let request = ListVersionsRequest {};
     let versions = desk.whereabouts.connect().await?.list_versions(request).await?.into_inner();
     desk.show(&VersionsView::from(versions), args)

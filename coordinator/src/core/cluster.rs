@@ -18,7 +18,7 @@ use edits::{Edit, RewrittenFiles};
 /// After the coordinator restarts, an agent needs at most this many seconds to reconnect. A
 /// disconnected agent tries again at least every 10 s, and each attempt can take a few more
 /// seconds.
-pub const BACK_WITHIN_S: u64 = 60;
+pub const MAX_RECONNECT_S: u64 = 60;
 
 /// The state of the cluster, as all agents together report it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -227,7 +227,7 @@ impl ClusterReport {
     /// Returns the error message to show if no control plane has reported the state of the cluster.
     /// The message gives the cause and says what to do. Even a connected agent may be unable to
     /// report, for example because the API server hangs.
-    pub fn unreported(&self) -> String {
+    pub fn no_report_message(&self) -> String {
         let control_plane = |(name, node): (&NodeName, &NodeReport)| {
             let agent = node.agent.as_ref().filter(|agent| agent.connected && agent.control_plane)?;
             let errors =
@@ -242,7 +242,7 @@ impl ClusterReport {
             ),
             None => format!(
                 "no control plane has reported the state of the cluster yet: after a restart of the \
-                 coordinator, agents connect within {BACK_WITHIN_S} s; if they do not, start liftlock-agent \
+                 coordinator, agents connect within {MAX_RECONNECT_S} s; if they do not, start liftlock-agent \
                  on the control planes and see `liftlock nodes`"
             ),
         }
@@ -264,7 +264,7 @@ impl NodeReport {
     }
 
     /// Whether the machine belongs to no cluster. Plans never upgrade such a machine.
-    pub fn is_fresh(&self) -> bool {
+    pub fn is_unjoined(&self) -> bool {
         self.object.is_none() && self.agent.as_ref().is_some_and(|agent| agent.not_joined)
     }
 

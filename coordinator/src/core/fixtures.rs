@@ -61,7 +61,7 @@ pub(super) fn cluster(control_planes: u32, workers: u32, present: KubernetesVers
             obstacles: Ok(Vec::new()),
             redeploy: None,
             hooks: BTreeMap::new(),
-            findings: sound_node(&text, control_plane),
+            findings: healthy_node(&text, control_plane),
         };
         let object = NodeObject {
             kubelet_version: Some(present),
@@ -109,7 +109,7 @@ pub(super) fn cluster(control_planes: u32, workers: u32, present: KubernetesVers
 }
 
 /// The facts that an agent reports about a healthy machine.
-fn sound_node(name: &str, control_plane: bool) -> NodeFindings {
+fn healthy_node(name: &str, control_plane: bool) -> NodeFindings {
     let address = format!("https://{name}:6443");
     let server = ApiServer { address: address.clone(), ..ApiServer::default() };
     NodeFindings {
@@ -182,7 +182,7 @@ impl ClusterReport {
     pub(super) fn add_machine(&mut self, machine: &str) {
         let mut agent = self.agent_mut("w1").clone();
         agent.not_joined = true;
-        agent.findings = sound_node(machine, false);
+        agent.findings = healthy_node(machine, false);
         self.nodes.insert(name(machine), NodeReport { agent: Some(agent), object: None });
     }
 }
@@ -267,7 +267,7 @@ pub(super) fn granted(node: &str, token: u64) -> Event {
     granted_to(node, token, Purpose::Raise)
 }
 
-pub(super) fn granted_back(node: &str, token: u64) -> Event {
+pub(super) fn granted_rollback(node: &str, token: u64) -> Event {
     granted_to(node, token, Purpose::RollBack)
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The coordinator stops sending notifications about a rollout this many milliseconds after the
 /// rollout has ended. This limit matters only if the coordinator was down for a long time.
-const OLD_MS: u64 = 24 * 3_600_000;
+const MAX_ROLLOUT_AGE_MS: u64 = 24 * 3_600_000;
 
 /// The pause after the first failed attempt to send a notification, in milliseconds. Each further
 /// failed attempt doubles the pause.
@@ -71,7 +71,7 @@ pub enum State {
 /// stores this record, so that no notification is repeated after a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Known {
+pub struct NotifiedState {
     /// The time at which the newest known rollout started, in milliseconds since the Unix epoch; 0
     /// if there was none.
     started_at_ms: u64,
@@ -80,13 +80,13 @@ pub struct Known {
     topic: Option<Topic>,
 }
 
-impl Known {
+impl NotifiedState {
     /// Creates the initial state for a new notification destination. The destination is notified
     /// only of future changes.
     pub fn from_now_on(situation: Option<&Situation>, patience_ms: u64, now_ms: u64) -> Self {
         let mut known = Self::default();
         if let Some(situation) = situation {
-            known.news(situation, patience_ms, now_ms);
+            known.take_due_topics(situation, patience_ms, now_ms);
         }
         known
     }
@@ -94,7 +94,7 @@ impl Known {
     /// Returns the topics for which a notification is due now. Records these topics, so that they
     /// are not returned again. A blocked rollout is reported only after it has been blocked for
     /// `patience_ms` milliseconds.
-    pub fn news(&mut self, situation: &Situation, patience_ms: u64, now_ms: u64) -> Vec<Topic> {
+    pub fn take_due_topics(&mut self, situation: &Situation, patience_ms: u64, now_ms: u64) -> Vec<Topic> {
         let Situation { started_at_ms, first_stop, state } = *situation;
         let is_new = started_at_ms > self.started_at_ms;
         let before = self.topic.filter(|_| !is_new);
@@ -108,7 +108,7 @@ impl Known {
             State::Ended { .. } => Some(Topic::End),
         };
         *self = Self { started_at_ms, topic };
-        if matches!(state, State::Ended { at_ms } if now_ms.saturating_sub(at_ms) > OLD_MS) {
+        if matches!(state, State::Ended { at_ms } if now_ms.saturating_sub(at_ms) > MAX_ROLLOUT_AGE_MS) {
             return Vec::new();
         }
         let start = (is_new && first_stop).then_some(Topic::Start);
@@ -138,9 +138,10 @@ mod tests {
 
     /// Calls `known.news` for each item of `moments`, and returns the notification topics from each
     /// call. An item is a pair: a time in minutes, and the rollout's state at that time.
-    fn topics_at(known: &mut Known, moments: &[(u64, State)]) -> Vec<Vec<Topic>> {
-        let news =
-            |(minute, state): &(u64, State)| known.news(&rollout(1, *state), PATIENCE, minute * MINUTE);
+    fn topics_at(known: &mut NotifiedState, moments: &[(u64, State)]) -> Vec<Vec<Topic>> {
+        let news = |(minute, state): &(u64, State)| {
+            known.take_due_topics(&rollout(1, *state), PATIENCE, minute * MINUTE)
+        };
         moments.iter().map(news).collect()
     }
 
@@ -162,7 +163,7 @@ mod tests {
             (33, State::Ended { at_ms: 33 * MINUTE }),
             (34, State::Ended { at_ms: 33 * MINUTE }),
         ];
-        let topics = topics_at(&mut Known::default(), &moments);
+        let topics = topics_at(&mut NotifiedState::default(), &moments);
         let expected: [&[Topic]; 12] =
             [&[Start], &[], &[Blocked], &[], &[], &[Halt], &[], &[], &[Halt], &[Decision], &[End], &[]];
         assert_eq!(topics, expected);
@@ -172,17 +173,17 @@ mod tests {
     #[test]
     fn start_and_end_notifications_are_sent_even_for_a_very_short_rollout() {
         let ended = rollout(5, State::Ended { at_ms: 6 });
-        let mut known = Known::from_now_on(None, PATIENCE, 1);
-        assert_eq!(known.news(&ended, PATIENCE, 7), [Topic::Start, Topic::End]);
-        assert_eq!(known.news(&ended, PATIENCE, 8), []);
+        let mut known = NotifiedState::from_now_on(None, PATIENCE, 1);
+        assert_eq!(known.take_due_topics(&ended, PATIENCE, 7), [Topic::Start, Topic::End]);
+        assert_eq!(known.take_due_topics(&ended, PATIENCE, 8), []);
     }
 
     #[test]
     fn newly_added_notification_target_is_not_told_about_earlier_changes() {
         let halted = rollout(5, State::Halted);
-        let mut known = Known::from_now_on(Some(&halted), PATIENCE, 6);
-        assert_eq!(known.news(&halted, PATIENCE, 7), []);
-        assert_eq!(known.news(&rollout(5, State::Ended { at_ms: 8 }), PATIENCE, 8), [Topic::End]);
+        let mut known = NotifiedState::from_now_on(Some(&halted), PATIENCE, 6);
+        assert_eq!(known.take_due_topics(&halted, PATIENCE, 7), []);
+        assert_eq!(known.take_due_topics(&rollout(5, State::Ended { at_ms: 8 }), PATIENCE, 8), [Topic::End]);
     }
 
     /// Checks that no notification is sent for a rollout that ended long ago. Also checks that none
@@ -190,9 +191,9 @@ mod tests {
     #[test]
     fn no_notification_is_sent_for_a_rollout_that_ended_long_ago() {
         let ended = rollout(5, State::Ended { at_ms: 6 });
-        assert_eq!(Known::default().news(&ended, PATIENCE, 7 + OLD_MS), []);
+        assert_eq!(NotifiedState::default().take_due_topics(&ended, PATIENCE, 7 + MAX_ROLLOUT_AGE_MS), []);
         let second = Situation { first_stop: false, ..rollout(5, State::Runs) };
-        assert_eq!(Known::default().news(&second, PATIENCE, 6), []);
+        assert_eq!(NotifiedState::default().take_due_topics(&second, PATIENCE, 6), []);
     }
 
     #[test]
@@ -214,9 +215,9 @@ mod tests {
                 3 => State::NeedsDecision,
                 _ => State::Ended { at_ms: since_ms },
             };
-            let mut known = Known::default();
-            known.news(&rollout(1, state), PATIENCE, now_ms);
-            prop_assert_eq!(known.news(&rollout(1, state), PATIENCE, now_ms), vec![]);
+            let mut known = NotifiedState::default();
+            known.take_due_topics(&rollout(1, state), PATIENCE, now_ms);
+            prop_assert_eq!(known.take_due_topics(&rollout(1, state), PATIENCE, now_ms), vec![]);
         }
     }
 }

@@ -12,7 +12,7 @@
 
 mod tools;
 
-use liftlock_proto::argv::{self, Argv, RESTORE_ASIDE as ASIDE, RestoredMember, SKIPPED_REVISIONS};
+use liftlock_proto::argv::{self, Argv, RESTORE_MANIFESTS_DIR as ASIDE, RestoredMember, SKIPPED_REVISIONS};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::version::KubernetesVersion;
 
@@ -173,16 +173,18 @@ impl Situation {
         // All etcd members must end up with the same data. So use `--bump-revision` only if the
         // etcd tools on every member support this flag.
         let skip_revisions = self.members.iter().all(|member| member.tools.skip_revisions());
-        let prepare = |member: &Member| stage(PREPARE, member, member.tools.first_to_restore());
+        let prepare = |member: &Member| stage(PREPARE, member, member.tools.prepare_restore());
         let mut stages: Vec<Stage> = self.members.iter().map(prepare).collect();
         stages.extend(self.members.iter().map(|member| stage("stop the control plane", member, stop())));
         let from = format!("root@{}:{}", snapshot.node, snapshot.path);
         let others = self.members.iter().filter(|member| member.node != snapshot.node);
-        let bring = others
-            .map(|other| run(&["scp", "-3", "-p", &from, &format!("root@{}:{}", other.node, brought())]));
+        let bring = others.map(|other| {
+            run(&["scp", "-3", "-p", &from, &format!("root@{}:{}", other.node, snapshot_copy_path())])
+        });
         stages.push(by_the_operator("copy the snapshot to the other control planes", bring.collect()));
         for member in &self.members {
-            let path = if member.node == snapshot.node { snapshot.path.clone() } else { brought() };
+            let path =
+                if member.node == snapshot.node { snapshot.path.clone() } else { snapshot_copy_path() };
             // Restore into a subfolder, because the data folder may be a file system of its own.
             let restored_to = format!("{}/liftlock-restored", member.data_dir);
             let restored = RestoredMember {
@@ -196,17 +198,21 @@ impl Situation {
             let restore = member
                 .tools
                 .restore(&member.data_dir, |program| argv::etcd_restore(program, &path, &restored));
-            let mut instructions = aside(member);
+            let mut instructions = move_data_dir_aside(member);
             instructions.push(Instruction::Run(restore));
             let (from, to) = (format!("{restored_to}/member"), format!("{}/member", member.data_dir));
             instructions.push(run(&["mv", "--no-target-directory", &from, &to]));
             instructions.push(run(&["rmdir", &restored_to]));
             stages.push(stage("restore the etcd data", member, instructions));
         }
-        stages.extend(self.members.iter().map(|member| stage("start etcd", member, vec![back("etcd.yaml")])));
+        stages.extend(
+            self.members
+                .iter()
+                .map(|member| stage("start etcd", member, vec![move_manifest_back("etcd.yaml")])),
+        );
         let first = self.members.first();
         stages.extend(first.map(wait_for_all));
-        stages.extend(self.members.iter().map(rest));
+        stages.extend(self.members.iter().map(start_etcd_clients));
         let ready = command(&["kubectl", "--kubeconfig=/etc/kubernetes/admin.conf", "get", "--raw=/readyz"]);
         let ready = vec![Instruction::Repeat(ready, Until::Succeeds)];
         stages.extend(first.map(|member| stage("wait until the API is ready", member, ready)));
@@ -215,7 +221,9 @@ impl Situation {
         let title = "restart the kubelet so that it sees the restored objects";
         stages.extend(self.workers.iter().map(|node| kubelet(title, node)));
         let title = "update kubeadm's objects to the version that the nodes run";
-        stages.extend(first.map(|member| stage(title, member, vec![self.again(member, snapshot)])));
+        stages.extend(
+            first.map(|member| stage(title, member, vec![self.reapply_kubeadm_objects(member, snapshot)])),
+        );
         // Restart the kubelets once more. In Kubernetes 1.20, if a kube-proxy pod is replaced
         // before the kubelet has started it, the kubelet keeps the old pod forever.
         let title = "restart the kubelet so that it sees the updated objects";
@@ -239,7 +247,7 @@ impl Situation {
     ///
     /// The command does not touch the static pod manifests. The manifests already have the current
     /// version and contain the operators' settings.
-    fn again(&self, member: &Member, snapshot: &Snapshot) -> Instruction {
+    fn reapply_kubeadm_objects(&self, member: &Member, snapshot: &Snapshot) -> Instruction {
         let Some(version) = member.control_plane else {
             let what = "run `kubeadm upgrade apply VERSION --force`, where VERSION is the version that the \
                         nodes run";
@@ -259,7 +267,7 @@ impl Situation {
             running.members.iter().any(|known| known.healthy && known.name == other.node.as_str())
         };
         let helper = self.members.iter().find(|other| other.node != *node && is_healthy(other))?;
-        let prepare = |member: &Member| stage(PREPARE, member, member.tools.first());
+        let prepare = |member: &Member| stage(PREPARE, member, member.tools.prepare_etcdctl());
         let mut stages = vec![prepare(member), prepare(helper)];
         stages.push(stage("stop the control plane", member, stop()));
         let (gone, others): (Vec<_>, Vec<_>) = running
@@ -270,7 +278,7 @@ impl Situation {
             Instruction::Run(helper.etcdctl(&["member", "remove", &format!("{:x}", known.id)]))
         };
         stages.push(stage("remove the member", helper, gone.iter().map(remove).collect()));
-        stages.push(stage("move the old data aside", member, aside(member)));
+        stages.push(stage("move the old data aside", member, move_data_dir_aside(member)));
         let peers = format!("--peer-urls={}", member.peer_urls);
         let add = Instruction::Run(helper.etcdctl(&["member", "add", node.as_str(), &peers]));
         stages.push(stage("add the member again", helper, vec![add]));
@@ -281,12 +289,12 @@ impl Situation {
             .flat_map(|known| known.peer_urls.iter().map(move |url| format!("{}={url}", known.name)));
         let initial_cluster: Vec<String> = others.chain([format!("{node}={}", member.peer_urls)]).collect();
         let mut start = write_initial_cluster(&initial_cluster.join(","));
-        start.push(back("etcd.yaml"));
+        start.push(move_manifest_back("etcd.yaml"));
         stages.push(stage("start etcd", member, start));
         // Send the health check to the new member itself. A check through another member would skip
         // the new member until it has started.
         stages.push(wait_for_all(member));
-        stages.push(rest(member));
+        stages.push(start_etcd_clients(member));
         stages.retain(|stage| !stage.instructions.is_empty());
         Some(stages)
     }
@@ -331,7 +339,7 @@ fn stop() -> Vec<Instruction> {
 
 /// Returns the commands that rename the data folder of an etcd member. The commands succeed even if
 /// this folder is missing. They never overwrite a folder that an earlier restore renamed.
-fn aside(member: &Member) -> Vec<Instruction> {
+fn move_data_dir_aside(member: &Member) -> Vec<Instruction> {
     let data = format!("{}/member", member.data_dir);
     vec![
         run(&["mkdir", "--parents", "--mode=0700", &member.data_dir, &data]),
@@ -357,12 +365,13 @@ fn wait_for_all(member: &Member) -> Stage {
     stage("wait until every member is healthy", member, vec![Instruction::Repeat(health, Until::Succeeds)])
 }
 
-fn rest(member: &Member) -> Stage {
-    let instructions = CLIENTS.iter().map(|manifest| back(manifest)).chain([restart_kubelet()]).collect();
+fn start_etcd_clients(member: &Member) -> Stage {
+    let instructions =
+        CLIENTS.iter().map(|manifest| move_manifest_back(manifest)).chain([restart_kubelet()]).collect();
     stage("start the rest of the control plane", member, instructions)
 }
 
-fn back(manifest: &str) -> Instruction {
+fn move_manifest_back(manifest: &str) -> Instruction {
     run(&["mv", &format!("{ASIDE}/{manifest}"), &format!("{MANIFESTS}/")])
 }
 
@@ -375,7 +384,7 @@ fn restart_kubelet() -> Instruction {
 }
 
 /// Where the other nodes keep their copy of the snapshot. Only root can read the parent folder.
-fn brought() -> String {
+fn snapshot_copy_path() -> String {
     format!("{ASIDE}/etcd-snapshot.db")
 }
 

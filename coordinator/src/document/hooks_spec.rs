@@ -3,7 +3,7 @@
 use http::Uri;
 use http::uri::Scheme;
 use liftlock_proto::convert::is_default;
-use liftlock_proto::hooks::{LONGEST_NAME, NAME_PATTERN, NodeHook, NodeHooks, check_name};
+use liftlock_proto::hooks::{MAX_NAME_LEN, NAME_PATTERN, NodeHook, NodeHooks, check_name};
 use liftlock_proto::{named, same_fields};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -78,7 +78,7 @@ struct HookFields {
     /// configuration. An `UpgradePlan` never contains the hook's command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", extend(
-        "maxLength" = LONGEST_NAME, "pattern" = NAME_PATTERN, "examples" = ["announce"],
+        "maxLength" = MAX_NAME_LEN, "pattern" = NAME_PATTERN, "examples" = ["announce"],
     ))]
     name: Option<String>,
     /// Who runs the command: the coordinator (default) or the node's agent. Applies only to a hook

@@ -71,7 +71,11 @@ impl DocumentError {
         let field = if path == "." { "" } else { path };
         Self {
             place: location.map(|place| (place.line(), place.column())),
-            what: shown(&what(error, field, location.and_then(|place| value_at(text, place, field)))),
+            what: shown(&describe_error(
+                error,
+                field,
+                location.and_then(|place| value_at(text, place, field)),
+            )),
         }
     }
 }
@@ -94,11 +98,11 @@ fn shown(what: &str) -> String {
     format!("{head}…{tail}")
 }
 
-fn what(error: &Error, field: &str, value: Option<String>) -> String {
+fn describe_error(error: &Error, field: &str, value: Option<String>) -> String {
     let of_document = if field.is_empty() { "the document" } else { field };
     match error {
         // The error occurred in the value that a YAML alias refers to. Describe that inner error.
-        Error::AliasError { error, .. } => what(error, field, value),
+        Error::AliasError { error, .. } => describe_error(error, field, value),
         Error::SerdeUnknownField { field: unknown, expected, .. } => {
             let parent = field.strip_suffix(unknown.as_str()).unwrap_or(field);
             format!("{parent}{unknown}: unknown field; known fields: {}", expected.join(", "))

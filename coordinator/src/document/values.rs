@@ -4,7 +4,7 @@
 use std::fmt;
 
 use liftlock_proto::argv;
-use liftlock_proto::version::{KubernetesVersion, TypedVersion};
+use liftlock_proto::version::{KubernetesVersion, LenientVersion};
 use schemars::JsonSchema;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -127,7 +127,7 @@ impl TryFrom<String> for ObjectName {
 pub(super) fn typed_version<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<KubernetesVersion, D::Error> {
-    TypedVersion::deserialize(deserializer).map(|TypedVersion(version)| version)
+    LenientVersion::deserialize(deserializer).map(|LenientVersion(version)| version)
 }
 
 /// Parses a node's name.

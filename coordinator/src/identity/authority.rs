@@ -260,18 +260,18 @@ impl Authority {
         let subject = Subject { kind: Role::Coordinator, name: "liftlock".to_owned() };
         let names: Vec<SanType> =
             names.iter().map(|name| alternative_name(name)).collect::<Result<_, _>>()?;
-        self.kept(folder, &subject, &names, ExtendedKeyUsagePurpose::ServerAuth, clock)
+        self.load_or_issue(folder, &subject, &names, ExtendedKeyUsagePurpose::ServerAuth, clock)
     }
 
     /// Writes an operator's certificate to `folder`. Users on the coordinator's machine who can
     /// read the folder can act as an operator.
     pub fn local_operator(&self, folder: &Path, clock: &dyn Clock) -> Result<(), IdentityError> {
         let subject = Subject { kind: Role::Operator, name: "local".to_owned() };
-        self.signer().kept(folder, &subject, &[], ExtendedKeyUsagePurpose::ClientAuth, clock)?;
+        self.signer().load_or_issue(folder, &subject, &[], ExtendedKeyUsagePurpose::ClientAuth, clock)?;
         Ok(files::write(&folder.join("ca.pem"), &self.trusted_pem())?)
     }
 
-    fn kept(
+    fn load_or_issue(
         &self,
         folder: &Path,
         subject: &Subject,

@@ -87,7 +87,7 @@ pub fn is_owners_only(path: &Path) -> Result<bool, FileError> {
 /// folders and links in the file's path, because replacing one of them would replace the file.
 /// Returns `None` if the file is safe. Otherwise returns a message that describes the problem and
 /// how to fix it.
-pub fn distrust(path: &Path) -> Result<Option<String>, FileError> {
+pub fn untrusted_reason(path: &Path) -> Result<Option<String>, FileError> {
     let own = geteuid().as_raw();
     let real = real_path(path)?;
     for (file, place) in [(path, path.ancestors()), (&real, real.ancestors())] {
@@ -112,7 +112,7 @@ pub fn distrust(path: &Path) -> Result<Option<String>, FileError> {
 
 /// The metadata of the file at this path. If the path is a symbolic link, the metadata of its
 /// target. `None` if there is no file.
-pub fn found(path: &Path) -> Result<Option<fs::Metadata>, FileError> {
+pub fn metadata(path: &Path) -> Result<Option<fs::Metadata>, FileError> {
     if_exists(path, "found", fs::metadata(path))
 }
 
@@ -179,7 +179,7 @@ pub fn write_named(path: &Path, content: &[u8]) -> Result<(), FileError> {
 /// file can be read by its owner and by the coordinator's group. If the path is a symbolic link,
 /// the link's target is replaced.
 pub fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
-    let Some(old) = found(path)? else {
+    let Some(old) = metadata(path)? else {
         let group = Group::from_name(GROUP).ok().flatten().filter(|_| geteuid().is_root());
         let readable = |file: &File| {
             let Some(group) = group else { return Ok(()) };

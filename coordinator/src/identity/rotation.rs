@@ -47,7 +47,7 @@ pub fn finish(ca: &Path) -> Result<(), FileError> {
 /// Whether an operator has marked the CA rotation as finished. The mark lasts until the coordinator
 /// restarts.
 pub fn is_finished(ca: &Path) -> Result<bool, FileError> {
-    Ok(files::found(&finished_mark(ca))?.is_some())
+    Ok(files::metadata(&finished_mark(ca))?.is_some())
 }
 
 /// Stores `next` as the next CA, or removes the next CA if `next` is `None`. In both cases, also

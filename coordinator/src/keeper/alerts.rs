@@ -36,7 +36,7 @@ struct Answer {
 
 impl Keeper {
     /// Makes the keeper check alerts. Whenever [`Keeper::wants_alerts`] returns true, the caller
-    /// must ask Prometheus and pass the answer to [`Keeper::alerts_are`].
+    /// must ask Prometheus and pass the answer to [`Keeper::set_alerts`].
     #[must_use]
     pub fn asking_for_alerts(self) -> Self {
         self.lock().alerts = Some(Alerts::default());
@@ -49,7 +49,7 @@ impl Keeper {
     }
 
     /// Stores the currently firing alerts, or the reason why the Prometheus query failed.
-    pub fn alerts_are(&self, result: Result<Vec<Alert>, String>) {
+    pub fn set_alerts(&self, result: Result<Vec<Alert>, String>) {
         let mut state = self.lock();
         let answer = Answer { at_ms: self.clock.steady_ms(), after: state.saved.fence, result };
         if let Some(alerts) = &mut state.alerts {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use liftlock_proto::approval::{MOST_SIGNATURES, Signature, Signed, Work};
+use liftlock_proto::approval::{MAX_SIGNATURES, Signature, Signed, Work};
 use liftlock_proto::checksums::is_sha256;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{OnFailure, Plan, Purpose};
@@ -13,13 +13,13 @@ use liftlock_proto::v1;
 
 use super::{Keeper, KeeperError, Result, State};
 use crate::clock::Clock;
-use crate::core::approval::{Approved, MOST_DIGESTS, Proposal, Received, Terms};
+use crate::core::approval::{Approved, MAX_DIGESTS, Proposal, Received, Terms};
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::plan::membership::Membership;
 use crate::core::plan::path::Path;
 use crate::core::rollout::NodeState;
 use crate::core::rollout::decide::Decision;
-use crate::core::rollout::membership::steps_back;
+use crate::core::rollout::membership::rollback_steps;
 use crate::store::records::Change;
 
 /// A signature counts as expired this many milliseconds early. This margin allows for the time that
@@ -57,11 +57,11 @@ impl Keeper {
     /// `terms`. It replaces any earlier signature with the same key and the same purpose (upgrade
     /// or rollback).
     pub fn approve(&self, terms: Terms, signature: Signature, operator: &str) -> Result<()> {
-        if terms.package_digests.len() > MOST_DIGESTS
+        if terms.package_digests.len() > MAX_DIGESTS
             || !terms.package_digests.iter().all(|sum| is_sha256(sum))
         {
             return Err(KeeperError::Invalid(format!(
-                "a signed plan can list at most {MOST_DIGESTS} packages, each by its SHA-256"
+                "a signed plan can list at most {MAX_DIGESTS} packages, each by its SHA-256"
             )));
         }
         let mut state = self.lock();
@@ -96,19 +96,19 @@ impl Keeper {
         let what = if signed.purpose == Purpose::RollBack { "rollback" } else { "plan" };
         let record = self
             .record(HistoryKind::PlanSigned, format!("the {what} was signed with the key {}", signed.key));
-        let plan = Some(state.present()?.1.plan.id.clone());
+        let plan = Some(state.require_rollout()?.1.plan.id.clone());
         let history = vec![HistoryRecord { plan, operator: Some(operator.to_owned()), ..record }];
         approved
             .signatures
             .retain(|old| (&old.signed.key, old.signed.purpose) != (&signed.key, signed.purpose));
-        if approved.signatures.len() >= MOST_SIGNATURES {
+        if approved.signatures.len() >= MAX_SIGNATURES {
             return Err(KeeperError::NotNow(format!(
-                "a rollout can have at most {MOST_SIGNATURES} signatures"
+                "a rollout can have at most {MAX_SIGNATURES} signatures"
             )));
         }
         approved.signatures.push(Received { operator: operator.to_owned(), signature, signed });
         self.commit(&mut state, Change { approved: Some(approved), history, ..Change::default() })?;
-        state.ask_anew();
+        state.reset_gate_recheck();
         self.advance(&mut state);
         Ok(())
     }
@@ -187,7 +187,7 @@ impl State {
             _ => false,
         };
         Work::rollback(
-            is_done || steps_back(plan, planned).is_some(),
+            is_done || rollback_steps(plan, planned).is_some(),
             plan.policy.on_failure == OnFailure::RollBackCluster,
         )
     }
@@ -203,7 +203,7 @@ impl State {
     /// stored, makes one that contains only the rollout's current plan. As long as no operator has
     /// signed, the proposal's [`Terms`] are recomputed from the newest facts.
     fn to_sign(&self, now_ms: u64) -> Result<Approved> {
-        let (number, rollout) = self.present()?;
+        let (number, rollout) = self.require_rollout()?;
         if rollout.is_final() {
             return Err(KeeperError::NotNow(format!(
                 "the rollout of plan {} has ended, so there is nothing to sign",

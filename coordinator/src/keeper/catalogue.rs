@@ -72,7 +72,7 @@ impl CatalogueSource {
 fn text_of(path: &Path) -> Result<String, String> {
     let failed = |error: FileError| error.source.to_string();
     let missing = || "there is no such file".to_owned();
-    let found = files::found(path).map_err(failed)?.ok_or_else(missing)?;
+    let found = files::metadata(path).map_err(failed)?.ok_or_else(missing)?;
     if !found.is_file() {
         return Err("the path is not a regular file".to_owned());
     }

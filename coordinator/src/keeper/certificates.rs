@@ -7,7 +7,7 @@ use std::time::Duration;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 
-use super::sessions::unless_unrecorded;
+use super::sessions::ignore_store_error;
 use super::tokens::{about, node_of};
 use super::{Keeper, KeeperError, Result, State};
 use crate::core::history::{HistoryKind, HistoryRecord};
@@ -20,7 +20,7 @@ use crate::identity::scope::Scope;
 use crate::identity::subject::{Peer, Role, Subject};
 use crate::identity::token::{TokenRecord, TokenRefused};
 use crate::store::records::{Change, Enrolled, Issued};
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// An agent can exchange its certificate for a new one until the certificate is this many seconds
 /// old (30 days). The exchange also works for an expired certificate. This lets an upgrade continue
@@ -175,7 +175,7 @@ impl Keeper {
         let before = state.saved.enrolled.get(node).cloned().unwrap_or_else(unknown);
         let enrolled = Some((node.clone(), Enrolled { certificate: Some(issued), ..before }));
         let stored = self.commit(state, Change { enrolled, ..Change::default() });
-        unless_unrecorded(node, stored.map_err(KeeperError::from))?;
+        ignore_store_error(node, stored.map_err(KeeperError::from))?;
         Ok(certificate_pem)
     }
 
@@ -194,7 +194,8 @@ impl Keeper {
             state.saved.revocations.get(subject).map_or(0, |revocation| revocation.up_to_s + 1);
         let now_s = now_s(self.clock.as_ref());
         if after_revocation > now_s.saturating_add(LONGEST_WAIT) {
-            let revoked = clock(moment(after_revocation.unsigned_abs().saturating_mul(1000)));
+            let revoked =
+                format_timestamp(from_unix_ms(after_revocation.unsigned_abs().saturating_mul(1000)));
             return Err(KeeperError::NotNow(format!(
                 "{subject} cannot get a new certificate yet: its certificates were revoked at {revoked}, \
                  and the coordinator's clock shows an earlier time. If the clock is wrong, correct it. \

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use liftlock_proto::secrets::described;
+use liftlock_proto::secrets::masked_config;
 use liftlock_proto::v1::{self, Check, CheckResult};
 
 use super::Keeper;
@@ -38,7 +38,7 @@ pub struct Installation {
 impl Keeper {
     /// Sets the files that [`Keeper::checkup`] checks.
     #[must_use]
-    pub fn installed(self, installation: Installation) -> Self {
+    pub fn with_installation(self, installation: Installation) -> Self {
         Self { installation: Some(installation), ..self }
     }
 
@@ -182,7 +182,7 @@ fn check_rotation(rotation: &v1::CaRotation) -> Check {
 /// Warns if every user of the coordinator's machine can read the configuration file. This file may
 /// contain secret URLs.
 fn check_secrecy(config: &Path) -> Option<Check> {
-    let is_public = files::found(config).ok()??.permissions().mode() & 0o004 != 0;
+    let is_public = files::metadata(config).ok()??.permissions().mode() & 0o004 != 0;
     let path = config.display();
     is_public.then(|| {
         Check::warning(
@@ -225,7 +225,7 @@ fn check_certificate(name: &str, what: &str, path: &Path, now_s: i64, fix: &str)
 /// the error message.
 fn describe(config: &Path) -> String {
     match files::read(config) {
-        Ok(text) => described(&config.display().to_string(), text.as_deref()),
+        Ok(text) => masked_config(&config.display().to_string(), text.as_deref()),
         Err(error) => format!("{error}\n"),
     }
 }

@@ -15,8 +15,8 @@ impl Keeper {
     /// Checks the files that a node has reported. If they would prevent the node's upgrade, adds a
     /// warning to the history. Skips the warning if it is identical to the last warning about this
     /// node.
-    pub(super) fn look_ahead(&self, state: &mut State, node: &NodeName) -> Result<()> {
-        let Some(hold) = state.trouble_ahead(node) else {
+    pub(super) fn record_file_warning(&self, state: &mut State, node: &NodeName) -> Result<()> {
+        let Some(hold) = state.predicted_file_hold(node) else {
             state.ahead.remove(node);
             return Ok(());
         };
@@ -39,7 +39,7 @@ impl Keeper {
 impl State {
     /// Checks the files on a node that is waiting for its upgrade. If an unreadable or edited file
     /// would block that upgrade, returns the reason. Otherwise returns `None`.
-    fn trouble_ahead(&self, node: &NodeName) -> Option<Hold> {
+    fn predicted_file_hold(&self, node: &NodeName) -> Option<Hold> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final())?;
         let (planned, _) = rollout.node(node).filter(|(_, state)| waits(state))?;
         let agent = agent_report(&self.facts.get(node)?.facts, true);

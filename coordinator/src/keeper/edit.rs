@@ -39,7 +39,7 @@ impl Keeper {
         acted_on: Option<(&Followed, String)>,
     ) -> Result<()> {
         let mut state = self.lock();
-        let (number, rollout) = state.present()?;
+        let (number, rollout) = state.require_rollout()?;
         let found = differences(&wanted(rollout).spec, &document.spec).map_err(|error| {
             KeeperError::Invalid(format!("cannot compare the document with the rollout: {error}"))
         })?;
@@ -91,8 +91,8 @@ impl Keeper {
         // has aborted the current one.
         let remembered = acted_on.map(|(followed, hash)| followed.remember(hash, Some(number)));
         let change = Change { history: vec![record], ..remembered.unwrap_or_default() };
-        self.happen_with(&mut state, &Event::Edited { conduct }, change)?;
-        state.ask_anew();
+        self.apply_event_with(&mut state, &Event::Edited { conduct }, change)?;
+        state.reset_gate_recheck();
         self.advance(&mut state);
         Ok(())
     }

@@ -30,14 +30,14 @@ pub(super) struct Reported {
 
 /// A request for facts, and the agents that must answer it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Asked {
+pub(super) struct PendingFactsRequest {
     pub(super) number: u64,
     pub(super) nodes: BTreeSet<NodeName>,
 }
 
 /// The machine that the coordinator runs on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Whereabouts {
+pub enum CoordinatorHost {
     /// The coordinator runs on the node with this name.
     Node(NodeName),
     /// The coordinator runs on the machine whose machine-id has this
@@ -45,7 +45,7 @@ pub enum Whereabouts {
     Marked(String),
 }
 
-impl Whereabouts {
+impl CoordinatorHost {
     fn is(&self, node: &NodeName, mark: &str) -> bool {
         match self {
             Self::Node(name) => name == node,
@@ -99,14 +99,14 @@ impl Keeper {
         self.wait_for_facts(&asked, limit).await;
     }
 
-    async fn wait_for_facts(&self, asked: &Asked, limit: Duration) {
+    async fn wait_for_facts(&self, asked: &PendingFactsRequest, limit: Duration) {
         let mut changes = self.changes();
         let answers = async {
             while !self.lock().unanswered(asked).is_empty() {
                 // This task wakes up for every answer, and checking thousands of agents each time
                 // would be slow. So wait for the agents one at a time.
                 for node in &asked.nodes {
-                    while self.lock().is_to_answer(node, asked.number) {
+                    while self.lock().awaits_answer(node, asked.number) {
                         if changes.changed().await.is_err() {
                             return;
                         }
@@ -129,11 +129,11 @@ impl State {
         self.confirm_control_planes();
     }
 
-    fn ask_for_facts(&mut self, refresh_packages: bool) -> Asked {
+    fn ask_for_facts(&mut self, refresh_packages: bool) -> PendingFactsRequest {
         let idle = self.rollout().is_none_or(Rollout::is_final);
         let refresh_packages = refresh_packages && idle;
         let nodes = self.connected();
-        Asked { number: self.ask(&nodes, refresh_packages, 0), nodes }
+        PendingFactsRequest { number: self.ask(&nodes, refresh_packages, 0), nodes }
     }
 
     /// Asks these agents for new facts, and returns the number of the request. Each agent puts this
@@ -155,13 +155,13 @@ impl State {
     }
 
     /// The agents that are still connected and have not answered this request for facts.
-    pub(super) fn unanswered(&self, asked: &Asked) -> Vec<NodeName> {
-        asked.nodes.iter().filter(|node| self.is_to_answer(node, asked.number)).cloned().collect()
+    pub(super) fn unanswered(&self, asked: &PendingFactsRequest) -> Vec<NodeName> {
+        asked.nodes.iter().filter(|node| self.awaits_answer(node, asked.number)).cloned().collect()
     }
 
     /// Returns whether the agent of `node` is still connected and has not yet answered the request
     /// for facts with this `number`.
-    pub(super) fn is_to_answer(&self, node: &NodeName, number: u64) -> bool {
+    pub(super) fn awaits_answer(&self, node: &NodeName, number: u64) -> bool {
         self.sessions.contains_key(node) && self.facts_answer(node) < number
     }
 
@@ -214,7 +214,10 @@ impl State {
                     kubeadm_config_version,
                     etcd_members: etcd.etcd_members,
                     etcd_healthy_members: etcd.etcd_healthy_members,
-                    dns: findings::unless(&cluster.dns_unread, cluster.dns.map(findings::replicas)),
+                    dns: findings::fact_unless_unread(
+                        &cluster.dns_unread,
+                        cluster.dns.map(findings::replicas),
+                    ),
                     findings: findings::of_cluster(cluster, etcd, self.certificates()),
                 }
             });
@@ -227,11 +230,11 @@ impl State {
                     unschedulable: node.unschedulable,
                     tainted: node.tainted,
                     container_runtime: node.container_runtime.clone(),
-                    zone: given(&node.zone),
+                    zone: non_empty(&node.zone),
                     labels: (!node.labels_left_out).then(|| {
                         node.labels.iter().map(|label| (label.key.clone(), label.value.clone())).collect()
                     }),
-                    on_blocked: given(&node.on_blocked),
+                    on_blocked: non_empty(&node.on_blocked),
                 });
             }
         }
@@ -263,7 +266,7 @@ pub(super) fn agent_report(facts: &v1::NodeFacts, connected: bool) -> AgentRepor
         offered: facts.offered_versions.iter().filter_map(|text| text.parse().ok()).collect(),
         packages: facts.packages.clone().map(Into::into).unwrap_or_default(),
         errors: facts.errors.clone(),
-        obstacles: findings::unless(
+        obstacles: findings::fact_unless_unread(
             &facts.obstacles_unread,
             facts
                 .obstacles
@@ -271,7 +274,7 @@ pub(super) fn agent_report(facts: &v1::NodeFacts, connected: bool) -> AgentRepor
                 .map(|one| Obstacle { rule: rule_of(one.kind()), message: one.message.clone() })
                 .collect(),
         ),
-        drift: findings::unless(
+        drift: findings::fact_unless_unread(
             &facts.drift_unread,
             facts
                 .drift
@@ -280,16 +283,16 @@ pub(super) fn agent_report(facts: &v1::NodeFacts, connected: bool) -> AgentRepor
                 .collect(),
         ),
         findings: findings::of_node(facts),
-        hooks: facts.hooks.iter().map(|hook| (hook.name.clone(), given(&hook.refusal))).collect(),
+        hooks: facts.hooks.iter().map(|hook| (hook.name.clone(), non_empty(&hook.refusal))).collect(),
         redeploy: facts.redeploy.as_ref().map(|redeploy| Redeploy {
             command: redeploy.command.clone(),
-            refusal: given(&redeploy.refusal),
+            refusal: non_empty(&redeploy.refusal),
         }),
     }
 }
 
 /// Converts a string field of a gRPC message to an `Option`. An empty string becomes `None`.
-fn given(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 

@@ -17,13 +17,13 @@ use crate::core::cluster::{
 /// error.
 macro_rules! fact {
     ($message:expr, $found:ident => $read:expr) => {
-        $message.as_ref().map_or_else(not_reported, |$found| unless(&$found.unread, $read))
+        $message.as_ref().map_or_else(not_reported, |$found| fact_unless_unread(&$found.unread, $read))
     };
 }
 
 /// Converts the result of an agent's check to a [`Fact`]. `unread` says why the agent could not
 /// make the check. Returns `Ok(found)` if `unread` is empty, and `Err(unread)` otherwise.
-pub(super) fn unless<T>(unread: &str, found: T) -> Fact<T> {
+pub(super) fn fact_unless_unread<T>(unread: &str, found: T) -> Fact<T> {
     if unread.is_empty() { Ok(found) } else { Err(unread.to_owned()) }
 }
 
@@ -40,8 +40,8 @@ pub(super) fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
         addons: facts
             .addons
             .as_ref()
-            .map_or(Ok(BTreeMap::new()), |found| unless(&found.unread, addons(found))),
-        edits: facts.edits.as_ref().map(|found| unless(&found.unread, edits(found))),
+            .map_or(Ok(BTreeMap::new()), |found| fact_unless_unread(&found.unread, addons(found))),
+        edits: facts.edits.as_ref().map(|found| fact_unless_unread(&found.unread, edits(found))),
         rewritten: facts.rewritten.iter().map(rewritten).collect(),
     }
 }
@@ -103,7 +103,7 @@ pub(super) fn of_cluster(
         extra_arguments: fact!(facts.arguments, found => found.arguments.iter().map(argument).collect()),
         etcd_pin: fact!(facts.etcd_pin, found => etcd_pin(found)),
         stored: fact!(facts.stored, found => found.kinds.iter().map(stored).collect()),
-        admission: facts.admission.as_ref().map(|found| unless(&found.unread, admission(found))),
+        admission: facts.admission.as_ref().map(|found| fact_unless_unread(&found.unread, admission(found))),
     }
 }
 

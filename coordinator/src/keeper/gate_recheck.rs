@@ -2,7 +2,7 @@
 //! waits. When the gate opens, the rollout continues by itself.
 //!
 //! If a gate is closed, the coordinator at once asks the control planes for new facts. Their agents
-//! wait [`LOOK_AGAIN_MS`] milliseconds before they collect the facts. This way, the coordinator
+//! wait [`FACTS_INTERVAL_MS`] milliseconds before they collect the facts. This way, the coordinator
 //! needs no timer between two checks, and the code also works with the simulation's virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::PlannedNode;
 use liftlock_proto::strategy::Part;
 
-use super::facts::Asked;
+use super::facts::PendingFactsRequest;
 use super::{State, findings};
 use crate::clock::Clock;
 use crate::core::cluster::edits::RewrittenFiles;
@@ -24,7 +24,7 @@ use crate::core::rollout::{NodeState, Rollout};
 
 /// The pause between two collections of facts, in milliseconds. The control planes keep collecting
 /// facts while the next node's upgrade is blocked.
-const LOOK_AGAIN_MS: u32 = 5000;
+const FACTS_INTERVAL_MS: u32 = 5000;
 
 /// How long the control planes may take to send new facts, in milliseconds. After this time,
 /// `liftlock status` says that the rollout is waiting for their answers.
@@ -32,12 +32,12 @@ const LATE_MS: u64 = 60_000;
 
 /// The most recent request for new facts that the coordinator sent to the control planes.
 #[derive(Debug, Default)]
-pub(super) struct Between {
+pub(super) struct GateRecheck {
     /// The state of the leases when the keeper last requested facts: the newest fencing token, and
     /// how many nodes held a lease. `None` before the first request.
     after: Option<(FencingToken, usize)>,
     /// The control planes that were asked for new facts.
-    asked: Asked,
+    asked: PendingFactsRequest,
     /// The time at which the keeper requested the facts, in milliseconds on the steady clock.
     asked_at_ms: u64,
     /// For each worker, the ID of the last facts request that it was sent. The answer shows whether
@@ -87,10 +87,11 @@ impl State {
             return Clearance::Awaited;
         }
         let report = self.report();
-        let situation = Situation::new(&report, rollout.plan.to_version).excusing(&rollout.taken_away());
+        let situation =
+            Situation::new(&report, rollout.plan.to_version).excusing(&rollout.unavailable_workers());
         let hold = match Membership::of(&rollout.plan) {
-            Some(membership) if rollout.goes_on_again(&planned.name) => {
-                replacement::closed_again(&report, planned, &membership).map(Hold::Replacement)
+            Some(membership) if rollout.is_retrying_drain(&planned.name) => {
+                replacement::closed_before_retry(&report, planned, &membership).map(Hold::Replacement)
             }
             Some(membership) => {
                 let counted_on = || {
@@ -103,17 +104,17 @@ impl State {
             None => Hold::by_node(planned, &situation)
                 .or_else(|| Hold::by_gates(planned.role, &situation, &rollout.plan.policy))
                 .or_else(|| Hold::by_files(rollout, planned, &report))
-                .or_else(|| rollout.crowded(planned, &situation).map(Hold::Budget)),
+                .or_else(|| rollout.exceeds_max_unavailable(planned, &situation).map(Hold::Budget)),
         };
         let Some(hold) = hold else { return Clearance::Open };
-        self.ask_control_planes(rollout, LOOK_AGAIN_MS, clock);
+        self.ask_control_planes(rollout, FACTS_INTERVAL_MS, clock);
         let between = self.between.as_ref();
         let is_asked = between.is_some_and(|between| between.workers.contains_key(&planned.name));
         // If the worker waits because its agent cannot read some files, also ask this agent for a
         // new report. Only this agent can see that the files were repaired.
         let is_broken = matches!(hold, Hold::UnreadableFiles { .. }) && !planned.role.is_control_plane();
         if is_asked || is_broken {
-            self.ask_worker(&planned.name, LOOK_AGAIN_MS);
+            self.ask_worker(&planned.name, FACTS_INTERVAL_MS);
         }
         Clearance::Closed(hold)
     }
@@ -129,7 +130,7 @@ impl State {
             return false;
         }
         if let Some(asked) = self.between.as_ref().and_then(|between| between.workers.get(node).copied()) {
-            return self.is_to_answer(node, asked);
+            return self.awaits_answer(node, asked);
         }
         if !rollout.known_files.contains_key(node) {
             return false;
@@ -142,12 +143,12 @@ impl State {
     /// overwrites. The coordinator asks only the workers that could get the next lease.
     pub(super) fn awaits_workers(&self) -> bool {
         let mut asked = self.between.iter().flat_map(|between| &between.workers);
-        asked.any(|(node, number)| self.is_to_answer(node, *number))
+        asked.any(|(node, number)| self.awaits_answer(node, *number))
     }
 
     fn ask_worker(&mut self, node: &NodeName, pause_ms: u32) {
         let asked = self.ask(&[node.clone()].into(), false, pause_ms);
-        self.keep_between(|between| {
+        self.update_gate_recheck(|between| {
             between.workers.insert(node.clone(), asked);
         });
     }
@@ -185,9 +186,9 @@ impl State {
     }
 
     /// Asks the control planes for new facts, because a lease has started or ended.
-    fn ask_about_leases(&mut self, rollout: &Rollout, clock: &dyn Clock) -> Asked {
+    fn ask_about_leases(&mut self, rollout: &Rollout, clock: &dyn Clock) -> PendingFactsRequest {
         let (asked, leases) = (self.ask_control_planes(rollout, 0, clock), self.leases(rollout));
-        self.keep_between(|between| {
+        self.update_gate_recheck(|between| {
             between.after = Some(leases);
             between.workers.clear();
         });
@@ -224,28 +225,33 @@ impl State {
 
     /// Discards the agents' last answers. The coordinator then asks for new facts before it grants
     /// the next lease. Call this if the answers may be outdated, or if another rollout starts.
-    pub(super) fn ask_anew(&mut self) {
-        self.keep_between(|between| *between = Between::default());
+    pub(super) fn reset_gate_recheck(&mut self) {
+        self.update_gate_recheck(|between| *between = GateRecheck::default());
         self.held = None;
     }
 
-    fn ask_control_planes(&mut self, rollout: &Rollout, pause_ms: u32, clock: &dyn Clock) -> Asked {
+    fn ask_control_planes(
+        &mut self,
+        rollout: &Rollout,
+        pause_ms: u32,
+        clock: &dyn Clock,
+    ) -> PendingFactsRequest {
         // Ask all control planes, including those that the plan leaves out because they already run
         // the target version.
         let reported = self.facts.iter().filter(|(_, reported)| reported.facts.control_plane);
         let planned = rollout.nodes().filter(|(planned, _)| planned.role.is_control_plane());
         let names = reported.map(|(name, _)| name).chain(planned.map(|(planned, _)| &planned.name));
         let nodes: BTreeSet<NodeName> = names.cloned().collect();
-        let asked = Asked { number: self.ask(&nodes, false, pause_ms), nodes };
+        let asked = PendingFactsRequest { number: self.ask(&nodes, false, pause_ms), nodes };
         let (kept, asked_at_ms) = (asked.clone(), clock.steady_ms());
-        self.keep_between(|between| {
+        self.update_gate_recheck(|between| {
             between.asked = kept;
             between.asked_at_ms = asked_at_ms;
         });
         asked
     }
 
-    fn keep_between(&mut self, change: impl FnOnce(&mut Between)) {
+    fn update_gate_recheck(&mut self, change: impl FnOnce(&mut GateRecheck)) {
         if let Some(between) = &mut self.between {
             change(between);
         }

@@ -35,7 +35,7 @@ impl Keeper {
     /// one of the leases fits into no window.
     pub fn fit_into_windows(&self, path: &Path, conduct: &Conduct) -> Option<String> {
         let expected = Expected::of(&path.first.policy, self.lock().saved.rollouts.values());
-        hold::fit(path, conduct, self.clock.now(), &expected)
+        hold::estimate_schedule(path, conduct, self.clock.now(), &expected)
     }
 }
 
@@ -63,7 +63,7 @@ impl State {
     /// being replaced by a new machine, it waits until the new machine accepts pods.
     pub(super) fn may_begin(&mut self, rollout: &Rollout, node: &NodeName, clock: &dyn Clock) -> bool {
         let Some((planned, state)) = rollout.node(node) else { return true };
-        if rollout.goes_on_again(node) {
+        if rollout.is_retrying_drain(node) {
             return match self.clearance_from_control_planes(rollout, planned, clock) {
                 Clearance::Awaited => false,
                 Clearance::Closed(hold) => self.held_by(hold),
@@ -82,14 +82,14 @@ impl State {
             if let Some(hold) = Hold::by_windows(&rollout.conduct, clock.now(), lease_ms) {
                 // Discard the facts from the control planes, because they will be outdated by the
                 // time the maintenance window opens.
-                self.ask_anew();
+                self.reset_gate_recheck();
                 return self.held_by(hold);
             }
         }
         match self.clearance_from_alerts(rollout, clock) {
             Clearance::Awaited => return false,
             Clearance::Closed(hold) => {
-                self.ask_anew();
+                self.reset_gate_recheck();
                 return self.held_by(hold);
             }
             Clearance::Open => {}

@@ -103,7 +103,7 @@ impl Keeper {
         let news = last.is_none_or(|last| last.failure.is_none());
         let record = self.record(HistoryKind::HookBegan, format!("calling {}", order.call));
         let history = if news { vec![about(&order.call, record)] } else { Vec::new() };
-        self.happen(&mut state, &event, history)?;
+        self.apply_event(&mut state, &event, history)?;
         self.advance(&mut state);
         Ok(true)
     }
@@ -123,10 +123,10 @@ impl Keeper {
         let history = if again { Vec::new() } else { vec![about(&order.call, record)] };
         let Call { moment, hook, .. } = order.call.clone();
         let event = Event::HookEnded { moment, target: hook.target, failure, at_ms: self.clock.unix_ms() };
-        self.happen(&mut state, &event, history)?;
+        self.apply_event(&mut state, &event, history)?;
         // The alerts and the gates were last checked before the hook ran, so those results are now
         // outdated.
-        state.ask_anew();
+        state.reset_gate_recheck();
         state.forget_alerts();
         self.advance(&mut state);
         Ok(())

@@ -25,18 +25,23 @@ impl State {
     /// unless `node` holds a lease for joining.
     pub(super) fn ask_to_join(&mut self, node: &NodeName, asked: &v1::AskToJoin, now_ms: u64) {
         let token = FencingToken(asked.fencing_token);
-        if let Err(why) = self.forward(node, token, now_ms) {
+        if let Err(why) = self.forward_join_request(node, token, now_ms) {
             self.send_join_answer(node, token, Joined::Failure(why));
         }
     }
 
-    fn forward(&mut self, node: &NodeName, token: FencingToken, now_ms: u64) -> Result<(), String> {
+    fn forward_join_request(
+        &mut self,
+        node: &NodeName,
+        token: FencingToken,
+        now_ms: u64,
+    ) -> Result<(), String> {
         let role = self.joins_as(node, token).ok_or_else(|| {
             format!(
                 "{node} cannot join the cluster: it does not hold lease {token}, or this lease is for other work"
             )
         })?;
-        let host = self.doorkeeper(node).ok_or(
+        let host = self.choose_credential_issuer(node).ok_or(
             "no control plane can create the credentials to join the cluster. Only a control plane that stays in the \
              cluster can create them, and only if its agent is connected and its API server answers; see `liftlock \
              nodes`",
@@ -72,9 +77,9 @@ impl State {
     /// Chooses the control plane that creates the credentials for a joining machine. A control
     /// plane qualifies if it is connected and will stay in the cluster. If several qualify, chooses
     /// the one with the newest facts.
-    fn doorkeeper(&self, joining: &NodeName) -> Option<NodeName> {
+    fn choose_credential_issuer(&self, joining: &NodeName) -> Option<NodeName> {
         let membership = Membership::of(&self.rollout()?.plan)?;
-        let leaves = |node: &NodeName| membership.goes(node);
+        let leaves = |node: &NodeName| membership.is_departing(node);
         let hosts = self.facts.iter().filter(|(name, reported)| {
             *name != joining
                 && !leaves(name)
@@ -87,7 +92,7 @@ impl State {
 
     /// Forwards a control plane's answer to the machine that requested join credentials. Drops the
     /// answer if the machine's lease has ended since the request.
-    pub(super) fn pass_on(
+    pub(super) fn forward_join_answer(
         &mut self,
         host: &NodeName,
         node: &NodeName,

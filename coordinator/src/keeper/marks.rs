@@ -4,7 +4,7 @@
 //! long the agent must wait before the update. This delay grows after each failure.
 //!
 //! The taint is only a hint for the scheduler. So the next node's upgrade waits only for the first
-//! answer to the order, and at most for [`PATIENCE_MS`].
+//! answer to the order, and at most for [`TAINT_UPDATE_TIMEOUT_MS`].
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::core::rollout::{NodeState, Rollout};
 
 /// The longest time that the next lease waits for an update of Liftlock's taint, in milliseconds.
 /// This taint marks the nodes that are not upgraded yet.
-const PATIENCE_MS: u64 = 30_000;
+const TAINT_UPDATE_TIMEOUT_MS: u64 = 30_000;
 
 /// The time that an agent waits before it repeats a failed update of the taint, in milliseconds.
 /// This pause doubles after each further failure.
@@ -31,7 +31,7 @@ const LONGEST_PAUSE_MS: u32 = 60_000;
 
 /// The state of Liftlock's taint, which marks nodes that are not upgraded yet.
 #[derive(Debug, Default)]
-pub(super) struct Marks {
+pub(super) struct TaintState {
     /// Whether Liftlock's taint is enabled. If true, a node should have the taint during a rollout
     /// until the node is upgraded. If false, no node should have the taint.
     wished: bool,
@@ -58,11 +58,11 @@ struct Order {
     /// When the order was sent, in milliseconds on the monotonic clock.
     at_ms: u64,
     /// True while the keeper waits for the agent's answer to this taint update. The wait lasts at
-    /// most [`PATIENCE_MS`]. No node starts its upgrade in the meantime.
+    /// most [`TAINT_UPDATE_TIMEOUT_MS`]. No node starts its upgrade in the meantime.
     awaited: bool,
 }
 
-impl Marks {
+impl TaintState {
     pub(super) fn new(wished: bool) -> Self {
         Self { wished, ..Self::default() }
     }
@@ -71,9 +71,9 @@ impl Marks {
 impl Keeper {
     /// Stops waiting for an agent if its taint update takes too long. Returns true in that case,
     /// because the next node's upgrade may now be able to start.
-    pub(super) fn give_up_marks(&self, state: &mut State) -> bool {
+    pub(super) fn time_out_taint_update(&self, state: &mut State) -> bool {
         let Some(order) = state.marks.as_mut().and_then(|marks| marks.pending.as_mut()) else { return false };
-        if !order.awaited || self.clock.steady_ms().saturating_sub(order.at_ms) < PATIENCE_MS {
+        if !order.awaited || self.clock.steady_ms().saturating_sub(order.at_ms) < TAINT_UPDATE_TIMEOUT_MS {
             return false;
         }
         tracing::warn!(
@@ -88,7 +88,7 @@ impl Keeper {
     /// Tells a control plane's agent to update Liftlock's taint, which marks the nodes that are not
     /// upgraded yet. Does nothing if the same request is still pending or has already succeeded.
     pub(super) fn request_taint_update(&self, state: &mut State) {
-        state.forget_lost_orders();
+        state.forget_taint_update_if_disconnected();
         let Some(marks) = &state.marks else { return };
         let wanted = state.rollout().filter(|_| marks.wished).map(to_mark).unwrap_or_default();
         if marks.pending.as_ref().is_some_and(|order| order.wanted == wanted) {
@@ -117,7 +117,7 @@ impl Keeper {
 impl State {
     /// Returns whether this node must wait for a pending taint update. The taint marks the nodes
     /// that are not upgraded yet. A node waits only before its first lease.
-    pub(super) fn awaits_marks(&self, rollout: &Rollout, node: &NodeName) -> bool {
+    pub(super) fn awaits_taint_update(&self, rollout: &Rollout, node: &NodeName) -> bool {
         let pending = self.marks.as_ref().and_then(|marks| marks.pending.as_ref());
         matches!(rollout.node(node), Some((_, NodeState::Prepared)))
             && pending.is_some_and(|order| order.awaited)
@@ -125,7 +125,7 @@ impl State {
 
     /// Forgets any unanswered taint update when the node's agent starts a new session. The agent
     /// may still be applying that update, or may never have received it.
-    pub(super) fn marks_of_a_new_session(&mut self, node: &NodeName) {
+    pub(super) fn forget_taint_update_on_reconnect(&mut self, node: &NodeName) {
         if let Some(marks) = &mut self.marks {
             marks.pending.take_if(|order| order.node == *node);
             marks.unsettled.insert(node.clone());
@@ -134,7 +134,7 @@ impl State {
 
     /// Forgets an unanswered taint update if its agent has disconnected. The update can then be
     /// sent to another agent.
-    fn forget_lost_orders(&mut self) {
+    fn forget_taint_update_if_disconnected(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {
             marks.pending.take_if(|order| !sessions.contains_key(&order.node));
@@ -142,7 +142,7 @@ impl State {
     }
 
     /// Handles an agent's answer to a taint update. Ignores answers to all but the latest update.
-    pub(super) fn marked(&mut self, node: &NodeName, answer: &v1::NodesMarked) {
+    pub(super) fn handle_taint_answer(&mut self, node: &NodeName, answer: &v1::NodesMarked) {
         let Some(marks) = &mut self.marks else { return };
         let Some(order) = marks.pending.take_if(|order| order.id == answer.id && order.node == *node) else {
             return;
@@ -177,7 +177,7 @@ impl State {
     /// - The last update of the taint has failed.
     /// - The rollout has ended and nodes may still have the taint, but no control plane is
     ///   connected to remove it.
-    pub(super) fn trouble_with_marks(&self, now_ms: u64) -> Option<String> {
+    pub(super) fn taint_warning(&self, now_ms: u64) -> Option<String> {
         let marks = self.marks.as_ref()?;
         if let Some((node, failure)) = &marks.trouble {
             return Some(format!(

@@ -76,11 +76,11 @@ pub(crate) mod tests;
 pub use catalogue::{CatalogueSource, Fetched};
 pub use certificates::Certified;
 pub use checkup::Installation;
-pub use facts::Whereabouts;
+pub use facts::CoordinatorHost;
 pub use hook_orders::HookOrder;
 pub use measurements::{Health, Measured};
 pub use orders::{Order, right_for};
-pub use path::LOOK_AGAIN;
+pub use path::RECHECK_INTERVAL;
 pub use plans::Followed;
 pub use sessions::{LEASE_TTL_MS, Outbox, SessionId};
 
@@ -117,12 +117,12 @@ struct State {
     /// omits this role (see [`State::within_role`]).
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The keeper requests new facts when a lease ends. This is the latest such request.
-    after_leases: facts::Asked,
+    after_leases: facts::PendingFactsRequest,
     /// The last request for the facts that are needed to recheck the gates before each node's
     /// upgrade. `None` if the gates are checked only before the rollout.
-    between: Option<gate_recheck::Between>,
+    between: Option<gate_recheck::GateRecheck>,
     /// The machine that the coordinator runs on, if it is known.
-    machine: Option<Whereabouts>,
+    machine: Option<CoordinatorHost>,
     /// The last answer from Prometheus about firing alerts. `None` if no Prometheus is configured.
     alerts: Option<alerts::Alerts>,
     /// Why the next node's upgrade cannot start yet.
@@ -141,7 +141,7 @@ struct State {
     hook: Option<Call>,
     /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
     /// does not manage this taint.
-    marks: Option<marks::Marks>,
+    marks: Option<marks::TaintState>,
     /// The last time that the coordinator asked a control plane whether the disconnected nodes have
     /// left the cluster. The time is in milliseconds on the monotonic clock.
     asked_for_absent_ms: Option<u64>,
@@ -159,7 +159,7 @@ struct State {
     soak: Option<soak::Soak>,
     /// The most recent check of the cluster. The keeper makes such checks between two stops of an
     /// upgrade path.
-    look: Option<path::Look>,
+    look: Option<path::StopCheck>,
     /// Messages for operators about the `UpgradePlan` documents that the coordinator watches.
     plans: Vec<String>,
     /// The time for which a lease lasts without renewal, in milliseconds.
@@ -236,7 +236,7 @@ impl Keeper {
 
     /// Sets the URL at which agents reach this coordinator.
     #[must_use]
-    pub fn reached_at(self, url: String) -> Self {
+    pub fn with_url(self, url: String) -> Self {
         Self { url, ..self }
     }
 
@@ -262,15 +262,15 @@ impl Keeper {
     /// Sets the machine that the coordinator runs on. If this machine is a node, it is upgraded
     /// last among the nodes of its role (control plane or worker).
     #[must_use]
-    pub fn on(self, machine: Option<Whereabouts>) -> Self {
+    pub fn with_host(self, machine: Option<CoordinatorHost>) -> Self {
         self.lock().machine = machine;
         self
     }
 
     /// Makes the keeper check the gates again before the upgrade of each node.
     #[must_use]
-    pub fn asking_between_nodes(self) -> Self {
-        self.lock().between = Some(gate_recheck::Between::default());
+    pub fn with_gate_recheck(self) -> Self {
+        self.lock().between = Some(gate_recheck::GateRecheck::default());
         self
     }
 
@@ -278,8 +278,8 @@ impl Keeper {
     /// `wished` is true, each node stays tainted until the rollout has upgraded it. Otherwise the
     /// taint is removed from every node.
     #[must_use]
-    pub fn marking_nodes(self, wished: bool) -> Self {
-        self.lock().marks = Some(marks::Marks::new(wished));
+    pub fn with_taints(self, wished: bool) -> Self {
+        self.lock().marks = Some(marks::TaintState::new(wished));
         self
     }
 
@@ -310,7 +310,7 @@ impl Keeper {
         if result.is_ok() {
             self.revoke(revocations);
             for node in &unenrolled {
-                state.cut_off(node, "this machine has left the cluster, so its certificate was revoked");
+                state.disconnect(node, "this machine has left the cluster, so its certificate was revoked");
                 state.facts.remove(node);
             }
         }
@@ -324,14 +324,14 @@ impl Keeper {
 
     /// Applies an event to the current rollout. Stores the changed rollout together with the
     /// records in `history`.
-    fn happen(&self, state: &mut State, event: &Event, history: Vec<HistoryRecord>) -> Result<()> {
-        self.happen_with(state, event, Change { history, ..Change::default() })
+    fn apply_event(&self, state: &mut State, event: &Event, history: Vec<HistoryRecord>) -> Result<()> {
+        self.apply_event_with(state, event, Change { history, ..Change::default() })
     }
 
     /// Applies an event to the current rollout. Stores the updated rollout and `change` in the same
     /// batch.
-    fn happen_with(&self, state: &mut State, event: &Event, mut change: Change) -> Result<()> {
-        let (number, before) = state.present()?;
+    fn apply_event_with(&self, state: &mut State, event: &Event, mut change: Change) -> Result<()> {
+        let (number, before) = state.require_rollout()?;
         let after = before.after(event)?;
         if let Event::LeaseGranted { lease, .. } = event {
             change.fence = Some(lease.token);
@@ -398,7 +398,7 @@ impl Keeper {
                     return;
                 }
             }
-            match self.go_on_from_the_stop(state) {
+            match self.try_start_next_stop(state) {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => {
@@ -426,7 +426,7 @@ impl Keeper {
         let record = state.about(node, token, self.record(HistoryKind::LeaseGranted, text));
         let files = state.files_before_lease(node);
         let event = Event::LeaseGranted { node: node.clone(), lease, purpose, soak_time_ms, files };
-        self.happen(state, &event, vec![record])
+        self.apply_event(state, &event, vec![record])
     }
 
     /// The history record for the end of a rollout.
@@ -465,7 +465,7 @@ impl State {
     }
 
     /// Returns the newest rollout and its number. Returns an error if no rollout exists.
-    fn present(&self) -> Result<(u64, &Rollout)> {
+    fn require_rollout(&self) -> Result<(u64, &Rollout)> {
         self.saved.newest().ok_or_else(|| {
             let none = "there is no rollout yet: start one with `liftlock apply VERSION`";
             let parts = std::iter::once(none).chain(self.plans.iter().map(String::as_str));
@@ -486,7 +486,7 @@ impl State {
         // finished. The `before-…` hooks are selected in the function `may_begin`, once nothing
         // else blocks the next node.
         self.hook = rollout.hook_after();
-        let (stranger, silent) = (self.holder_of_unknown_lease(), self.silent());
+        let (stranger, silent) = (self.holder_of_unknown_lease(), self.node_not_yet_connected());
         self.follow_soak(&rollout, clock);
         let mut due = None;
         self.unsigned = None;
@@ -510,7 +510,7 @@ impl State {
                         && stranger.as_ref().is_none_or(|holder| *holder == node)
                         && !self.awaits_new_agent(&node)
                         && self.may_begin(&rollout, &node, clock)
-                        && !self.awaits_marks(&rollout, &node)
+                        && !self.awaits_taint_update(&rollout, &node)
                     {
                         due = Some((node, purpose));
                     }

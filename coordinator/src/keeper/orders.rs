@@ -8,7 +8,7 @@ use liftlock_proto::v1;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::{Followed, Keeper, KeeperError, Result, State, reasons};
-use crate::core::cluster::BACK_WITHIN_S;
+use crate::core::cluster::MAX_RECONNECT_S;
 use crate::core::counted;
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::plan::etcd_minors;
@@ -74,7 +74,7 @@ impl Keeper {
     /// During a rollout, the gate `rollout-active` refuses every plan. The other gates are then
     /// skipped, because they could mistake the rollout's unfinished changes for problems.
     pub fn plan(&self, target: KubernetesVersion, policy: &Policy) -> Result<Path, Vec<Refusal>> {
-        let under_way = self.lock().under_way();
+        let under_way = self.lock().active_rollout_message();
         if let Some(message) = under_way {
             return Err(vec![Refusal { rule: ROLLOUT_ACTIVE.name, message, acceptable: false }]);
         }
@@ -212,12 +212,12 @@ impl Keeper {
         change.approved = state.propose(number, &now, at_ms);
         let path = PathProgress::first(&now.onward);
         let rollout = Rollout::start(now.first, operator.to_owned(), at_ms);
-        let rollout = rollout.knowing_files(&state.report(), None);
-        let rollout = rollout.wanted_by(name.map(ToString::to_string));
-        change.rollouts.insert(number, rollout.on(path).conducted(conduct.clone()));
+        let rollout = rollout.with_file_baseline(&state.report(), None);
+        let rollout = rollout.with_document(name.map(ToString::to_string));
+        change.rollouts.insert(number, rollout.with_path(path).conducted(conduct.clone()));
         state.last_output.clear();
         state.ahead.clear();
-        state.ask_anew();
+        state.reset_gate_recheck();
         state.forget_alerts();
         self.commit(&mut state, change)?;
         self.advance(&mut state);
@@ -239,7 +239,7 @@ impl Keeper {
     /// Changes nothing.
     pub fn preview(&self, order: &Order) -> Result<v1::Rollout> {
         let state = self.lock();
-        let (number, rollout) = state.present()?;
+        let (number, rollout) = state.require_rollout()?;
         let (event, _, text) = state.event_of(order, self.clock.unix_ms());
         let after = rollout.after(&event)?;
         let warnings = if matches!(event, Event::LossAccepted { .. }) { vec![text] } else { Vec::new() };
@@ -262,12 +262,12 @@ impl Keeper {
         };
         let operator = Some(operator.to_owned());
         let record = HistoryRecord { node: node.clone(), operator, ..self.record(kind, text) };
-        self.happen(&mut state, &event, vec![record])?;
+        self.apply_event(&mut state, &event, vec![record])?;
         if let Some(node) = node {
             state.forget_prepared(&node);
             state.ahead.remove(&node);
         }
-        state.ask_anew();
+        state.reset_gate_recheck();
         self.advance(&mut state);
         Ok(())
     }
@@ -300,14 +300,14 @@ impl State {
     /// Returns whether the current rollback is waiting for a signature or for a lost node. A node
     /// is lost in two cases:
     ///
-    /// - Its agent has been disconnected for more than [`BACK_WITHIN_S`] seconds.
+    /// - Its agent has been disconnected for more than [`MAX_RECONNECT_S`] seconds.
     /// - Its agent is disconnected and its certificate was revoked.
     ///
     /// `now_ms` is in milliseconds since the Unix epoch.
     pub(super) fn rollback_is_stuck(&self, now_ms: u64) -> bool {
         let is_lost = |node: &NodeName| {
             let absent_ms = now_ms.saturating_sub(self.absent_since_ms(node));
-            !self.sessions.contains_key(node) && (self.dismissed(node) || absent_ms > BACK_WITHIN_S * 1000)
+            !self.sessions.contains_key(node) && (self.dismissed(node) || absent_ms > MAX_RECONNECT_S * 1000)
         };
         let is_stuck = |node: &NodeName| {
             is_lost(node) || self.missing_signatures(node, Purpose::RollBack, now_ms).is_some()

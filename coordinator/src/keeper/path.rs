@@ -5,9 +5,9 @@
 //! new rollout and the end of the previous one are stored in one batch.
 //!
 //! The next stop may be blocked only briefly, for example because a moved pod is not ready yet. So
-//! the coordinator keeps checking for up to [`PATIENCE_MS`] milliseconds before it halts the path.
-//! If an agent does not answer, the coordinator waits without a time limit. Waiting is safe,
-//! because nothing changes the cluster between two stops.
+//! the coordinator keeps checking for up to [`NEXT_STOP_TIMEOUT_MS`] milliseconds before it halts
+//! the path. If an agent does not answer, the coordinator waits without a time limit. Waiting is
+//! safe, because nothing changes the cluster between two stops.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,17 +27,17 @@ use crate::core::rollout::path_progress::{PathProgress, Stop};
 use crate::core::rollout::{Event, Phase, Rollout};
 use crate::store::records::Change;
 
-/// The pause between two periodic checks of a waiting rollout ([`Keeper::look_again`]).
-pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
+/// The pause between two periodic checks of a waiting rollout ([`Keeper::recheck_rollout`]).
+pub const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the coordinator keeps trying to start the next rollout of an upgrade path, in
 /// milliseconds. After that, the upgrade halts. This period gives evicted pods time to become ready
 /// on other nodes.
-const PATIENCE_MS: u64 = 5 * 60 * 1000;
+const NEXT_STOP_TIMEOUT_MS: u64 = 5 * 60 * 1000;
 
 /// Between two stops of a path, the coordinator checks the cluster. This is the state of that
 /// check.
-pub(super) struct Look {
+pub(super) struct StopCheck {
     /// The number of the rollout that upgrades the cluster to the path's current stop.
     rollout: u64,
     /// The id of a request for new facts. Every agent must answer this request before the rollout
@@ -52,11 +52,11 @@ pub(super) struct Look {
 impl Keeper {
     /// Checks whether a waiting rollout can continue. Some waits, such as a soak time, end without
     /// a message from an agent. So this function must be called regularly, at intervals of
-    /// [`LOOK_AGAIN`].
-    pub fn look_again(&self) {
+    /// [`RECHECK_INTERVAL`].
+    pub fn recheck_rollout(&self) {
         let mut state = self.lock();
-        let given_up = self.give_up_marks(&mut state);
-        let moved_on = self.go_on_without_the_gone(&mut state);
+        let given_up = self.time_out_taint_update(&mut state);
+        let moved_on = self.sync_departed_workers(&mut state);
         let soaks = state.rollout().is_some_and(Rollout::may_soak);
         let against = state.look.as_ref().is_some_and(|look| look.against.is_some());
         if against {
@@ -75,7 +75,7 @@ impl Keeper {
         let now_ms = state.soak_time_ms(self.clock.as_ref());
         let waits = state.rollout().and_then(|rollout| rollout.due(now_ms).err());
         let soaks = matches!(waits, Some(Wait::Soaking { .. } | Wait::LookingAtNewNodes { .. }));
-        if soaks || state.silent().is_some() {
+        if soaks || state.node_not_yet_connected().is_some() {
             self.announce();
         }
     }
@@ -86,22 +86,22 @@ impl Keeper {
     /// - the current stop is complete,
     /// - every agent has sent new facts, and
     /// - these facts produce the same plan that the operator applied.
-    pub(super) fn go_on_from_the_stop(&self, state: &mut State) -> Result<bool> {
+    pub(super) fn try_start_next_stop(&self, state: &mut State) -> Result<bool> {
         let Some((number, reached, next)) = state.between_stops() else {
             state.look = None;
             return Ok(false);
         };
-        if reached.looking_at_new_nodes(state.soak_time_ms(self.clock.as_ref())).is_some() {
+        if reached.new_nodes_soaking(state.soak_time_ms(self.clock.as_ref())).is_some() {
             return Ok(false);
         }
         if state.look.as_ref().is_none_or(|look| look.rollout != number) {
             let asked = state.ask_everybody();
-            state.look = Some(Look { rollout: number, asked, against: None });
+            state.look = Some(StopCheck { rollout: number, asked, against: None });
             return Ok(false);
         }
         let doubtful = state.failure.is_some() || state.holder_of_unknown_lease().is_some();
         let doubtful = doubtful || reached.hook_after().is_some();
-        if doubtful || state.not_looked_at(&reached.path).is_some() {
+        if doubtful || state.node_without_fresh_facts(&reached.path).is_some() {
             return Ok(false);
         }
         let (after, policy) = (reached.path.after_next(), &reached.plan.policy);
@@ -125,9 +125,9 @@ impl Keeper {
         match (now, against) {
             (Ok(plan), None) => {
                 let rollout = Rollout::start(plan, reached.started_by.clone(), self.clock.unix_ms());
-                let rollout = rollout.on(reached.path.following()).conducted(reached.conduct.clone());
-                let rollout = rollout.wanted_by(reached.document.clone());
-                let rollout = rollout.knowing_files(&state.report(), Some(&reached));
+                let rollout = rollout.with_path(reached.path.following()).conducted(reached.conduct.clone());
+                let rollout = rollout.with_document(reached.document.clone());
+                let rollout = rollout.with_file_baseline(&state.report(), Some(&reached));
                 self.begin(state, number, &reached, rollout)?;
                 Ok(true)
             }
@@ -160,12 +160,12 @@ impl Keeper {
     }
 
     /// Remembers why the next stop cannot start. Halts the path if that stop has been blocked for
-    /// at least [`PATIENCE_MS`].
+    /// at least [`NEXT_STOP_TIMEOUT_MS`].
     fn hold(&self, state: &mut State, reached: &Rollout, next: &Stop, against: String) -> Result<()> {
         let Some(look) = &mut state.look else { return Ok(()) };
         let now_ms = self.clock.steady_ms();
         let since_ms = look.against.take().map_or(now_ms, |(since_ms, _)| since_ms);
-        if now_ms.saturating_sub(since_ms) < PATIENCE_MS {
+        if now_ms.saturating_sub(since_ms) < NEXT_STOP_TIMEOUT_MS {
             look.against = Some((since_ms, against));
             self.announce();
             return Ok(());
@@ -181,7 +181,7 @@ impl Keeper {
             next.to_version,
         );
         let record = self.record(HistoryKind::PathHalted, why.clone());
-        self.happen(state, &Event::NextStopRefused { why }, vec![record])
+        self.apply_event(state, &Event::NextStopRefused { why }, vec![record])
     }
 }
 
@@ -211,7 +211,7 @@ impl State {
 
     /// Returns a node that has sent no new facts since the current stop was reached. Checks only
     /// the nodes that later stops will change.
-    fn not_looked_at(&self, path: &PathProgress) -> Option<NodeName> {
+    fn node_without_fresh_facts(&self, path: &PathProgress) -> Option<NodeName> {
         let look = self.look.as_ref()?;
         let fresh =
             |node: &NodeName| self.sessions.contains_key(node) && self.facts_answer(node) >= look.asked;
@@ -222,11 +222,13 @@ impl State {
 
     /// Returns the reason why the next stop of a path has not started. `None` if no reason is
     /// known.
-    pub(super) fn before_the_next_stop(&self) -> Option<String> {
+    pub(super) fn next_stop_blocker(&self) -> Option<String> {
         let (_, reached, next) = self.between_stops()?;
         let against = self.look.as_ref().and_then(|look| look.against.as_ref()).map(|(_, why)| why.clone());
-        let silent =
-            || self.not_looked_at(&reached.path).map(|node| format!("{node} has not sent new facts yet"));
+        let silent = || {
+            self.node_without_fresh_facts(&reached.path)
+                .map(|node| format!("{node} has not sent new facts yet"))
+        };
         against
             .or_else(silent)
             .map(|why| format!("the upgrade to {} has not started: {why}", next.to_version))

@@ -10,7 +10,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::{Keeper, KeeperError, Result, State};
 use crate::core::cluster::edits::Edit;
-use crate::core::cluster::{BACK_WITHIN_S, ClusterReport};
+use crate::core::cluster::{ClusterReport, MAX_RECONNECT_S};
 use crate::core::history::HistoryRecord;
 use crate::core::plan::catalogue::Catalogue;
 use crate::core::plan::gates::{ROLLOUT_ACTIVE, Verdict, When};
@@ -36,7 +36,7 @@ impl Keeper {
         let state = self.lock();
         let now_ms = state.soak_time_ms(self.clock.as_ref());
         let (number, rollout) = match plan {
-            None => state.present()?,
+            None => state.require_rollout()?,
             Some(id) => state.newest_of(id).ok_or_else(|| {
                 KeeperError::NotFound(format!("there is no rollout of plan {id}: see `liftlock history`"))
             })?,
@@ -54,12 +54,12 @@ impl Keeper {
         let (report, under_way, is_node_at_work) = {
             let state = self.lock();
             let leased = state.rollout().and_then(|rollout| rollout.leased().next());
-            (state.report(), state.under_way(), leased.is_some())
+            (state.report(), state.active_rollout_message(), leased.is_some())
         };
         let catalogue = self.catalogue()?;
         let target = target
             .or_else(|| newest_offered(&report, &catalogue))
-            .ok_or_else(|| KeeperError::NotNow(report.unreported()))?;
+            .ok_or_else(|| KeeperError::NotNow(report.no_report_message()))?;
         let mut gates = gates_on_the_way(&report, target, policy, &catalogue);
         if let Some(why) = under_way {
             for (gate, verdict, found) in &mut gates {
@@ -82,7 +82,8 @@ impl Keeper {
     /// The cluster's version, which kubeadm has written into `kubeadm-config`.
     pub fn cluster_version(&self) -> Result<KubernetesVersion> {
         let report = self.lock().report();
-        let cluster = report.cluster.as_ref().ok_or_else(|| KeeperError::NotNow(report.unreported()))?;
+        let cluster =
+            report.cluster.as_ref().ok_or_else(|| KeeperError::NotNow(report.no_report_message()))?;
         Ok(cluster.kubeadm_config_version)
     }
 
@@ -139,7 +140,7 @@ impl Keeper {
     /// and hooks. Fails if the rollout has ended.
     pub fn not_started(&self) -> Result<(Path, Conduct)> {
         let state = self.lock();
-        let (_, rollout) = state.present()?;
+        let (_, rollout) = state.require_rollout()?;
         if rollout.is_final() {
             return Err(KeeperError::NotNow(format!(
                 "the rollout of plan {} has ended: to see the forecast for a new rollout, run `liftlock \
@@ -197,7 +198,7 @@ impl State {
     /// Returns a message for the operator: wait until the active rollout has ended, then plan
     /// again. During a rollout, the gates would mistake unfinished changes for cluster problems.
     /// Returns `None` if no rollout is active, or if every node has reached the current stop.
-    pub(super) fn under_way(&self) -> Option<String> {
+    pub(super) fn active_rollout_message(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {
             Phase::Paused => {
@@ -221,7 +222,7 @@ impl State {
         let plans = if newest { self.plans.join("; ") } else { String::new() };
         let (cause, obstacle) = self.obstacle(newest, now_ms).unzip();
         let cause = cause.or_else(|| rollout.paused_after.as_ref().map(|_| Cause::Decision));
-        let taint = self.trouble_with_marks(now_ms).filter(|_| newest).unwrap_or_default();
+        let taint = self.taint_warning(now_ms).filter(|_| newest).unwrap_or_default();
         let live = |node: &NodeName, lease: Option<Lease>| self.live(node, lease, newest);
         let mut message = messages::rollout(rollout, &live, obstacle.as_deref());
         // If the coordinator cannot write to its store, show this problem instead of any other
@@ -325,17 +326,17 @@ impl State {
             })
         };
         let expected = || {
-            self.silent().filter(|_| self.awaits_agents(now_ms)).map(|node| {
+            self.node_not_yet_connected().filter(|_| self.awaits_agents(now_ms)).map(|node| {
                 format!(
                     "the coordinator has just started, and {node}'s agent is expected to reconnect within \
-                     {BACK_WITHIN_S} s of the start: until then no node is upgraded"
+                     {MAX_RECONNECT_S} s of the start: until then no node is upgraded"
                 )
             })
         };
         let away = || {
-            self.silent().map(|node| {
+            self.node_not_yet_connected().map(|node| {
                 format!(
-                    "this coordinator started more than {BACK_WITHIN_S} s ago, and {node} has not \
+                    "this coordinator started more than {MAX_RECONNECT_S} s ago, and {node} has not \
                      connected since. {node} may hold a lease, so no node is upgraded until {node} has \
                      connected. Check `systemctl status liftlock-agent` on {node}. If the machine is \
                      lost, switch it off and revoke its join token (`liftlock token list`, `liftlock \
@@ -358,7 +359,7 @@ impl State {
                 Some((Cause::Soak, soaking.to_string()))
             }
             Err(Wait::For(_)) => {
-                let next_stop = self.before_the_next_stop().map(of(Cause::Gate));
+                let next_stop = self.next_stop_blocker().map(of(Cause::Gate));
                 next_stop.or_else(|| absent().map(of(Cause::AgentAway)))
             }
         };

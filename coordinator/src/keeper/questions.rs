@@ -91,7 +91,7 @@ impl Keeper {
 
 impl State {
     /// Fails if `asked` would remove backups while a rollback may still need them.
-    fn refuse_in_a_failure(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
+    fn refuse_removing_needed_backups(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         if !matches!(asked.kind, Some(Asked::PruneBackups(_))) {
             return Ok(());
         }
@@ -119,7 +119,7 @@ impl State {
         asked: v1::Asked,
         now_ms: u64,
     ) -> Result<oneshot::Receiver<Outcome>> {
-        self.refuse_in_a_failure(node, &asked)?;
+        self.refuse_removing_needed_backups(node, &asked)?;
         self.refuse_agent_upgrade(node, &asked)?;
         let (waiting, answer) = oneshot::channel();
         let waiting = match asked.kind {
@@ -179,7 +179,9 @@ impl State {
         match self.unanswered_of(node).and_then(|unanswered| unanswered.remove(&answer.id)) {
             // Ignore a failure to send: it only means that the caller has just stopped waiting.
             Some(Waiting::Caller(waiting) | Waiting::Upgrade(waiting)) => drop(waiting.send(outcome)),
-            Some(Waiting::Joining(joining, token)) => self.pass_on(node, &joining, token, outcome),
+            Some(Waiting::Joining(joining, token)) => {
+                self.forward_join_answer(node, &joining, token, outcome);
+            }
             None => {
                 tracing::info!(
                     question = answer.id,

@@ -18,14 +18,14 @@ impl Keeper {
     /// Updates the rollout for workers that have left the cluster or returned to it. A worker that
     /// left is marked as gone, and the rollout continues without it. A worker that returned is
     /// added again. Returns whether any worker left or returned.
-    pub(super) fn go_on_without_the_gone(&self, state: &mut State) -> bool {
-        state.ask_for_the_absent(self.clock.steady_ms());
+    pub(super) fn sync_departed_workers(&self, state: &mut State) -> bool {
+        state.request_node_list(self.clock.steady_ms());
         let changes = state.departures(self.clock.unix_ms());
         for (node, event, kind, text) in &changes {
             let record = self.record(*kind, format!("{node} {text}"));
             let record = HistoryRecord { node: Some(node.clone()), ..record };
             tracing::info!("{}", record.text);
-            if let Err(error) = self.happen(state, event, vec![record]) {
+            if let Err(error) = self.apply_event(state, event, vec![record]) {
                 tracing::error!(%error, "could not store the event \"{node} {text}\" in the database");
                 return false;
             }
@@ -38,7 +38,7 @@ impl Keeper {
 impl State {
     /// Asks a control plane for the list of Node objects. Does so only if the rollout waits for a
     /// node that may have left the cluster.
-    fn ask_for_the_absent(&mut self, now_ms: u64) {
+    fn request_node_list(&mut self, now_ms: u64) {
         let Some(rollout) = self.rollout() else { return };
         let is_awaited = |node: &NodeName| !self.sessions.contains_key(node) && rollout.can_do_without(node);
         let asked_lately =
@@ -55,7 +55,7 @@ impl State {
     /// agent is not connected and its Node object is missing in the newest report of a control
     /// plane.
     pub(super) fn has_left(&self) -> impl Fn(&NodeName) -> bool {
-        let is_no_node = self.is_no_node();
+        let is_no_node = self.lacks_node_object();
         move |node| !self.sessions.contains_key(node) && is_no_node(node)
     }
 
@@ -63,7 +63,7 @@ impl State {
     ///
     /// If the facts list no Nodes at all, no Node counts as missing. Such facts are incomplete,
     /// because they should list at least the control plane that sent them.
-    fn is_no_node(&self) -> impl Fn(&NodeName) -> bool {
+    fn lacks_node_object(&self) -> impl Fn(&NodeName) -> bool {
         let nodes = self.cluster().map(|cluster| &cluster.nodes).filter(|nodes| !nodes.is_empty());
         let names = |nodes: &Vec<v1::ClusterNode>| nodes.iter().map(|node| node.name.clone()).collect();
         let names: Option<BTreeSet<String>> = nodes.map(names);
@@ -72,7 +72,7 @@ impl State {
 
     fn departures(&self, at_ms: u64) -> Vec<(NodeName, Event, HistoryKind, &'static str)> {
         let Some(rollout) = self.rollout().filter(|rollout| !rollout.is_final()) else { return Vec::new() };
-        let (has_left, is_no_node) = (self.has_left(), self.is_no_node());
+        let (has_left, is_no_node) = (self.has_left(), self.lacks_node_object());
         let departure = |node: &NodeName, state: &NodeState| {
             let (node, is_back) = (node.clone(), self.sessions.contains_key(node) && !is_no_node(node));
             if *state == NodeState::Gone && is_back {

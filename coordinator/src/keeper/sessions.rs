@@ -22,10 +22,10 @@ use tonic::Status;
 use super::findings::rewritten_files;
 use super::questions::Unanswered;
 use super::{Keeper, KeeperError, Result, State};
-use crate::core::cluster::BACK_WITHIN_S;
+use crate::core::cluster::MAX_RECONNECT_S;
 use crate::core::history::{HistoryKind, HistoryRecord};
-use crate::core::plan::blocked::decided_for;
-use crate::core::plan::membership::{Membership, ended_by};
+use crate::core::plan::blocked::on_blocked_of;
+use crate::core::plan::membership::{Membership, removed_by};
 use crate::core::rollout::membership::under_lease;
 use crate::core::rollout::{Event, Lease, NodeState, Progress, Rollout, Timings};
 use crate::identity::subject::{Peer, Subject};
@@ -36,7 +36,7 @@ pub const LEASE_TTL_MS: u32 = 30_000;
 
 /// An agent's fencing token may exceed the coordinator's highest known token by at most this
 /// amount. If the difference is larger, the agent's data is damaged.
-const LARGEST_LEAP: u64 = 1 << 32;
+const MAX_FENCING_TOKEN_GAP: u64 = 1 << 32;
 
 /// The maximum length of a text from an agent, in bytes. Longer texts are cut off.
 const TEXT_LIMIT: usize = 2000;
@@ -109,11 +109,11 @@ impl Keeper {
             ));
         }
         let held = hello.held.as_ref().map_or(0, |held| held.fencing_token);
-        unless_unrecorded(
+        ignore_store_error(
             node,
             self.raise_fence(&mut state, node, FencingToken(hello.highest_token.max(held))),
         )?;
-        unless_unrecorded(node, self.agent_has_version(&mut state, node, &hello.agent_version))?;
+        ignore_store_error(node, self.agent_has_version(&mut state, node, &hello.agent_version))?;
 
         state.last_session += 1;
         let id = SessionId(state.last_session);
@@ -146,9 +146,9 @@ impl Keeper {
         state.ask(&[node.clone()].into(), false, 0);
         state.unknown_leases.remove(node);
         state.heard.insert(node.clone());
-        state.marks_of_a_new_session(node);
+        state.forget_taint_update_on_reconnect(node);
         if let Some(held) = hello.held {
-            self.take_up_held(&mut state, node, held);
+            self.handle_held_lease(&mut state, node, held);
         }
         self.advance(&mut state);
         self.announce();
@@ -157,7 +157,7 @@ impl Keeper {
 
     /// Handles a message from an agent, and puts any answers into the session's [`Outbox`]. Returns
     /// false if `session` is no longer the node's current session.
-    pub fn hear(&self, node: &NodeName, session: SessionId, message: FromAgent) -> Result<bool> {
+    pub fn handle_message(&self, node: &NodeName, session: SessionId, message: FromAgent) -> Result<bool> {
         let mut state = self.lock();
         if state.sessions.get(node).is_none_or(|present| present.id != session) {
             return Ok(false);
@@ -170,7 +170,7 @@ impl Keeper {
             FromAgent::Facts(facts) => {
                 state.report_facts(node, *facts, self.clock.unix_ms());
                 let settled = self.settle_role(&mut state, node);
-                let looked = self.look_ahead(&mut state, node).and(settled);
+                let looked = self.record_file_warning(&mut state, node).and(settled);
                 self.announce();
                 looked
             }
@@ -203,12 +203,12 @@ impl Keeper {
                 Ok(())
             }
             FromAgent::NodesMarked(answer) => {
-                state.marked(node, &answer);
+                state.handle_taint_answer(node, &answer);
                 self.announce();
                 Ok(())
             }
         };
-        unless_unrecorded(node, heard)?;
+        ignore_store_error(node, heard)?;
         self.advance(&mut state);
         Ok(true)
     }
@@ -251,7 +251,7 @@ impl Keeper {
         if reported == FencingToken(0) || state.knows_of(node, reported) {
             return Ok(());
         }
-        if reported.0.saturating_sub(known.0) > LARGEST_LEAP {
+        if reported.0.saturating_sub(known.0) > MAX_FENCING_TOKEN_GAP {
             return Err(KeeperError::Invalid(format!(
                 "the agent on {node} reports fencing token {reported}, which is far above the \
                  coordinator's highest token ({known}). The agent's state folder is damaged: move the \
@@ -281,7 +281,7 @@ impl Keeper {
 
     /// Handles the lease that a connecting agent has found in its journal. If this is the node's
     /// current lease, [`Keeper::advance`] sends it to the agent again.
-    fn take_up_held(&self, state: &mut State, node: &NodeName, held: v1::HeldLease) {
+    fn handle_held_lease(&self, state: &mut State, node: &NodeName, held: v1::HeldLease) {
         let token = FencingToken(held.fencing_token);
         let result = match held.ended {
             // The agent has finished the steps of this lease, but some step reports may still be
@@ -317,7 +317,7 @@ impl Keeper {
     }
 
     fn prepare_reported(&self, state: &mut State, node: &NodeName, report: &v1::PrepareReport) -> Result<()> {
-        if !state.goes_on(&report.plan_id) {
+        if !state.is_running(&report.plan_id) {
             let plan = clipped(&report.plan_id);
             tracing::info!(
                 plan,
@@ -327,7 +327,7 @@ impl Keeper {
         }
         let failure = (!report.failure.is_empty()).then(|| clipped(&report.failure));
         let event = Event::PrepareReported { node: node.clone(), failure: failure.clone() };
-        let (_, rollout) = state.present()?;
+        let (_, rollout) = state.require_rollout()?;
         if rollout.after(&event)? == *rollout {
             return Ok(());
         }
@@ -339,7 +339,7 @@ impl Keeper {
             ),
         };
         let record = HistoryRecord { node: Some(node.clone()), ..self.record(kind, text) };
-        self.happen(state, &event, vec![record])
+        self.apply_event(state, &event, vec![record])
     }
 
     fn step_reported(&self, state: &mut State, node: &NodeName, report: &v1::StepReport) -> Result<()> {
@@ -384,7 +384,7 @@ impl Keeper {
         let age_ms = report.sent_at_ms.saturating_sub(report.at_ms);
         let record = self.record_of_lease(state, node, token, age_ms, kind, text);
         let took_ms = began_ms.map(|began_ms| record.at_ms.saturating_sub(began_ms));
-        self.happen(state, &Event::StepReported { node: node.clone(), token, progress }, vec![record])?;
+        self.apply_event(state, &Event::StepReported { node: node.clone(), token, progress }, vec![record])?;
         if let Some(took_ms) = took_ms.filter(|_| kind == HistoryKind::StepSucceeded) {
             self.measure_step(state, node, report.index, took_ms);
         }
@@ -435,11 +435,11 @@ impl Keeper {
             let age_ms = if timings.lease_ms == 0 { 0 } else { at_ms.saturating_sub(ended_ms) };
             let (kind, text) = match &failure {
                 None if state.rolls_back(node) => (HistoryKind::LeaseEnded, format!("{node} is rolled back")),
-                None => (HistoryKind::LeaseEnded, state.done_by(node)),
+                None => (HistoryKind::LeaseEnded, state.describe_lease_result(node)),
                 Some(failure) => (HistoryKind::LeaseFailed, format!("{node} failed: {failure}")),
             };
             let record = self.record_of_lease(state, node, token, age_ms, kind, text);
-            let is_blocked = end.blocked && state.passes_over(node);
+            let is_blocked = end.blocked && state.skips_if_drain_fails(node);
             let holder = node.clone();
             let event = match failure {
                 Some(failure) if is_blocked => {
@@ -447,11 +447,11 @@ impl Keeper {
                 }
                 failure => Event::LeaseEnded { node: holder, token, failure, timings, at_ms },
             };
-            self.happen(state, &event, vec![record])?;
+            self.apply_event(state, &event, vec![record])?;
             self.measure_lease(state, node, timings);
             // If the plan adds nodes to the cluster or removes nodes from it, the facts of every
             // node may have changed.
-            let members = Membership::of(&state.present()?.1.plan).is_some();
+            let members = Membership::of(&state.require_rollout()?.1.plan).is_some();
             let changed = if members { state.connected() } else { [node.clone()].into() };
             state.ask_after_lease(changed, self.clock.as_ref());
         }
@@ -473,23 +473,23 @@ impl State {
 
     /// Returns a node of the current rollout whose agent has not connected since this coordinator
     /// started. The coordinator does not know whether such a node holds a lease.
-    pub(super) fn silent(&self) -> Option<NodeName> {
+    pub(super) fn node_not_yet_connected(&self) -> Option<NodeName> {
         let mut names = self.rollout()?.nodes().map(|(planned, _)| &planned.name);
-        names.find(|node| self.waits_to_hear(node)).cloned()
+        names.find(|node| self.awaits_first_connection(node)).cloned()
     }
 
     /// Returns true if `node` is part of the current rollout and has not connected since the
     /// coordinator started. Returns false if the node's certificate was revoked.
-    pub(super) fn waits_to_hear(&self, node: &NodeName) -> bool {
+    pub(super) fn awaits_first_connection(&self, node: &NodeName) -> bool {
         // Call `planned` last, because it is slow: it searches thousands of nodes. Speed matters,
-        // because `waits_to_hear` is called for each node.
+        // because `awaits_first_connection` is called for each node.
         !self.heard.contains(node) && !self.dismissed(node) && self.planned(node).is_some()
     }
 
     /// Returns whether this coordinator started so recently that agents may still be reconnecting.
     /// `now_ms` is in milliseconds since the Unix epoch.
     pub(super) fn awaits_agents(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.started_at_ms) < BACK_WITHIN_S * 1000
+        now_ms.saturating_sub(self.started_at_ms) < MAX_RECONNECT_S * 1000
     }
 
     /// Returns whether an operator has revoked the node's certificate. If so, the coordinator
@@ -548,7 +548,7 @@ impl State {
         self.sessions.get_mut(node).map(|session| &mut session.unanswered)
     }
 
-    pub(super) fn cut_off(&mut self, node: &NodeName, why: &str) {
+    pub(super) fn disconnect(&mut self, node: &NodeName, why: &str) {
         self.heard.remove(node);
         self.unknown_leases.remove(node);
         if let Some(session) = self.sessions.remove(node) {
@@ -630,8 +630,8 @@ impl State {
     }
 
     /// Returns whether the plan says to skip this node if the node's drain fails.
-    fn passes_over(&self, node: &NodeName) -> bool {
-        self.planned(node).is_some_and(|(planned, _)| decided_for(planned) == OnBlocked::Skip)
+    fn skips_if_drain_fails(&self, node: &NodeName) -> bool {
+        self.planned(node).is_some_and(|(planned, _)| on_blocked_of(planned) == OnBlocked::Skip)
     }
 
     /// Returns whether the node's current lease is for a rollback.
@@ -641,9 +641,9 @@ impl State {
 
     /// Describes the result of a node's lease, such as `w1 is upgraded`. The caller records this
     /// text in the history.
-    fn done_by(&self, node: &NodeName) -> String {
+    fn describe_lease_result(&self, node: &NodeName) -> String {
         let planned = self.planned(node).map(|(planned, _)| planned);
-        let ended: Vec<&str> = planned.into_iter().flat_map(ended_by).map(NodeName::as_str).collect();
+        let ended: Vec<&str> = planned.into_iter().flat_map(removed_by).map(NodeName::as_str).collect();
         let done = match planned.map(PlannedNode::part).unwrap_or_default() {
             Part::Raise => "is upgraded".to_owned(),
             Part::Join => "has joined the cluster".to_owned(),
@@ -670,7 +670,7 @@ impl State {
     }
 
     /// Returns whether the current rollout belongs to this plan and has not ended.
-    fn goes_on(&self, plan: &str) -> bool {
+    fn is_running(&self, plan: &str) -> bool {
         self.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.plan.id.as_str() == plan)
     }
 
@@ -714,7 +714,7 @@ impl State {
 /// The coordinator has already reported the error to operators, and grants no further lease.
 /// Ignoring the error keeps the agent's session open. The agent can then renew its lease and finish
 /// its work. When the store has recovered, the agent resends its report that the lease has ended.
-pub(super) fn unless_unrecorded(node: &NodeName, result: Result<()>) -> Result<()> {
+pub(super) fn ignore_store_error(node: &NodeName, result: Result<()>) -> Result<()> {
     match result {
         Err(KeeperError::Store(error)) => {
             tracing::error!(%error, "could not store what the agent on {node} reported");

@@ -22,7 +22,7 @@ pub(super) struct Soak {
 impl State {
     /// Starts measuring the rollout's soak time if a new soak has started.
     pub(super) fn follow_soak(&mut self, rollout: &Rollout, clock: &dyn Clock) {
-        let ended_at_ms = rollout.looked_at_since_ms();
+        let ended_at_ms = rollout.soak_started_at_ms();
         if self.soak.as_ref().map(|soak| soak.ended_at_ms) == ended_at_ms {
             return;
         }

@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::*;
 use crate::core::plan::path::Path;
-use crate::core::plan::sequence::{empty, end_memberships, join, leave};
+use crate::core::plan::sequence::{drain_worker, end_memberships, join, leave};
 use crate::core::rollout::Timings;
 use crate::core::rollout::conduct::Conduct;
 use crate::core::rollout::path_progress::{Next, PathProgress};
@@ -190,7 +190,7 @@ impl Coordinator {
     /// Sets the system time and checks the rollout again.
     fn look_at(&self, time: &str) {
         self.clock.set(time);
-        self.keeper.look_again();
+        self.keeper.recheck_rollout();
     }
 
     /// Returns the text that says what the rollout waits for.
@@ -324,7 +324,7 @@ impl Agent {
         {
             facts.answers = coordinator.keeper.lock().last_question;
         }
-        coordinator.keeper.hear(&self.node, self.session, message)
+        coordinator.keeper.handle_message(&self.node, self.session, message)
     }
 
     /// Sends the facts of a healthy node, after `change` has modified them.
@@ -1025,8 +1025,8 @@ fn agent_that_does_not_read_its_messages_is_disconnected() {
     let name: NodeName = "cp1".parse().unwrap();
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION, ..v1::Hello::default() };
     let session = coordinator.keeper.open_session(&name, None, hello, outbox).unwrap();
-    coordinator.keeper.hear(&name, session, renewal(1)).unwrap();
-    assert!(!coordinator.keeper.hear(&name, session, renewal(1)).unwrap());
+    coordinator.keeper.handle_message(&name, session, renewal(1)).unwrap();
+    assert!(!coordinator.keeper.handle_message(&name, session, renewal(1)).unwrap());
 }
 
 #[test]
@@ -1505,7 +1505,7 @@ fn report_ready(coordinator: &Coordinator, agents: &[Agent], unready: Option<&st
 /// Creates a coordinator with a prepared rollout. The coordinator checks the gates again before it
 /// upgrades each node.
 fn gated() -> (Coordinator, Vec<Agent>) {
-    prepared(Coordinator::new().with(Keeper::asking_between_nodes))
+    prepared(Coordinator::new().with(Keeper::with_gate_recheck))
 }
 
 // Invariant: HOLD-1
@@ -1563,7 +1563,7 @@ fn status_shows_which_control_plane_has_sent_no_facts_for_a_minute() {
     let (coordinator, mut agents) = gated();
     // The test's clock advances by a second whenever it is read, so 60 checks take at least a
     // minute.
-    let wait = || (0..60).for_each(|_| coordinator.keeper.look_again());
+    let wait = || (0..60).for_each(|_| coordinator.keeper.recheck_rollout());
     assert_eq!(coordinator.reason(), "", "control planes have some time to answer");
     for agent in [&agents[0], &agents[2]] {
         agent.reports(&coordinator, |_| {});
@@ -1588,7 +1588,7 @@ fn status_shows_which_control_plane_has_sent_no_facts_for_a_minute() {
 // Invariant: REPLACE-4
 #[test]
 fn old_worker_stays_until_its_replacement_has_a_node_object() {
-    let coordinator = Coordinator::new().with(Keeper::asking_between_nodes);
+    let coordinator = Coordinator::new().with(Keeper::with_gate_recheck);
     let mut agents = coordinator.connect_all();
     let (policy, version) = (Policy::default(), KubernetesVersion::new(1, 30, 4));
     let rollout = |nodes: Vec<PlannedNode>, state: NodeState, next: Next| {
@@ -1599,7 +1599,7 @@ fn old_worker_stays_until_its_replacement_has_a_node_object() {
     };
     let joined = vec![
         planned("n1", Role::Worker, join(Role::Worker, version, &policy)),
-        planned("w1", Role::Worker, empty(&policy)),
+        planned("w1", Role::Worker, drain_worker(&policy)),
     ];
     let leaves = vec![
         planned("w1", Role::Worker, leave(Role::Worker, &policy)),

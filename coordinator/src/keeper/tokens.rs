@@ -6,7 +6,7 @@ use liftlock_proto::join_token::JoinToken;
 use liftlock_proto::name::NodeName;
 
 use super::{Keeper, KeeperError, Result, State};
-use crate::core::cluster::BACK_WITHIN_S;
+use crate::core::cluster::MAX_RECONNECT_S;
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::lists::listed_if_any;
 use crate::core::rollout::{Event, Lease};
@@ -137,7 +137,7 @@ impl Keeper {
         let used = token.used_for.is_some();
         let node = node_of(&subject).filter(|_| used);
         if let Some(node) = node.as_ref().filter(|_| !fenced) {
-            state.refuse_to_dismiss(node, id, self.clock.unix_ms())?;
+            state.refuse_revoking_lease_holder(node, id, self.clock.unix_ms())?;
         }
         let mut text = format!("revoked the join token of {subject}");
         if used {
@@ -167,8 +167,8 @@ impl Keeper {
             is_user.then(|| self.revoke_spare_tokens(&state, &mut change, &subject, operator)).flatten();
         self.commit(&mut state, change)?;
         let Some(node) = node else { return Ok(spare) };
-        state.cut_off(&node, "its certificate was revoked");
-        let ended = self.dismiss_holder(&mut state, &node)?;
+        state.disconnect(&node, "its certificate was revoked");
+        let ended = self.end_revoked_lease(&mut state, &node)?;
         self.advance(&mut state);
         Ok(ended)
     }
@@ -254,13 +254,13 @@ impl Keeper {
     /// Ends the lease of a node whose certificate was revoked. The agent can no longer renew the
     /// lease, so it starts no more work. It cannot report the end of the lease either. The lease
     /// counts as failed, and an operator decides what to do about the node's changes.
-    fn dismiss_holder(&self, state: &mut State, node: &NodeName) -> Result<Option<String>> {
+    fn end_revoked_lease(&self, state: &mut State, node: &NodeName) -> Result<Option<String>> {
         let Some(Lease { token, .. }) = state.lease_of(node) else { return Ok(None) };
-        let (_, rollout) = state.present()?;
+        let (_, rollout) = state.require_rollout()?;
         let text = format!("{node} failed: {}", rollout.dismissal(node, token));
         let record = state.about(node, token, self.record(HistoryKind::LeaseFailed, text.clone()));
         let event = Event::HolderDismissed { node: node.clone(), token, at_ms: self.clock.unix_ms() };
-        self.happen(state, &event, vec![record])?;
+        self.apply_event(state, &event, vec![record])?;
         Ok(Some(text))
     }
 }
@@ -268,22 +268,22 @@ impl Keeper {
 impl State {
     /// Refuses to revoke the certificate of a node that may hold a lease. A revocation could let
     /// the next node's upgrade start while commands still run on this node.
-    fn refuse_to_dismiss(&self, node: &NodeName, id: &str, now_ms: u64) -> Result<()> {
+    fn refuse_revoking_lease_holder(&self, node: &NodeName, id: &str, now_ms: u64) -> Result<()> {
         let goes_on = self.rollout().is_some_and(|rollout| !rollout.is_final());
         let holds = if let Some(lease) = self.lease_of(node) {
             format!("holds lease {}", lease.token)
         } else if let Some(token) = self.unknown_leases.get(node) {
             format!("holds lease {token}, which this coordinator never granted")
-        } else if goes_on && self.waits_to_hear(node) {
+        } else if goes_on && self.awaits_first_connection(node) {
             "may hold a lease".to_owned()
         } else {
             return Ok(());
         };
-        if self.waits_to_hear(node) && self.awaits_agents(now_ms) {
+        if self.awaits_first_connection(node) && self.awaits_agents(now_ms) {
             return Err(KeeperError::NotNow(format!(
                 "cannot revoke the join token yet: {node} {holds}. The coordinator has just started and \
                  is waiting for {node}'s agent to reconnect: try again when the coordinator has run for \
-                 {BACK_WITHIN_S} s"
+                 {MAX_RECONNECT_S} s"
             )));
         }
         let heard = match self.last_seen_ms.get(node) {

@@ -32,14 +32,14 @@ mod webhook;
 #[cfg(test)]
 mod tests;
 
-use notice::{Notice, Seen};
+use notice::{Notice, RolloutSnapshot};
 use outbox::Outbox;
 use settings::Destination;
 
 /// The longest time that the notifier waits for a change of the rollout. The notifier must check
 /// the rollout even if nothing has changed. The rollout may have been blocked for too long, or a
 /// failed notification may need a retry.
-const LOOK_AGAIN: Duration = Duration::from_secs(30);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The pause after each check of the rollout. During an upgrade the rollout changes many times a
 /// second, and this pause limits how often it is checked.
@@ -50,11 +50,11 @@ const PAUSE: Duration = Duration::from_secs(2);
 pub struct Notifier {
     /// The name of the coordinator's machine.
     coordinator: String,
-    posts: Vec<Post>,
+    posts: Vec<DestinationQueue>,
 }
 
 /// A destination of notifications, and the state that the coordinator stores for it.
-struct Post {
+struct DestinationQueue {
     to: Destination,
     file: PathBuf,
     outbox: Mutex<Outbox>,
@@ -72,7 +72,7 @@ impl Notifier {
                  notifications may be repeated or lost: {error}"
             );
         }
-        Self { coordinator, posts: to.into_iter().map(|to| Post::open(to, folder)).collect() }
+        Self { coordinator, posts: to.into_iter().map(|to| DestinationQueue::open(to, folder)).collect() }
     }
 
     /// Sends notifications until the coordinator stops. A destination that does not answer does not
@@ -95,7 +95,7 @@ impl Notifier {
     }
 }
 
-impl Post {
+impl DestinationQueue {
     fn open(to: Destination, folder: &Path) -> Self {
         let file = folder.join(format!("{}.json", to.name));
         let outbox = load(&file).unwrap_or_else(|why| {
@@ -116,17 +116,17 @@ impl Post {
     async fn run(&self, keeper: &Arc<Keeper>, coordinator: &str) {
         let mut changes = keeper.changes();
         loop {
-            let seen = look(keeper).await;
+            let seen = rollout_snapshot(keeper).await;
             self.serve(seen.as_ref(), coordinator).await;
-            let _ = timeout(LOOK_AGAIN, changes.changed()).await;
+            let _ = timeout(RECHECK_INTERVAL, changes.changed()).await;
             sleep(PAUSE).await;
         }
     }
 
     /// Adds a notification for each new event of the rollout, and sends all notifications that are
     /// due.
-    async fn serve(&self, seen: Option<&Seen>, coordinator: &str) {
-        self.change(|outbox| outbox.look(seen, &self.to, coordinator, now_ms())).await;
+    async fn serve(&self, seen: Option<&RolloutSnapshot>, coordinator: &str) {
+        self.change(|outbox| outbox.enqueue_new_events(seen, &self.to, coordinator, now_ms())).await;
         let due = self.outbox().due(now_ms());
         for notice in due {
             self.send(&notice).await;
@@ -222,10 +222,10 @@ fn store(file: &Path, outbox: &Outbox) -> Result<(), FileError> {
 }
 
 /// The newest rollout; `None` if there was none yet.
-async fn look(keeper: &Arc<Keeper>) -> Option<Seen> {
+async fn rollout_snapshot(keeper: &Arc<Keeper>) -> Option<RolloutSnapshot> {
     let keeper = Arc::clone(keeper);
     let rollout = blocking(move || keeper.rollout(None).ok()).await?;
-    Some(Seen::new(rollout, SystemClock.now()))
+    Some(RolloutSnapshot::new(rollout, SystemClock.now()))
 }
 
 fn now_ms() -> u64 {

@@ -58,13 +58,13 @@ struct About {
 
 /// A snapshot of the newest rollout. The field `now` says when the snapshot was taken.
 #[derive(Debug, Clone)]
-pub(super) struct Seen {
+pub(super) struct RolloutSnapshot {
     now: Timestamp,
     rollout: RolloutView,
     standstill: Option<Standstill>,
 }
 
-impl Seen {
+impl RolloutSnapshot {
     pub(super) fn new(rollout: v1::Rollout, now: Timestamp) -> Self {
         let rollout = RolloutView::from(rollout);
         let standstill = rollout.standstill(now);
@@ -141,7 +141,7 @@ impl Seen {
         lines.extend(rollout.left_behind.iter().cloned());
         lines.push(advice);
         lines.retain(|line| !line.is_empty());
-        let text = printable::but_for(&lines.join("\n"), &["\n"]).into_owned();
+        let text = printable::escape_except(&lines.join("\n"), &["\n"]).into_owned();
         match text.char_indices().nth(LONGEST) {
             Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
             None => text,

@@ -4,9 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::notice::{Notice, Seen};
+use super::notice::{Notice, RolloutSnapshot};
 use super::settings::Destination;
-use crate::core::notice::{Known, pause_ms};
+use crate::core::notice::{NotifiedState, pause_ms};
 
 /// The coordinator stops trying to send a notification after this many milliseconds.
 const GIVE_UP_MS: u64 = 24 * 3_600_000;
@@ -16,7 +16,7 @@ const GIVE_UP_MS: u64 = 24 * 3_600_000;
 pub(super) struct Outbox {
     /// The state of the rollout when the coordinator last checked it for new events; `None` before
     /// the first check.
-    known: Option<Known>,
+    known: Option<NotifiedState>,
     waiting: Vec<Waiting>,
     /// The reason why the last attempt to send a message has failed; `None` if it succeeded.
     pub(super) failure: Option<String>,
@@ -41,14 +41,20 @@ struct Waiting {
 impl Outbox {
     /// Adds a notification for each new event that the destination `to` has subscribed to. `seen`
     /// is the newest rollout.
-    pub(super) fn look(&mut self, seen: Option<&Seen>, to: &Destination, coordinator: &str, now_ms: u64) {
-        let situation = seen.map(Seen::situation);
+    pub(super) fn enqueue_new_events(
+        &mut self,
+        seen: Option<&RolloutSnapshot>,
+        to: &Destination,
+        coordinator: &str,
+        now_ms: u64,
+    ) {
+        let situation = seen.map(RolloutSnapshot::situation);
         let Some(known) = &mut self.known else {
-            self.known = Some(Known::from_now_on(situation.as_ref(), to.patience_ms, now_ms));
+            self.known = Some(NotifiedState::from_now_on(situation.as_ref(), to.patience_ms, now_ms));
             return;
         };
         let (Some(seen), Some(situation)) = (seen, situation) else { return };
-        let news = known.news(&situation, to.patience_ms, now_ms);
+        let news = known.take_due_topics(&situation, to.patience_ms, now_ms);
         let wanted = news.into_iter().filter(|topic| to.topics.contains(topic));
         self.waiting.extend(wanted.map(|topic| Waiting {
             notice: seen.notice(topic, coordinator),

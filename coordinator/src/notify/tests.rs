@@ -17,7 +17,7 @@ fn notifier(folder: &Path, table: &str) -> Notifier {
 }
 
 /// A rollout in which w1 has failed with this error.
-fn halted(failure: &str) -> Seen {
+fn halted(failure: &str) -> RolloutSnapshot {
     let plan = v1::Plan {
         id: "p-0123456789ab".to_owned(),
         from_version: "v1.30.4".to_owned(),
@@ -39,7 +39,7 @@ fn halted(failure: &str) -> Seen {
         stop: 1,
         ..v1::Rollout::default()
     };
-    Seen::new(rollout, SystemClock.now())
+    RolloutSnapshot::new(rollout, SystemClock.now())
 }
 
 /// Starts a server that records all requests and answers with this status.
@@ -143,8 +143,8 @@ fn notification_is_dropped_if_sending_it_still_fails_after_a_day() {
     let table = "name = 'hook'\ntype = 'webhook'\nurl = 'https://hook.example/'\nevents = ['halt']\n";
     let notifier = notifier(folder.path(), table);
     let (to, mut outbox) = (&notifier.posts[0].to, Outbox::default());
-    outbox.look(None, to, HERE, 1);
-    outbox.look(Some(&halted("it broke")), to, HERE, 1);
+    outbox.enqueue_new_events(None, to, HERE, 1);
+    outbox.enqueue_new_events(Some(&halted("it broke")), to, HERE, 1);
     let id = outbox.due(1)[0].id.clone();
     assert!(outbox.failed(&id, "no answer", 2) && outbox.len() == 1);
     assert!(!outbox.failed(&id, "no answer", 2 + 24 * 3_600_000) && outbox.len() == 0);

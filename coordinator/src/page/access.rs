@@ -21,7 +21,7 @@ pub(crate) const SESSION_LIFE_MS: u64 = 12 * 60 * 60 * 1000;
 
 /// The maximum number of sign-in codes that one operator can have at the same time. The same limit
 /// applies to sessions. At the limit, a new code or session replaces the operator's oldest one.
-const MOST: usize = 10;
+const MAX_GRANTS_PER_OPERATOR: usize = 10;
 
 /// The characters that a sign-in code can contain. Letters that look like digits are left out.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
@@ -83,7 +83,7 @@ impl Access {
     /// Exchanges a code for a session. `None` if the code is unknown, expired or used.
     pub(crate) fn sign_in(&self, code: &str, now_ms: u64) -> Result<Option<Session>, IdentityError> {
         let secret = hex(&random::<32>()?);
-        let Some(peer) = lock(&self.codes).take(&typed(code), now_ms) else { return Ok(None) };
+        let Some(peer) = lock(&self.codes).take(&normalize_code(code), now_ms) else { return Ok(None) };
         lock(&self.sessions).add(&secret, peer.clone(), now_ms, SESSION_LIFE_MS);
         Ok(Some(Session { secret, peer }))
     }
@@ -104,7 +104,7 @@ impl Grants {
     fn add(&mut self, secret: &str, peer: Peer, now_ms: u64, life_ms: u64) {
         self.0.retain(|grant| now_ms < grant.ends_at_ms);
         let is_own = |grant: &Grant| grant.peer.subject == peer.subject;
-        if self.0.iter().filter(|grant| is_own(grant)).count() >= MOST
+        if self.0.iter().filter(|grant| is_own(grant)).count() >= MAX_GRANTS_PER_OPERATOR
             && let Some(oldest) = self.0.iter().position(is_own)
         {
             self.0.remove(oldest);
@@ -133,7 +133,7 @@ impl Grants {
 
 /// Normalises a sign-in code that a user has typed. Removes separators such as spaces and hyphens,
 /// converts the code to upper case, and replaces `O` with `0`, and `I` and `L` with `1`.
-fn typed(code: &str) -> String {
+fn normalize_code(code: &str) -> String {
     let letters = code.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_uppercase());
     letters
         .map(|letter| match letter {
@@ -187,7 +187,7 @@ mod tests {
     /// `0`).
     #[test]
     fn sign_in_code_is_case_insensitive_and_accepts_the_letter_o_as_zero() {
-        assert_eq!(typed(" oil0-abcde\n"), "0110ABCDE");
+        assert_eq!(normalize_code(" oil0-abcde\n"), "0110ABCDE");
         let access = Access::default();
         let code = access.invite(alice(), 0).unwrap();
         let typed = code.to_lowercase().replace('-', " ").replace('0', "o").replace('1', "l");
@@ -211,7 +211,7 @@ mod tests {
         let access = Access::default();
         let open = |peer| access.sign_in(&access.invite(peer, 0).unwrap(), 0).unwrap().unwrap().secret;
         let viewer = open(peer("vera", Role::Viewer));
-        let secrets: Vec<String> = (0..=MOST).map(|_| open(alice())).collect();
+        let secrets: Vec<String> = (0..=MAX_GRANTS_PER_OPERATOR).map(|_| open(alice())).collect();
         assert!(access.visitor(&secrets[0], 0).is_none());
         assert!(secrets[1..].iter().all(|secret| access.visitor(secret, 0).is_some()));
         assert!(!access.visitor(&viewer, 0).unwrap().may_order(), "a viewer keeps its session");

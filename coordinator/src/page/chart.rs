@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use super::text::{class, moment, prose, time_of_day};
 use crate::view::history::HistoryEventView;
 use crate::view::paint::Tone;
-use crate::view::time::span;
+use crate::view::time::format_duration;
 
 /// The minimum width of a bar, in percent of the time axis.
 const NARROWEST: f64 = 0.5;
@@ -100,7 +100,7 @@ impl Chart {
                 summary id={ "time-" (name) } {
                     span.name { (prose(name)) }
                     (self.scale.bars(leases.iter().map(|lease| &lease.bar)))
-                    span.took { (span(took)) }
+                    span.took { (format_duration(took)) }
                 }
                 @for lease in leases {
                     (self.steps(lease))
@@ -138,7 +138,7 @@ impl Chart {
                             th scope="row" class=(class(step.tone)) { (prose(&step.what)) }
                             td.bar { (scale.bars([step].into_iter())) }
                             td { (time_of_day(step.from)) }
-                            td { (span(step.seconds(scale.to))) }
+                            td { (format_duration(step.seconds(scale.to))) }
                         }
                     }
                 }

@@ -9,7 +9,7 @@ use super::text::{class, prose};
 use super::upgrade::{Medium, Upgrade};
 use crate::view::Named as _;
 use crate::view::logs::LogsView;
-use crate::view::time::span;
+use crate::view::time::format_duration;
 
 /// The page of a node. `upgrade` is the newest upgrade, if there is one.
 pub(crate) fn markup(upgrade: Option<&Upgrade>, name: &str, logs: &Result<LogsView, String>) -> Markup {
@@ -24,7 +24,7 @@ pub(crate) fn markup(upgrade: Option<&Upgrade>, name: &str, logs: &Result<LogsVi
                 span class=(class(node.tone())) { (node.phase.shown()) }
                 " " (prose(&node.progress()))
                 @if let Some(seconds) = node.lease_seconds(upgrade.now) {
-                    ", " (span(seconds))
+                    ", " (format_duration(seconds))
                 }
             }
             @if let Some(failure) = upgrade.rollout.failure_of(node, &upgrade.events) {

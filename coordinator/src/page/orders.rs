@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::Site;
 use super::access::Visitor;
-use super::routes::{Failure, still};
+use super::routes::{Failure, static_page};
 use super::text::{output, prose};
 use crate::blocking::blocking;
 use crate::identity::token::same;
@@ -146,7 +146,7 @@ pub(super) async fn ask(
             a.button id="cancel" href="/" { "No, go back" }
         }
     };
-    Ok(still(&visitor, &question, content))
+    Ok(static_page(&visitor, &question, content))
 }
 
 /// Runs the operator's command after the operator has confirmed it.

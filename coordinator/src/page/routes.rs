@@ -212,7 +212,7 @@ fn events_of(history: Vec<(u64, HistoryRecord)>) -> Vec<HistoryEventView> {
 }
 
 /// Renders a static page. The script in the browser does not update such a page.
-pub(super) fn still(visitor: &Visitor, title: &str, content: Markup) -> Html<String> {
+pub(super) fn static_page(visitor: &Visitor, title: &str, content: Markup) -> Html<String> {
     Html(frame::Page { title: title.to_owned(), live: false, upgrades: false, content }.document(visitor))
 }
 
@@ -293,7 +293,7 @@ async fn drains(State(site): State<Arc<Site>>, visitor: Visitor) -> Result<Html<
         p { "What will happen when the remaining nodes are drained:" }
         p { (prose(&text)) }
     };
-    Ok(still(&visitor, "Forecast", content))
+    Ok(static_page(&visitor, "Forecast", content))
 }
 
 /// The URL parameters of the page that shows the history.
@@ -319,5 +319,5 @@ async fn history(
             p { a.button id="older" href={ "/history?before=" (oldest) } { "Older events" } }
         }
     };
-    still(&visitor, "History", content)
+    static_page(&visitor, "History", content)
 }

@@ -193,7 +193,7 @@ fn link_to_the_web_page_uses_the_configured_url_if_one_is_set() {
 fn web_page_url_uses_the_host_name_instead_of_a_loopback_address() {
     let folder = tempfile::tempdir().unwrap();
     let keeper = Arc::into_inner(keeper(folder.path(), SystemClock)).unwrap();
-    let keeper = Arc::new(keeper.reached_at("https://lift.example:7443".to_owned()));
+    let keeper = Arc::new(keeper.with_url("https://lift.example:7443".to_owned()));
     let site = Site::new(keeper, Box::new(SystemClock));
     let subject = Subject { kind: Role::Operator, name: "alice".to_owned() };
     let peer = || Peer::of_test(subject.clone());

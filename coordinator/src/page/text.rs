@@ -9,12 +9,12 @@ use maud::{Markup, html};
 
 use crate::printable;
 use crate::view::paint::Tone;
-use crate::view::time::clock;
+use crate::view::time::format_timestamp;
 
 /// Converts a text to HTML and keeps its line breaks. Each part that is enclosed in backticks
 /// becomes a `<code>` element.
 pub(crate) fn prose(text: &str) -> Markup {
-    let text = printable::but_for(text, &["\n"]);
+    let text = printable::escape_except(text, &["\n"]);
     let parts: Vec<&str> = text.split('`').collect();
     // If the last backquote is never closed, the text after it is not a command.
     let last = parts.len().saturating_sub(1);
@@ -33,18 +33,18 @@ pub(crate) fn prose(text: &str) -> Markup {
 
 /// Escapes invisible characters in the output of a command, except line breaks and tabs.
 pub(crate) fn output(text: &str) -> Cow<'_, str> {
-    printable::but_for(text, &["\n", "\t"])
+    printable::escape_except(text, &["\n", "\t"])
 }
 
 /// A time with its date, in UTC.
 pub(crate) fn moment(moment: Timestamp) -> Markup {
-    let text = clock(Some(moment));
+    let text = format_timestamp(Some(moment));
     html! { time datetime=(text) { (text) } }
 }
 
 /// A time of day in UTC.
 pub(crate) fn time_of_day(moment: Timestamp) -> Markup {
-    html! { time datetime=(clock(Some(moment))) { (moment.strftime("%H:%M:%S").to_string()) } }
+    html! { time datetime=(format_timestamp(Some(moment))) { (moment.strftime("%H:%M:%S").to_string()) } }
 }
 
 /// The CSS class for the tone of a text, such as `good` or `bad`.

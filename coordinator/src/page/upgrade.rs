@@ -19,7 +19,7 @@ use crate::view::logs::LogsView;
 use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::{RolloutNodeView, RolloutView};
 use crate::view::standstill::Standstill;
-use crate::view::time::{elapsed, span};
+use crate::view::time::{elapsed, format_duration};
 use crate::view::{Named as _, counted};
 
 /// The maximum number of nodes that the page lists. The limit keeps the page small, because a
@@ -254,7 +254,7 @@ impl Upgrade {
                             th scope="row" { (name(node, medium)) }
                             td { (self.node_state(node, medium)) }
                             td { (step(node)) }
-                            td { (node.lease_seconds(self.now).map(span).unwrap_or_default()) }
+                            td { (node.lease_seconds(self.now).map(format_duration).unwrap_or_default()) }
                         }
                     }
                 }

@@ -30,7 +30,7 @@ use select_document::Wanted;
 
 /// How often the coordinator looks for `UpgradePlan` documents in the watched folder or in the
 /// cluster.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Watches a folder for an `UpgradePlan` document, and starts the upgrade that the document
 /// describes.
@@ -52,15 +52,15 @@ impl Follower {
     /// operators.
     pub async fn follow(mut self) {
         loop {
-            let problems = self.look().await.err().into_iter().collect();
+            let problems = self.poll_once().await.err().into_iter().collect();
             self.keeper.report_plans(problems);
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Checks the watched folder once. If possible, starts the upgrade that the folder's document
     /// describes. The error says why the upgrade did not start.
-    async fn look(&mut self) -> Result<(), String> {
+    async fn poll_once(&mut self) -> Result<(), String> {
         let folder = self.folder.clone();
         let found = blocking(move || folder::documents(&folder)).await;
         let files = found.map_err(|error| error.to_string())?;

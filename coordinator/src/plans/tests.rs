@@ -103,13 +103,13 @@ async fn half_written_document_is_not_used() {
     // Simulate a document that Git has only partly written. The partial document is valid, but
     // differs from the complete one.
     write(&file, PLAN);
-    assert_eq!(follower.look().await, Ok(()));
+    assert_eq!(follower.poll_once().await, Ok(()));
     write(&file, &format!("{PLAN}  policy: {{onFailure: roll-back-node}}\n"));
-    assert_eq!(follower.look().await, Ok(()));
-    let refused = follower.look().await.unwrap_err();
+    assert_eq!(follower.poll_once().await, Ok(()));
+    let refused = follower.poll_once().await.unwrap_err();
     assert!(refused.starts_with("plan.yaml is refused: no-control-plane: "), "{refused}");
     // Nothing has changed since the coordinator refused the document. So the coordinator returns
     // the same error again, without asking the agents for new facts.
-    assert_eq!(follower.look().await, Err(refused));
+    assert_eq!(follower.poll_once().await, Err(refused));
     assert_eq!(keeper.acted_on(&Followed::File { name: "plan.yaml".to_owned() }), None);
 }

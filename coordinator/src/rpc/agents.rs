@@ -116,7 +116,7 @@ impl AgentService for Agents {
         let (outbox, answers) = mpsc::channel(OUTBOX);
         let conversation =
             Conversation { keeper: Arc::clone(&self.keeper), peer, node, incoming: request.into_inner() };
-        tokio::spawn(conversation.hold(outbox));
+        tokio::spawn(conversation.run(outbox));
         let answers = ReceiverStream::new(answers)
             .map(|answer| answer.map(|message| v1::CoordinatorMessage { message: Some(message) }));
         Ok(Response::new(Box::pin(answers)))
@@ -132,7 +132,7 @@ struct Conversation {
 }
 
 impl Conversation {
-    async fn hold(mut self, outbox: Outbox) {
+    async fn run(mut self, outbox: Outbox) {
         let ended = tokio::select! {
             ended = self.listen(&outbox) => ended,
             () = outbox.closed() => Ok(()),
@@ -169,7 +169,9 @@ impl Conversation {
         self.keeper.check_peer(&self.peer).map_err(|error| status(&error))?;
         while let Some(message) = self.next().await? {
             let node = self.node.clone();
-            if !with_keeper(&self.keeper, move |keeper| keeper.hear(&node, session, message)).await? {
+            if !with_keeper(&self.keeper, move |keeper| keeper.handle_message(&node, session, message))
+                .await?
+            {
                 break;
             }
         }

@@ -182,7 +182,7 @@ impl OperatorService for Operators {
         let refresh = self.refreshes_packages(&request)?;
         let v1::ListGatesRequest { to_version, accepted } = request.into_inner();
         let target = optional(&to_version)?;
-        answer_of_all(&self.keeper, refresh).await?;
+        require_fresh_facts(&self.keeper, refresh).await?;
         let policy = Policy { accepted, ..Policy::default() };
         let gates = with_keeper(&self.keeper, move |keeper| keeper.gates(target, &policy));
         Ok(Response::new(gates.await?))
@@ -203,7 +203,7 @@ impl OperatorService for Operators {
         let rights = path.plans().map(|plan| right_for(Membership::of(plan).as_ref()));
         peer.require(rights).map_err(Status::permission_denied)?;
         let operator = peer.subject.name;
-        answer_of_all(&self.keeper, false).await?;
+        require_fresh_facts(&self.keeper, false).await?;
         let rollout = with_keeper(&self.keeper, move |keeper| {
             keeper.apply_conducted(&path, &conduct, name.as_ref(), &operator)?;
             keeper.rollout(None)
@@ -322,7 +322,7 @@ impl OperatorService for Operators {
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         caller(&self.keeper, &request, READERS)?;
         if request.get_ref().ask_anew {
-            answer_of_all(&self.keeper, false).await?;
+            require_fresh_facts(&self.keeper, false).await?;
         } else {
             self.keeper.facts_after_leases(CHANGES_LIMIT).await;
         }
@@ -592,7 +592,7 @@ impl Watched {
             }
             self.id = rollout.plan.as_ref().and_then(|plan| plan.id.parse().ok());
             self.last = Some(rollout.clone());
-            let (ended, next) = (rollout.ended_at_ms != 0, started_after(&rollout));
+            let (ended, next) = (rollout.ended_at_ms != 0, next_plan_id(&rollout));
             to.send(Ok(rollout)).await.ok()?;
             match next {
                 Some(next) => self.id = Some(next),
@@ -604,13 +604,13 @@ impl Watched {
 
 /// The id of the next plan in the upgrade. `None` if there is no next plan, or if this rollout has
 /// not completed successfully.
-fn started_after(rollout: &v1::Rollout) -> Option<PlanId> {
+fn next_plan_id(rollout: &v1::Rollout) -> Option<PlanId> {
     let reached = rollout.phase() == v1::RolloutPhase::Raised;
     rollout.onward.first().filter(|_| reached)?.plan_id.parse().ok()
 }
 
 /// Asks every connected agent for new facts. Fails if an agent does not answer.
-async fn answer_of_all(keeper: &Arc<Keeper>, refresh_packages: bool) -> Result<(), Status> {
+async fn require_fresh_facts(keeper: &Arc<Keeper>, refresh_packages: bool) -> Result<(), Status> {
     let silent = keeper.require_facts(refresh_packages).await;
     if silent.is_empty() {
         return Ok(());

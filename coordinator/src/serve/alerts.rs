@@ -12,7 +12,7 @@ use serde::Deserialize;
 use crate::blocking::blocking;
 use crate::core::rollout::alerts::{Alert, AnswerError, firing};
 use crate::https::{HttpsError, bearer, client, exchange};
-use crate::keeper::{Keeper, LOOK_AGAIN};
+use crate::keeper::{Keeper, RECHECK_INTERVAL};
 
 /// The time limit for a request to Prometheus.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -104,10 +104,10 @@ pub(super) async fn ask(keeper: Arc<Keeper>, prometheus: Option<Prometheus>) {
             let answer = prometheus.ask().await;
             let answer = answer.map_err(|error| format!("the request to {} failed: {error}", prometheus.url));
             let keeper = Arc::clone(&keeper);
-            blocking(move || keeper.alerts_are(answer)).await;
+            blocking(move || keeper.set_alerts(answer)).await;
         }
-        // Wait for a change of the coordinator's state, but no longer than `LOOK_AGAIN`.
-        let _ = tokio::time::timeout(LOOK_AGAIN, changes.changed()).await;
+        // Wait for a change of the coordinator's state, but no longer than `RECHECK_INTERVAL`.
+        let _ = tokio::time::timeout(RECHECK_INTERVAL, changes.changed()).await;
     }
 }
 

@@ -40,7 +40,7 @@ enum FetchError {
 
 /// Downloads the catalogue of approved versions. Retries until the download succeeds. Does nothing
 /// if the catalogue is configured as a local file, or was already downloaded.
-pub(super) async fn keep(source: Option<CatalogueSource>) {
+pub(super) async fn fetch_with_retries(source: Option<CatalogueSource>) {
     let Some(CatalogueSource::Fetched(fetched)) = source else { return };
     loop {
         match obtain(&fetched).await {

@@ -2,8 +2,9 @@
 //! strangers. Also closes a client's connections if its certificate is revoked.
 //!
 //! Even a stranger's connection uses one of the coordinator's file descriptors. So the coordinator
-//! limits the number of such connections ([`STRANGERS`]), their duration ([`AUTHENTICATE_WITHIN`])
-//! and their calls ([`STRANGER_CALLS`]). Strangers cannot displace a client that has authenticated.
+//! limits the number of such connections ([`MAX_UNAUTHENTICATED_CONNECTIONS`]), their duration
+//! ([`AUTHENTICATE_WITHIN`]) and their calls ([`MAX_UNAUTHENTICATED_CALLS`]). Strangers cannot
+//! displace a client that has authenticated.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -33,11 +34,11 @@ const AUTHENTICATE_WITHIN: Duration = Duration::from_secs(20);
 
 /// The maximum number of connections whose client has not authenticated yet. Agents and operators
 /// authenticate as soon as they are connected.
-const STRANGERS: usize = 256;
+const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 256;
 
 /// The maximum number of gRPC calls that an unauthenticated client may make on one connection. An
 /// enrolment needs one call.
-pub(super) const STRANGER_CALLS: u64 = 16;
+pub(super) const MAX_UNAUTHENTICATED_CALLS: u64 = 16;
 
 /// How often the coordinator looks for connections whose certificate was revoked. The coordinator
 /// also waits this long before it closes such a connection, so that the client can still receive
@@ -46,7 +47,7 @@ const REVOKED_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the server waits if it fails to accept a connection, for example because the system has
 /// no file descriptor left.
-const BREATH: Duration = Duration::from_millis(250);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The open connections of one port.
 #[derive(Clone, Default)]
@@ -78,14 +79,14 @@ impl Connections {
     }
 
     /// The stream of new connections.
-    pub(super) fn incoming(self, listener: TcpListener) -> impl Stream<Item = io::Result<Guest>> {
+    pub(super) fn incoming(self, listener: TcpListener) -> impl Stream<Item = io::Result<ClientStream>> {
         futures::stream::unfold((self, listener), |(connections, listener)| async move {
             let guest = connections.next(&listener).await;
             Some((Ok(guest), (connections, listener)))
         })
     }
 
-    async fn next(&self, listener: &TcpListener) -> Guest {
+    async fn next(&self, listener: &TcpListener) -> ClientStream {
         let mut logged = false;
         loop {
             match listener.accept().await {
@@ -98,13 +99,13 @@ impl Connections {
                         tracing::error!(%error, "the coordinator cannot accept a new connection: close other connections, or increase the limit of open files (LimitNOFILE in systemd)");
                         logged = true;
                     }
-                    sleep(BREATH).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
     }
 
-    fn admit(&self, stream: TcpStream, address: SocketAddr) -> Guest {
+    fn admit(&self, stream: TcpStream, address: SocketAddr) -> ClientStream {
         let connection = Arc::new(Connection {
             address,
             calls: AtomicU64::new(0),
@@ -115,33 +116,33 @@ impl Connections {
         open.last_number += 1;
         let number = open.last_number;
         open.strangers.insert(number, Arc::clone(&connection));
-        let crowded = open.strangers.len() > STRANGERS;
+        let crowded = open.strangers.len() > MAX_UNAUTHENTICATED_CONNECTIONS;
         if crowded {
             if !open.crowded {
                 tracing::warn!(
                     newest_client = %address,
-                    "more than {STRANGERS} clients are connected but have not authenticated: closing some of these connections"
+                    "more than {MAX_UNAUTHENTICATED_CONNECTIONS} clients are connected but have not authenticated: closing some of these connections"
                 );
             }
-            open.close_one_stranger();
+            open.close_one_unauthenticated();
         }
         open.crowded = crowded;
         drop(open);
         let deadline = Box::pin(sleep(AUTHENTICATE_WITHIN));
-        Guest { stream, connections: self.clone(), number, connection, deadline }
+        ClientStream { stream, connections: self.clone(), number, connection, deadline }
     }
 
     /// Records that the user at this address has signed in to the web page. The limits for
     /// unauthenticated clients no longer apply to the connection.
     pub(super) fn signed_in(&self, address: SocketAddr) {
-        self.open().take_stranger(address);
+        self.open().take_unauthenticated(address);
     }
 
     /// Records that the client at this address has a valid certificate. The limits for
     /// unauthenticated clients no longer apply to the connection.
     fn certified(&self, address: SocketAddr, peer: Peer) {
         let mut open = self.open();
-        if let Some((number, connection)) = open.take_stranger(address) {
+        if let Some((number, connection)) = open.take_unauthenticated(address) {
             open.certified.insert(number, (peer, connection));
         }
     }
@@ -151,7 +152,8 @@ impl Connections {
     fn allows_call(&self, address: SocketAddr) -> bool {
         let open = self.open();
         let stranger = open.strangers.values().find(|stranger| stranger.address == address);
-        stranger.is_none_or(|stranger| stranger.calls.fetch_add(1, Ordering::Relaxed) < STRANGER_CALLS)
+        stranger
+            .is_none_or(|stranger| stranger.calls.fetch_add(1, Ordering::Relaxed) < MAX_UNAUTHENTICATED_CALLS)
     }
 
     /// Closes each connection with a revoked certificate or an expired user certificate. This also
@@ -169,13 +171,13 @@ impl Connections {
         }
     }
 
-    fn is_stranger(&self, number: u64) -> bool {
+    fn is_unauthenticated(&self, number: u64) -> bool {
         self.open().strangers.contains_key(&number)
     }
 }
 
 impl Open {
-    fn take_stranger(&mut self, address: SocketAddr) -> Option<(u64, Arc<Connection>)> {
+    fn take_unauthenticated(&mut self, address: SocketAddr) -> Option<(u64, Arc<Connection>)> {
         let (&number, _) = self.strangers.iter().find(|(_, stranger)| stranger.address == address)?;
         self.strangers.remove_entry(&number)
     }
@@ -184,7 +186,7 @@ impl Open {
     /// connections, and closes the oldest unauthenticated connection from that address. This way, a
     /// flood of connections from one machine does not disconnect an agent that is still in its TLS
     /// handshake.
-    fn close_one_stranger(&mut self) {
+    fn close_one_unauthenticated(&mut self) {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
         for stranger in self.strangers.values() {
             *counts.entry(stranger.address.ip()).or_default() += 1;
@@ -210,19 +212,19 @@ impl Connection {
 /// An interceptor for all gRPC calls. It limits the number of calls from clients that have no valid
 /// certificate. It does not check permissions; the gRPC services do that.
 #[derive(Clone)]
-pub(super) struct Greeter {
+pub(super) struct CallLimiter {
     pub(super) connections: Connections,
     pub(super) keeper: Arc<Keeper>,
 }
 
-impl Interceptor for Greeter {
+impl Interceptor for CallLimiter {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
         let Some(address) = request.remote_addr() else { return Ok(request) };
         if let Ok(peer) = authenticated(&self.keeper, &request) {
             self.connections.certified(address, peer);
         } else if !self.connections.allows_call(address) {
             return Err(Status::resource_exhausted(format!(
-                "without a valid certificate, a client may make only {STRANGER_CALLS} calls per \
+                "without a valid certificate, a client may make only {MAX_UNAUTHENTICATED_CALLS} calls per \
                  connection: enrol with a join token to get a certificate"
             )));
         }
@@ -232,7 +234,7 @@ impl Interceptor for Greeter {
 
 /// A TCP connection of a client. The coordinator can close the connection at any time, even while a
 /// request is being served.
-pub(super) struct Guest {
+pub(super) struct ClientStream {
     stream: TcpStream,
     connections: Connections,
     number: u64,
@@ -241,7 +243,7 @@ pub(super) struct Guest {
     deadline: Pin<Box<Sleep>>,
 }
 
-impl Guest {
+impl ClientStream {
     /// Fails if the connection must be closed now. Otherwise registers the task's waker, so that
     /// the task wakes up when it is time to close the connection.
     fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
@@ -249,14 +251,14 @@ impl Guest {
         if self.connection.closed.load(Ordering::Acquire) {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        if self.deadline.as_mut().poll(cx).is_ready() && self.connections.is_stranger(self.number) {
+        if self.deadline.as_mut().poll(cx).is_ready() && self.connections.is_unauthenticated(self.number) {
             return Err(io::ErrorKind::TimedOut.into());
         }
         Ok(())
     }
 }
 
-impl Drop for Guest {
+impl Drop for ClientStream {
     fn drop(&mut self) {
         let mut open = self.connections.open();
         open.strangers.remove(&self.number);
@@ -264,7 +266,7 @@ impl Drop for Guest {
     }
 }
 
-impl Connected for Guest {
+impl Connected for ClientStream {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
@@ -272,7 +274,7 @@ impl Connected for Guest {
     }
 }
 
-impl AsyncRead for Guest {
+impl AsyncRead for ClientStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -283,7 +285,7 @@ impl AsyncRead for Guest {
     }
 }
 
-impl AsyncWrite for Guest {
+impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         // Also check before each write whether the connection must be closed. A check before each
         // read is not enough: if a client stops reading, the server may block in a write and never
@@ -336,14 +338,14 @@ mod tests {
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let mut guests = Vec::new();
-        for _ in 0..=STRANGERS {
+        for _ in 0..=MAX_UNAUTHENTICATED_CONNECTIONS {
             let outside = TcpStream::connect(address).await.unwrap();
             guests.push((connections.next(&listener).await, outside));
         }
         let oldest = guests[0].0.read_u8().await.unwrap_err();
         assert_eq!(oldest.kind(), io::ErrorKind::ConnectionAborted);
         assert!(!guests[1].0.connection.closed.load(Ordering::Acquire));
-        assert_eq!(connections.open().strangers.len(), STRANGERS);
+        assert_eq!(connections.open().strangers.len(), MAX_UNAUTHENTICATED_CONNECTIONS);
     }
 
     // Invariant: ACCESS-7
@@ -356,11 +358,11 @@ mod tests {
         let _agent = socket.connect(address).await.unwrap();
         let of_agent = connections.next(&listener).await;
         let mut flood = Vec::new();
-        for _ in 0..STRANGERS + 10 {
+        for _ in 0..MAX_UNAUTHENTICATED_CONNECTIONS + 10 {
             let _outside = TcpStream::connect(address).await.unwrap();
             flood.push(connections.next(&listener).await);
         }
-        let is_closed = |guest: &Guest| guest.connection.closed.load(Ordering::Acquire);
+        let is_closed = |guest: &ClientStream| guest.connection.closed.load(Ordering::Acquire);
         assert!(!is_closed(&of_agent));
         assert_eq!(flood.iter().filter(|guest| is_closed(guest)).count(), 11);
     }

@@ -1,5 +1,6 @@
 //! Calls hooks. A hook is a command or a URL. Commands can come only from the coordinator's own
-//! configuration. URLs can also come from `UpgradePlan` documents, if the configuration allows them.
+//! configuration. URLs can also come from `UpgradePlan` documents, if the configuration allows
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -33,7 +34,7 @@ use crate::core::rollout::hook_urls::HookUrls;
 use crate::core::rollout::hooks::{Target, origin};
 use crate::https::{HttpsError, address, bearer, client, refusal};
 use crate::identity::files::{self, FileError};
-use crate::keeper::{HookOrder, Keeper, KeeperError, LOOK_AGAIN};
+use crate::keeper::{HookOrder, Keeper, KeeperError, RECHECK_INTERVAL};
 
 /// The `PATH` of a hook's command.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -137,7 +138,7 @@ impl HookTargets {
     /// hooks and other users can change `file`.
     pub(super) fn checked(self, file: &Path) -> Result<Self, String> {
         if !self.0.is_empty()
-            && let Some(why) = files::distrust(file).map_err(|error| error.to_string())?
+            && let Some(why) = files::untrusted_reason(file).map_err(|error| error.to_string())?
         {
             return Err(format!("refusing to use the [hooks] in this file: {why}"));
         }
@@ -261,7 +262,7 @@ async fn run(invocation: &Invocation) -> Result<(), HookError> {
     let owned = || argv.clone();
     let (program, arguments) =
         argv.split_first().map_or(("", &[][..]), |(first, rest)| (first.as_str(), rest));
-    if let Some(why) = files::distrust(Path::new(program))? {
+    if let Some(why) = files::untrusted_reason(Path::new(program))? {
         return Err(HookError::Distrusted(why));
     }
     if *is_repeated {
@@ -374,9 +375,9 @@ pub(super) async fn call(keeper: Arc<Keeper>, hooks: Hooks) {
                 }
             }
         }
-        // Wait until the keeper reports a change, but no longer than `LOOK_AGAIN`. This limit is
-        // needed for failed hooks: the keeper does not signal that a retry is due.
-        let _ = timeout(LOOK_AGAIN, changes.changed()).await;
+        // Wait until the keeper reports a change, but no longer than `RECHECK_INTERVAL`. This limit
+        // is needed for failed hooks: the keeper does not signal that a retry is due.
+        let _ = timeout(RECHECK_INTERVAL, changes.changed()).await;
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) const CALL: &str = "LIFTLOCK_CALL";
 const MAX_ENVIRONMENT: u64 = 8 * 1024 * 1024;
 
 /// How long to wait for a killed process to end.
-const PATIENCE: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
+const KILL_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 
 /// The maximum number of times that the coordinator looks for leftover processes and kills them.
 /// Once is not enough, because new processes may start while others are killed.
@@ -86,6 +86,6 @@ fn kill(process: &OwnedFd) -> io::Result<()> {
         Err(rustix::io::Errno::SRCH) => return Ok(()),
         Err(error) => return Err(error.into()),
     }
-    let ended = poll(&mut [PollFd::new(process, PollFlags::IN)], Some(&PATIENCE))?;
+    let ended = poll(&mut [PollFd::new(process, PollFlags::IN)], Some(&KILL_TIMEOUT))?;
     if ended == 0 { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use liftlock_proto::machine::{MACHINE_ID, mark};
+use liftlock_proto::machine::{MACHINE_ID, hash_machine_id};
 use liftlock_proto::v1;
 use liftlock_proto::v1::operator_service_server::OperatorServiceServer;
 use sd_notify::NotifyState;
@@ -30,7 +30,7 @@ use crate::clock::SystemClock;
 use crate::identity::authority::{Authority, IdentityError};
 use crate::identity::files::{self, FileError};
 use crate::identity::rotation;
-use crate::keeper::{Installation, Keeper, LOOK_AGAIN, Whereabouts};
+use crate::keeper::{CoordinatorHost, Installation, Keeper, RECHECK_INTERVAL};
 use crate::notify::Notifier;
 use crate::page::Site;
 use crate::plans::Follower;
@@ -52,10 +52,10 @@ mod names;
 mod page;
 mod settings;
 
-use connections::{Connections, Greeter};
+use connections::{CallLimiter, Connections};
 pub(crate) use hook_runner::run_hook;
 pub(crate) use installed::Installed;
-pub(crate) use names::{Names, own_name};
+pub(crate) use names::{Names, parse_name};
 use page::{CertificateFiles, Page};
 pub(crate) use settings::host_name;
 pub use settings::{DEFAULT_CONFIG, ServeOptions, StateArgs, state_dir_of};
@@ -230,9 +230,9 @@ impl Coordinator {
         let mut background = JoinSet::new();
         background.spawn(report_failure(Arc::clone(&self.keeper), health));
         background.spawn(connections.close_revoked(Arc::clone(&self.keeper)));
-        background.spawn(look_again(Arc::clone(&self.keeper)));
+        background.spawn(recheck_periodically(Arc::clone(&self.keeper)));
         background.spawn(follow(Arc::clone(&self.keeper), self.settings.plans));
-        background.spawn(catalogue::keep(self.settings.catalogue));
+        background.spawn(catalogue::fetch_with_retries(self.settings.catalogue));
         background.spawn(alerts::ask(Arc::clone(&self.keeper), self.settings.alerts));
         background.spawn(hook_runner::call(Arc::clone(&self.keeper), self.settings.hooks));
         let notifications = Arc::clone(&self.notifier).run(Arc::clone(&self.keeper));
@@ -321,26 +321,26 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     }
     keeper.revoke_tokens_of_old_ca();
     let keeper = keeper.with_lease_ttl(settings.lease_ttl).with_catalogue(settings.catalogue.clone());
-    let machine = settings.on_node.clone().map(Whereabouts::Node).or_else(this_machine);
-    let keeper = keeper.on(machine).asking_between_nodes().marking_nodes(settings.taint_not_raised);
+    let machine = settings.on_node.clone().map(CoordinatorHost::Node).or_else(this_machine);
+    let keeper = keeper.with_host(machine).with_gate_recheck().with_taints(settings.taint_not_raised);
     let installation = Installation { state_dir: state_dir.clone(), config: settings.config.clone() };
     let keeper =
         keeper.with_hooks(settings.hooks.targets.names()).with_hook_urls(settings.hooks.urls.clone());
-    let keeper = keeper.installed(installation);
-    let keeper = keeper.reached_at(settings.url(bound));
+    let keeper = keeper.with_installation(installation);
+    let keeper = keeper.with_url(settings.url(bound));
     Ok((if settings.alerts.is_some() { keeper.asking_for_alerts() } else { keeper }, tls))
 }
 
 /// Identifies this machine by its machine-id. Returns `None` if there is no machine-id, as in many
 /// containers. Without a machine-id, the coordinator cannot detect which node it runs on.
-fn this_machine() -> Option<Whereabouts> {
+fn this_machine() -> Option<CoordinatorHost> {
     let id = files::read(Path::new(MACHINE_ID)).ok().flatten()?;
-    mark(&id).map(Whereabouts::Marked)
+    hash_machine_id(&id).map(CoordinatorHost::Marked)
 }
 
 /// All gRPC services, wrapped in a layer. The layer limits how many calls a client can make without
 /// a valid certificate.
-type Services = Router<Stack<InterceptorLayer<Greeter>, Identity>>;
+type Services = Router<Stack<InterceptorLayer<CallLimiter>, Identity>>;
 
 fn services(
     keeper: &Arc<Keeper>,
@@ -353,7 +353,7 @@ fn services(
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
         .build_v1()?;
-    let greeter = Greeter { connections: connections.clone(), keeper: Arc::clone(keeper) };
+    let greeter = CallLimiter { connections: connections.clone(), keeper: Arc::clone(keeper) };
     let operators = Operators::new(Arc::clone(keeper)).notifying(Arc::clone(notifier)).with_page(page);
     let operators = OperatorServiceServer::new(operators);
     let any_role = AnyRole(Arc::clone(keeper));
@@ -389,12 +389,12 @@ async fn report_failure(keeper: Arc<Keeper>, health: HealthReporter) {
     }
 }
 
-/// Regularly calls [`Keeper::look_again`], which checks for changes that no agent reports.
-async fn look_again(keeper: Arc<Keeper>) {
+/// Regularly calls [`Keeper::recheck_rollout`], which checks for changes that no agent reports.
+async fn recheck_periodically(keeper: Arc<Keeper>) {
     loop {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(RECHECK_INTERVAL).await;
         let keeper = Arc::clone(&keeper);
-        blocking(move || keeper.look_again()).await;
+        blocking(move || keeper.recheck_rollout()).await;
     }
 }
 

@@ -23,7 +23,7 @@ impl<'de> Deserialize<'de> for Names {
 /// # Errors
 ///
 /// Fails if `text` is not such a name or address. The error says what to write instead.
-pub(crate) fn own_name(text: &str) -> Result<String, String> {
+pub(crate) fn parse_name(text: &str) -> Result<String, String> {
     let name = bare(text).to_lowercase();
     if let Ok(address) = name.parse::<IpAddr>() {
         return if address.is_unspecified() {
@@ -76,20 +76,20 @@ mod tests {
             ("fd00::5", "fd00::5"),
             ("[fd00::5]", "fd00::5"),
         ] {
-            assert_eq!(own_name(typed).as_deref(), Ok(name));
+            assert_eq!(parse_name(typed).as_deref(), Ok(name));
         }
         for typed in ["", ".", "https://lift.example", "lift.example:7443", "two names", "a..b", "[lift]"] {
-            assert_fails(own_name(typed), &["neither a DNS name nor an IP address"]);
+            assert_fails(parse_name(typed), &["neither a DNS name nor an IP address"]);
         }
     }
 
     #[test]
     fn invalid_or_wildcard_ip_address_is_refused() {
         for typed in ["10.0.0.256", "10.0.0", "10.0.0.0.5"] {
-            assert_fails(own_name(typed), &[typed, "four numbers from 0 to 255"]);
+            assert_fails(parse_name(typed), &[typed, "four numbers from 0 to 255"]);
         }
         for typed in ["0.0.0.0", "::", "[::]"] {
-            assert_fails(own_name(typed), &["wildcard address"]);
+            assert_fails(parse_name(typed), &["wildcard address"]);
         }
     }
 }

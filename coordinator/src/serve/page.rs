@@ -28,7 +28,7 @@ use tonic::transport::server::Connected as _;
 use tower::ServiceExt;
 
 use super::HANDSHAKE;
-use super::connections::{Connections, Guest};
+use super::connections::{ClientStream, Connections};
 use crate::blocking::blocking;
 use crate::clock::SystemClock;
 use crate::identity::files;
@@ -239,7 +239,7 @@ impl OpenedPage {
         loop {
             tokio::select! {
                 Some(Ok(guest)) = guests.next() => {
-                    open.spawn(welcome(guest, files.clone(), Arc::clone(&site), connections.clone()));
+                    open.spawn(serve_connection(guest, files.clone(), Arc::clone(&site), connections.clone()));
                 }
                 Some(_) = open.join_next() => {}
                 else => return,
@@ -249,8 +249,8 @@ impl OpenedPage {
 }
 
 /// Serves one connection from a browser. Uses TLS if certificate files are given in `files`.
-async fn welcome(
-    guest: Guest,
+async fn serve_connection(
+    guest: ClientStream,
     files: Option<Arc<CertificateFiles>>,
     site: Arc<Site>,
     connections: Connections,

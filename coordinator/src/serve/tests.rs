@@ -134,13 +134,15 @@ fn speak(
                 answers = asked.number;
                 for (number, (node, session)) in agents.iter().enumerate() {
                     let facts = v1::NodeFacts { answers, ..facts(number, &cluster) };
-                    keeper.hear(node, *session, FromAgent::Facts(Box::new(facts))).unwrap();
+                    keeper.handle_message(node, *session, FromAgent::Facts(Box::new(facts))).unwrap();
                 }
             }
             ToAgent::Question(v1::Question { id, .. }) => {
                 for (node, session) in &agents[..CONTROL_PLANES] {
                     let outcome = Some(Outcome::Refusal("not here".to_owned()));
-                    keeper.hear(node, *session, FromAgent::Answer(v1::Answer { id, outcome })).unwrap();
+                    keeper
+                        .handle_message(node, *session, FromAgent::Answer(v1::Answer { id, outcome }))
+                        .unwrap();
                 }
             }
             _ => {}
@@ -169,7 +171,7 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     });
     let identity = Some(folder.path().join("operator"));
     let served = Served::serve(coordinator, folder);
-    let whereabouts = connect::Whereabouts { identity, coordinator: url, own_folder: None };
+    let whereabouts = connect::ConnectOptions { identity, coordinator: url, own_folder: None };
     let mut client = whereabouts.connect().await.unwrap();
     let ignored = [
         "CoreDNSMigration",

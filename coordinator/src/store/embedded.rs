@@ -12,8 +12,8 @@
 //!
 //! The store also works around these weaknesses of sled:
 //! - sled mistakes a damaged record for the end of its log, and does not report the lost commits.
-//!   So the number of commits is kept both in sled and in the [`Witness`]. If sled's number is
-//!   lower, commits were lost.
+//!   So the number of commits is kept both in sled and in the [`CommitCountFile`]. If sled's number
+//!   is lower, commits were lost.
 //! - sled's writer thread keeps the file open for a short time after its last write. So when the
 //!   store is closed, it waits for this thread.
 //! - If the first start is interrupted, sled refuses to open the incomplete files. So a marker file
@@ -35,7 +35,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
 use super::pieces::{self, Write};
-use super::witness::Witness;
+use super::witness::CommitCountFile;
 use super::{Batch, Store, StoreError, leftovers};
 
 /// The key that stores the number of commits. The key is not valid UTF-8, so it cannot collide with
@@ -53,7 +53,7 @@ pub(super) const LOCK: &str = "lock";
 pub struct SledStore {
     folder: PathBuf,
     sled: Sled,
-    witness: Witness,
+    witness: CommitCountFile,
     progress: Mutex<Progress>,
     _lock: Flock<File>,
 }
@@ -96,15 +96,15 @@ impl SledStore {
         let io = |what| move |source| StoreError::Io { path: folder.to_owned(), what, source };
         DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io("created"))?;
         let lock = lock(folder)?;
-        let first = begin_anew(folder).map_err(io("created"))?;
+        let first = prepare_new_store(folder).map_err(io("created"))?;
         let file = open_data(&folder.join("db")).map_err(io("opened"))?;
         file.sync_all().map_err(io("synced"))?;
         leftovers::remove_unfinished(folder).map_err(io("cleaned up"))?;
         let sled = Sled { db: open_sled(folder)?, data: Data(file) };
-        sled.db.flush().map_err(|error| explain(folder, error))?;
+        sled.db.flush().map_err(|error| store_error(folder, error))?;
         sled.data.0.sync_all().map_err(io("synced"))?;
-        let witness = Witness::open(&folder.join("witness")).map_err(io("opened"))?;
-        let commits = compare(folder, &sled.db, &witness)?;
+        let witness = CommitCountFile::open(&folder.join("witness")).map_err(io("opened"))?;
+        let commits = verify_commit_count(folder, &sled.db, &witness)?;
         witness.write(commits).map_err(io("written"))?;
         for entry in ["conf", "blobs", ".", ".."] {
             sync(&folder.join(entry)).map_err(io("synced"))?;
@@ -114,42 +114,43 @@ impl SledStore {
         }
         let progress = Mutex::new(Progress { commits, failed: None });
         let store = Self { folder: folder.to_owned(), sled, witness, progress, _lock: lock };
-        store.take_up()?;
+        store.recover_staged_writes()?;
         Ok(store)
     }
 
     /// Completes a large batch of writes that a crash interrupted. The batch is stored under
     /// temporary keys (see [`pieces`]), and some values may not have been copied to their final
     /// keys yet. Copying a value twice is harmless.
-    fn take_up(&self) -> Result<(), StoreError> {
-        let count = number(&self.folder, &self.sled.db, pieces::TO_TAKE_UP)?.unwrap_or(0);
+    fn recover_staged_writes(&self) -> Result<(), StoreError> {
+        let count = read_counter(&self.folder, &self.sled.db, pieces::STAGED_COUNT_KEY)?.unwrap_or(0);
         if count == 0 {
             return Ok(());
         }
         let writes = (0..count).map(|number| {
-            let value = self.sled.db.get(pieces::aside_key(number)).map_err(|e| explain(&self.folder, e))?;
-            value.and_then(|value| pieces::taken_up(&value)).ok_or_else(|| StoreError::Corrupt {
+            let value =
+                self.sled.db.get(pieces::staged_key(number)).map_err(|e| store_error(&self.folder, e))?;
+            value.and_then(|value| pieces::decode_staged(&value)).ok_or_else(|| StoreError::Corrupt {
                 path: self.folder.clone(),
                 why: format!("part {number} of {count} of an interrupted change is missing"),
             })
         });
         let mut portions = pieces::portions(writes.collect::<Result<_, _>>()?);
-        portions.push(vec![pieces::to_take_up(0)]);
+        portions.push(vec![pieces::set_staged_count(0)]);
         let mut progress = self.progress();
         portions.into_iter().try_for_each(|portion| self.write(&mut progress, portion))
     }
 
     /// Splits a batch into portions that are written one after the other.
-    fn steps(&self, batch: &Batch) -> Result<Vec<Vec<Write>>, StoreError> {
-        Ok(pieces::steps(pieces::of(batch, |key, from| self.left_over(key, from))?))
+    fn split_batch(&self, batch: &Batch) -> Result<Vec<Vec<Write>>, StoreError> {
+        Ok(pieces::steps(pieces::of(batch, |key, from| self.surplus_piece_keys(key, from))?))
     }
 
     /// Returns the keys of the non-empty [`pieces`] of the record `key`, starting with piece number
     /// `from`.
-    fn left_over(&self, key: &str, from: usize) -> Result<Vec<Vec<u8>>, StoreError> {
+    fn surplus_piece_keys(&self, key: &str, from: usize) -> Result<Vec<Vec<u8>>, StoreError> {
         let pieces = self.sled.db.range(pieces::keys_from(key, from));
         let full = pieces.filter(|piece| piece.as_ref().map_or(true, |(_, value)| !value.is_empty()));
-        full.map(|piece| Ok(piece.map_err(|error| explain(&self.folder, error))?.0.to_vec())).collect()
+        full.map(|piece| Ok(piece.map_err(|error| store_error(&self.folder, error))?.0.to_vec())).collect()
     }
 
     /// Writes one portion of a batch atomically, makes it durable, and increases the stored number
@@ -161,7 +162,7 @@ impl SledStore {
             batch.insert(key, value);
         }
         batch.insert(COMMITS, &commits.to_be_bytes());
-        let explain = |error| explain(&self.folder, error);
+        let explain = |error| store_error(&self.folder, error);
         let synced = |source| StoreError::Io { path: self.folder.clone(), what: "synced", source };
         self.sled.db.apply_batch(batch).map_err(explain)?;
         self.sled.db.flush().map_err(explain)?;
@@ -181,7 +182,7 @@ impl Store for SledStore {
         let corrupt = |why: &str| StoreError::Corrupt { path: self.folder.clone(), why: why.to_owned() };
         let mut records = BTreeMap::new();
         for entry in self.sled.db.range(..COMMITS) {
-            let (key, value) = entry.map_err(|error| explain(&self.folder, error))?;
+            let (key, value) = entry.map_err(|error| store_error(&self.folder, error))?;
             let key = String::from_utf8(key.to_vec())
                 .map_err(|_| corrupt("the key of a record is not UTF-8 text"))?;
             if !pieces::join(&mut records, key, value.to_vec()) {
@@ -197,26 +198,26 @@ impl Store for SledStore {
             return Err(StoreError::Failed { why: why.clone() });
         }
         let written = self
-            .steps(batch)
+            .split_batch(batch)
             .and_then(|steps| steps.into_iter().try_for_each(|writes| self.write(&mut progress, writes)));
         written.inspect_err(|error| progress.failed = Some(error.to_string()))
     }
 }
 
 /// Reads one of the store's own counters, such as the number of commits.
-fn number(folder: &Path, db: &sled::Db, key: &[u8]) -> Result<Option<u64>, StoreError> {
-    let Some(bytes) = db.get(key).map_err(|error| explain(folder, error))? else { return Ok(None) };
+fn read_counter(folder: &Path, db: &sled::Db, key: &[u8]) -> Result<Option<u64>, StoreError> {
+    let Some(bytes) = db.get(key).map_err(|error| store_error(folder, error))? else { return Ok(None) };
     let number = bytes.as_ref().try_into().map(u64::from_be_bytes);
     let why = format!("the value of {} is not a number", key.escape_ascii());
     number.map(Some).map_err(|_| StoreError::Corrupt { path: folder.to_owned(), why })
 }
 
 /// Returns the number of commits that sled has stored. This number must equal the count in the
-/// [`Witness`] file, or be higher by one. It is higher by one if the last commit was stored but not
-/// acknowledged. Any other number is an error.
-fn compare(folder: &Path, db: &sled::Db, witness: &Witness) -> Result<u64, StoreError> {
+/// [`CommitCountFile`] file, or be higher by one. It is higher by one if the last commit was stored
+/// but not acknowledged. Any other number is an error.
+fn verify_commit_count(folder: &Path, db: &sled::Db, witness: &CommitCountFile) -> Result<u64, StoreError> {
     let corrupt = |why: String| StoreError::Corrupt { path: folder.to_owned(), why };
-    let known = number(folder, db, COMMITS)?.unwrap_or(0);
+    let known = read_counter(folder, db, COMMITS)?.unwrap_or(0);
     match witness.read().map_err(|error| corrupt(format!("{}: {error}", folder.join("witness").display())))? {
         None if known == 0 => Ok(0),
         None => Err(corrupt("the database's commit counter (the file \"witness\") is missing".to_owned())),
@@ -234,7 +235,7 @@ fn compare(folder: &Path, db: &sled::Db, witness: &Witness) -> Result<u64, Store
 /// Prepares the folder for a new store. Removes any files left by an interrupted attempt, and
 /// creates the file [`UNFINISHED`]. If the store was opened successfully before, changes nothing
 /// and returns false.
-fn begin_anew(folder: &Path) -> io::Result<bool> {
+fn prepare_new_store(folder: &Path) -> io::Result<bool> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -288,7 +289,7 @@ fn open_sled(folder: &Path) -> Result<sled::Db, StoreError> {
         .cache_capacity(16 * 1024 * 1024)
         .mode(sled::Mode::LowSpace);
     match panic::catch_unwind(AssertUnwindSafe(|| config.open())) {
-        Ok(opened) => opened.map_err(|error| explain(folder, error)),
+        Ok(opened) => opened.map_err(|error| store_error(folder, error)),
         Err(payload) => {
             Err(StoreError::Corrupt { path: folder.to_owned(), why: panic_message(payload.as_ref()) })
         }
@@ -302,7 +303,7 @@ fn panic_message(payload: &(dyn Any + Send)) -> String {
         .to_owned()
 }
 
-fn explain(folder: &Path, error: sled::Error) -> StoreError {
+fn store_error(folder: &Path, error: sled::Error) -> StoreError {
     let path = folder.to_owned();
     match error {
         sled::Error::Io(source) => {
@@ -501,7 +502,7 @@ mod tests {
     #[test]
     fn commit_survives_a_crash_before_the_commit_count_is_updated() {
         let folder = filled(3);
-        Witness::open(&folder.path().join("witness")).unwrap().write(2).unwrap();
+        CommitCountFile::open(&folder.path().join("witness")).unwrap().write(2).unwrap();
         // The store keeps its last two commit counts in a separate file, here 3 and 2. Overwrite
         // the 3 with zeros to simulate a crash before it was written.
         let file = OpenOptions::new().write(true).open(folder.path().join("witness")).unwrap();
@@ -543,7 +544,7 @@ mod tests {
                 let folder = tempfile::tempdir().unwrap();
                 let store = SledStore::open(folder.path()).unwrap();
                 store.commit(&large(1)).unwrap();
-                let steps = store.steps(&large(2)).unwrap();
+                let steps = store.split_batch(&large(2)).unwrap();
                 let all = steps.len();
                 for writes in steps.into_iter().take(written) {
                     store.write(&mut store.progress(), writes).unwrap();

@@ -11,17 +11,17 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use super::StoreError;
 use super::embedded::{LOCK, lock, sync};
 
-/// Replaces the existing store with a new store, which is built in a second folder. An `Exchange`
-/// locks the existing store, so no coordinator can open that store. Dropping the `Exchange`
+/// Replaces the existing store with a new store, which is built in a second folder. An `StoreSwap`
+/// locks the existing store, so no coordinator can open that store. Dropping the `StoreSwap`
 /// releases the lock. It also removes the second folder, unless [`Exchange::finish`] has succeeded.
-pub struct Exchange {
+pub struct StoreSwap {
     present: PathBuf,
     other: PathBuf,
     finished: bool,
     _lock: Flock<File>,
 }
 
-impl Exchange {
+impl StoreSwap {
     /// Starts to replace a store. `present` is the folder of the existing store, and `other` is the
     /// folder for the new store. Creates `present` if it is missing, and locks it. Then creates
     /// `other`, which must not exist yet.
@@ -65,10 +65,10 @@ impl Exchange {
     }
 }
 
-impl Drop for Exchange {
+impl Drop for StoreSwap {
     #[expect(
         clippy::disallowed_methods,
-        reason = "this `Exchange` created the folder, and nothing is mounted in the folder"
+        reason = "this `StoreSwap` created the folder, and nothing is mounted in the folder"
     )]
     fn drop(&mut self) {
         if !self.finished {
@@ -108,7 +108,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");
-        let exchange = Exchange::begin(&store, other.clone()).unwrap();
+        let exchange = StoreSwap::begin(&store, other.clone()).unwrap();
         assert!(!exchange.replaces_nothing().unwrap());
         put(exchange.folder(), "new");
         assert_eq!(exchange.finish().unwrap(), Some(other.clone()));
@@ -120,7 +120,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");
-        let exchange = Exchange::begin(&store, other.clone()).unwrap();
+        let exchange = StoreSwap::begin(&store, other.clone()).unwrap();
         put(exchange.folder(), "new");
         assert!(matches!(SledStore::open(&store), Err(StoreError::Locked { .. })));
         drop(exchange);
@@ -132,7 +132,7 @@ mod tests {
     fn installing_the_first_store_leaves_no_extra_folder() {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("store");
-        let exchange = Exchange::begin(&store, folder.path().join("other")).unwrap();
+        let exchange = StoreSwap::begin(&store, folder.path().join("other")).unwrap();
         assert!(exchange.replaces_nothing().unwrap());
         put(exchange.folder(), "new");
         assert_eq!(exchange.finish().unwrap(), None);

@@ -23,7 +23,7 @@ pub mod records;
 mod witness;
 
 pub use embedded::SledStore;
-pub use exchange::Exchange;
+pub use exchange::StoreSwap;
 
 /// Stores records so that they survive crashes and power cuts.
 pub trait Store: Send + Sync {

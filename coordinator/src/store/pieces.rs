@@ -27,15 +27,15 @@ pub(super) const MAX_WRITES: usize = 192 * 1024;
 
 /// A large record is stored in several pieces. In the key of a piece, this character separates the
 /// record's key from the piece's number.
-const MARK: char = '\0';
+const PIECE_SEPARATOR: char = '\0';
 
 /// The key of a counter. A large batch is first written under temporary keys. The counter says how
 /// many of these writes must still be copied to their real keys.
-pub(super) const TO_TAKE_UP: &[u8] = b"\xffto-take-up";
+pub(super) const STAGED_COUNT_KEY: &[u8] = b"\xffto-take-up";
 
 /// The prefix of the temporary keys that hold a large batch. No record's key can start with this
 /// prefix, because the prefix is not valid UTF-8.
-const ASIDE: &[u8] = b"\xffset-aside/";
+const STAGED_PREFIX: &[u8] = b"\xffset-aside/";
 
 /// A key in sled and its new value.
 pub(super) type Write = (Vec<u8>, Vec<u8>);
@@ -62,7 +62,7 @@ pub(super) fn of<E>(
 
 /// The key of a piece of a record. Pieces are counted from 0.
 pub(super) fn piece_key(key: &str, number: usize) -> Vec<u8> {
-    if number == 0 { key.into() } else { format!("{key}{MARK}{number:05}").into() }
+    if number == 0 { key.into() } else { format!("{key}{PIECE_SEPARATOR}{number:05}").into() }
 }
 
 /// A record is stored in numbered pieces. Returns the key range that covers the pieces of the
@@ -78,7 +78,7 @@ pub(super) fn join(records: &mut BTreeMap<String, Vec<u8>>, key: String, piece: 
     if piece.is_empty() {
         return true;
     }
-    match key.split_once(MARK) {
+    match key.split_once(PIECE_SEPARATOR) {
         None => {
             records.insert(key, piece);
             true
@@ -96,13 +96,13 @@ pub(super) fn steps(writes: Vec<Write>) -> Vec<Vec<Write>> {
     if belongs.len() == 1 {
         return belongs;
     }
-    let aside = (0..).zip(belongs.iter().flatten()).map(|(number, write)| set_aside(number, write));
+    let aside = (0..).zip(belongs.iter().flatten()).map(|(number, write)| encode_staged(number, write));
     let aside: Vec<Write> = aside.collect();
-    let all_is_there = vec![to_take_up(aside.len())];
+    let all_is_there = vec![set_staged_count(aside.len())];
     let mut steps = portions(aside);
     steps.push(all_is_there);
     steps.extend(belongs);
-    steps.push(vec![to_take_up(0)]);
+    steps.push(vec![set_staged_count(0)]);
     steps
 }
 
@@ -123,27 +123,27 @@ pub(super) fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
     full
 }
 
-/// Returns a write that sets the counter [`TO_TAKE_UP`] to `count`. The counter says how many
+/// Returns a write that sets the counter [`STAGED_COUNT_KEY`] to `count`. The counter says how many
 /// writes of a large batch must still be copied from their temporary keys.
-pub(super) fn to_take_up(count: usize) -> Write {
-    (TO_TAKE_UP.to_vec(), u64::try_from(count).unwrap_or(u64::MAX).to_be_bytes().to_vec())
+pub(super) fn set_staged_count(count: usize) -> Write {
+    (STAGED_COUNT_KEY.to_vec(), u64::try_from(count).unwrap_or(u64::MAX).to_be_bytes().to_vec())
 }
 
-fn set_aside(number: u64, (key, value): &Write) -> Write {
+fn encode_staged(number: u64, (key, value): &Write) -> Write {
     let length = u32::try_from(key.len()).unwrap_or(u32::MAX).to_be_bytes();
-    (aside_key(number), [&length, key.as_slice(), value].concat())
+    (staged_key(number), [&length, key.as_slice(), value].concat())
 }
 
 /// Returns the temporary key for one write of a large batch. `number` is the number of the write.
 /// The store keeps the write under this key until the batch is complete.
-pub(super) fn aside_key(number: u64) -> Vec<u8> {
-    [ASIDE, format!("{number:08}").as_bytes()].concat()
+pub(super) fn staged_key(number: u64) -> Vec<u8> {
+    [STAGED_PREFIX, format!("{number:08}").as_bytes()].concat()
 }
 
 /// Decodes one write of a large batch. Until the batch is complete, the store keeps each write
 /// under a temporary key. `value` is the data under that temporary key. Returns `None` if `value`
 /// is invalid.
-pub(super) fn taken_up(value: &[u8]) -> Option<Write> {
+pub(super) fn decode_staged(value: &[u8]) -> Option<Write> {
     let (length, rest) = value.split_first_chunk()?;
     let (key, value) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
     Some((key.to_vec(), value.to_vec()))

@@ -22,7 +22,7 @@ pub(super) const GRANTED_KEY: &str = "granted";
 
 /// Limits on how many old records the store keeps.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Kept {
+pub(super) struct RetentionLimits {
     /// The limit for the total number of nodes in all stored rollouts. If the total is higher,
     /// rollouts are removed, oldest first. The newest rollout and all other rollouts of its upgrade
     /// path are always kept.
@@ -31,7 +31,7 @@ pub(super) struct Kept {
     pub(super) records: usize,
 }
 
-impl Default for Kept {
+impl Default for RetentionLimits {
     /// The default limits are high enough to keep the last four upgrades of a cluster with 5,000
     /// nodes. Kubernetes supports no larger clusters.
     fn default() -> Self {
@@ -148,7 +148,7 @@ mod tests {
         saved
     }
 
-    fn prune(saved: &mut Saved, store: &Arc<MemoryStore>, kept: Kept) {
+    fn prune(saved: &mut Saved, store: &Arc<MemoryStore>, kept: RetentionLimits) {
         saved.kept = kept;
         saved.prune(store).unwrap();
     }
@@ -162,12 +162,12 @@ mod tests {
     fn starting_a_rollout_prunes_the_oldest_records() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = filled(&store, &[3, 3, 4, 2]);
-        saved.kept = Kept { nodes: 9, records: 5 };
+        saved.kept = RetentionLimits { nodes: 9, records: 5 };
         let fifth = Change { rollouts: [(5, rollout(1))].into(), ..Change::default() };
         saved.commit(&store, fifth).unwrap();
         assert_eq!(numbers(&saved), [2, 3, 4, 5]);
         assert_eq!(saved.history.keys().copied().collect::<Vec<_>>(), [8, 9, 10, 11, 12]);
-        saved.kept = Kept::default();
+        saved.kept = RetentionLimits::default();
         assert_eq!(format!("{saved:?}"), format!("{:?}", Saved::load(&store).unwrap()));
         let of_the_first =
             store.load().unwrap().into_keys().filter(|key| key.starts_with("rollout/0000000001"));
@@ -185,7 +185,7 @@ mod tests {
             |saved: &Saved| (1..=9).filter(|lease| saved.granted(FencingToken(*lease))).collect::<Vec<_>>();
         let before = known(&saved);
         assert_eq!(before, [1, 2, 3, 8]);
-        prune(&mut saved, &store, Kept { nodes: 9, records: 0 });
+        prune(&mut saved, &store, RetentionLimits { nodes: 9, records: 0 });
         assert_eq!(
             saved.history.values().map(|record| record.kind).collect::<Vec<_>>(),
             [HistoryKind::FenceRaised]
@@ -201,16 +201,16 @@ mod tests {
     fn pruning_keeps_all_rollouts_of_the_newest_upgrade_path() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = filled(&store, &[5, 5, 5, 5]);
-        prune(&mut saved, &store, Kept { nodes: 12, records: 99 });
+        prune(&mut saved, &store, RetentionLimits { nodes: 12, records: 99 });
         assert_eq!(numbers(&saved), [3, 4]);
-        prune(&mut saved, &store, Kept { nodes: 1, records: 99 });
+        prune(&mut saved, &store, RetentionLimits { nodes: 1, records: 99 });
         assert_eq!(numbers(&saved), [4]);
 
         let mut saved = filled(&Arc::new(MemoryStore::default()), &[5, 5, 5, 5]);
         let path = PathProgress { stop: 3, ..PathProgress::default() };
-        let third = rollout(5).on(path);
+        let third = rollout(5).with_path(path);
         saved.commit(&store, Change { rollouts: [(4, third)].into(), ..Change::default() }).unwrap();
-        prune(&mut saved, &store, Kept { nodes: 1, records: 99 });
+        prune(&mut saved, &store, RetentionLimits { nodes: 1, records: 99 });
         assert_eq!(numbers(&saved), [2, 3, 4]);
     }
 }

@@ -23,14 +23,14 @@ use liftlock_proto::workers::PlannedPool;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::pruning::{GRANTED_KEY, Granted, Kept};
+use super::pruning::{GRANTED_KEY, Granted, RetentionLimits};
 use super::{Batch, Store, StoreError};
 use crate::core::approval::Approved;
 use crate::core::cluster::edits::RewrittenFiles;
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::rollout::conduct::Conduct;
 use crate::core::rollout::hooks::{Moment, Progress};
-use crate::core::rollout::path_progress::{Next, Passing, PathProgress, Stop};
+use crate::core::rollout::path_progress::{Next, NodeSummary, PathProgress, Stop};
 use crate::core::rollout::{Intent, NodeState, Rollout};
 use crate::identity::revocation::Revocation;
 use crate::identity::scope::NodeRole;
@@ -47,7 +47,7 @@ use crate::identity::token::TokenRecord;
 pub const FORMAT: u32 = 3;
 
 /// How many nodes of a plan are written in one batch.
-const NODES_A_BATCH: usize = 64;
+const NODES_PER_BATCH: usize = 64;
 
 const FORMAT_KEY: &str = "format";
 const FENCE_KEY: &str = "fence";
@@ -74,7 +74,7 @@ pub struct Saved {
     pub(super) granted: Granted,
     /// The limits for keeping old records. They are applied when a new rollout starts. Only tests
     /// change them.
-    pub(super) kept: Kept,
+    pub(super) kept: RetentionLimits,
     /// Join tokens by id.
     pub tokens: BTreeMap<String, TokenRecord>,
     /// Nodes whose agents have a certificate.
@@ -515,7 +515,7 @@ fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError
     let head = head_key(number);
     let mut batches = parts(&format!("{head}/plan"), &rollout.plan.nodes)?;
     for (position, stop) in rollout.path.onward.iter().enumerate() {
-        batches.extend(parts(&onward_key(&head, position), &stop.nodes)?);
+        batches.extend(parts(&later_stop_key(&head, position), &stop.nodes)?);
     }
     Ok(batches)
 }
@@ -523,7 +523,7 @@ fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError
 fn parts<T: Serialize>(key: &str, parts: &[T]) -> Result<Vec<Batch>, StoreError> {
     let keyed: Vec<(usize, &T)> = parts.iter().enumerate().collect();
     keyed
-        .chunks(NODES_A_BATCH)
+        .chunks(NODES_PER_BATCH)
         .map(|chunk| {
             let mut batch = Batch::default();
             for (index, part) in chunk {
@@ -635,7 +635,7 @@ impl Entries {
     fn path(&self, key: &str, head: PathHead) -> Result<PathProgress, StoreError> {
         let stop = |(position, stop): (usize, StopHead)| {
             let StopHead { id, hash, from_version, to_version, nodes } = stop;
-            let nodes: Vec<Passing> = self.parts(&onward_key(key, position), nodes)?;
+            let nodes: Vec<NodeSummary> = self.parts(&later_stop_key(key, position), nodes)?;
             Ok(Stop { id, hash, from_version, to_version, nodes })
         };
         let onward = head.onward.into_iter().enumerate().map(stop).collect::<Result<_, StoreError>>()?;
@@ -654,7 +654,7 @@ impl Entries {
 
 /// Returns the key prefix for the planned nodes of a later stop. `position` is 0 for the next stop,
 /// 1 for the stop after that, and so on.
-fn onward_key(head: &str, position: usize) -> String {
+fn later_stop_key(head: &str, position: usize) -> String {
     format!("{head}/onward/{position:02}")
 }
 
@@ -812,7 +812,7 @@ pub(super) mod tests {
     fn updating_a_rollout_does_not_rewrite_its_stored_plans() {
         let first = rollout(300);
         let path = PathProgress::first(&vec![Plan::clone(&first.plan); 17]);
-        let first = first.on(path);
+        let first = first.with_path(path);
         let mut disk = Disk::with(&first);
         let mut halted = first.clone();
         halted.path.next = Next::Halted { reason: "é\n\"".repeat(300) };

@@ -20,11 +20,11 @@ const SLOTS: [u64; 2] = [0, 4096];
 const NUMBER: usize = 8;
 const CHECKSUM: usize = 8;
 
-pub(super) struct Witness {
+pub(super) struct CommitCountFile {
     file: File,
 }
 
-impl Witness {
+impl CommitCountFile {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         Ok(Self { file: open_data(path)? })
     }
@@ -43,7 +43,7 @@ impl Witness {
     /// Writes the number of commits and syncs it to disk.
     pub(super) fn write(&self, number: u64) -> io::Result<()> {
         let [even, odd] = SLOTS;
-        self.file.write_all_at(&sealed(number), if number.is_multiple_of(2) { even } else { odd })?;
+        self.file.write_all_at(&with_checksum(number), if number.is_multiple_of(2) { even } else { odd })?;
         self.file.sync_data()
     }
 
@@ -55,11 +55,11 @@ impl Witness {
             Err(error) => return Err(error),
         }
         let number = bytes.first_chunk().copied().map_or(0, u64::from_be_bytes);
-        Ok((bytes == sealed(number)).then_some(number))
+        Ok((bytes == with_checksum(number)).then_some(number))
     }
 }
 
-fn sealed(number: u64) -> [u8; NUMBER + CHECKSUM] {
+fn with_checksum(number: u64) -> [u8; NUMBER + CHECKSUM] {
     let mut bytes = [0; NUMBER + CHECKSUM];
     let checksum = Sha256::digest(number.to_be_bytes());
     for (place, byte) in bytes.iter_mut().zip(number.to_be_bytes().into_iter().chain(checksum)) {
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn previous_commit_count_is_used_if_the_newest_count_is_damaged() {
         let folder = tempfile::tempdir().unwrap();
-        let witness = Witness::open(&folder.path().join("witness")).unwrap();
+        let witness = CommitCountFile::open(&folder.path().join("witness")).unwrap();
         assert_eq!(witness.read().unwrap(), None);
         for number in 0..5 {
             witness.write(number).unwrap();

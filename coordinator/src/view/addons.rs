@@ -12,7 +12,7 @@ use crate::view::paint::{Paint, Tone};
 
 /// The maximum number of add-on objects that the table lists for one stop of a path. Unchanged
 /// objects are never listed.
-const SHOWN: usize = 40;
+const MAX_OBJECTS_SHOWN: usize = 40;
 
 /// The changes that the add-ons of one stop would make to the current cluster.
 #[derive(Debug, Serialize)]
@@ -83,10 +83,10 @@ impl AddonsView {
         let mut text = format!("{title} {}\n", counts.join(", "));
         let changed: Vec<&AddonChangeView> =
             self.changes.iter().filter(|change| change.kind != "unchanged").collect();
-        for change in changed.iter().take(SHOWN) {
+        for change in changed.iter().take(MAX_OBJECTS_SHOWN) {
             let _ = writeln!(text, "  {:<9}{}", change.kind, change.describe());
         }
-        if let Some(more) = changed.len().checked_sub(SHOWN).filter(|more| *more > 0) {
+        if let Some(more) = changed.len().checked_sub(MAX_OBJECTS_SHOWN).filter(|more| *more > 0) {
             let _ = writeln!(text, "  and {more} more: see -o json");
         }
         text

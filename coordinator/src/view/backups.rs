@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 use crate::view::{View, counted, non_empty};
 
 /// The backups of a node, and the folders that kubeadm has left behind in the backup directory.
@@ -146,7 +146,7 @@ impl From<v1::BackupEntry> for BackupView {
         Self {
             name: entry.name,
             plan: entry.plan_id,
-            taken_at: moment(entry.taken_at_ms),
+            taken_at: from_unix_ms(entry.taken_at_ms),
             bytes: entry.bytes,
             files: entry.files,
             etcd_snapshot: entry.etcd_snapshot,
@@ -167,8 +167,8 @@ impl View for BackupsView {
                 self.node
             );
         } else {
-            let mut table =
-                Table::new(&["BACKUP", "TAKEN", "SIZE", "FILES", "ETCD", "STATE"]).spare(&["TAKEN", "FILES"]);
+            let mut table = Table::new(&["BACKUP", "TAKEN", "SIZE", "FILES", "ETCD", "STATE"])
+                .optional_columns(&["TAKEN", "FILES"]);
             for backup in &self.backups {
                 let state = match (&backup.flaw, backup.closed) {
                     (Some(_), _) => Cell::new(Tone::Bad, "incomplete"),
@@ -177,7 +177,7 @@ impl View for BackupsView {
                 };
                 table.row(vec![
                     Cell::plain(&backup.name).full(),
-                    Cell::plain(clock(backup.taken_at)),
+                    Cell::plain(format_timestamp(backup.taken_at)),
                     Cell::plain(size(backup.bytes)),
                     Cell::plain(backup.files.to_string()),
                     Cell::plain(if backup.etcd_snapshot { "snapshot" } else { "" }),
@@ -212,7 +212,7 @@ impl VerdictsView {
     }
 
     /// Whether every backup is intact.
-    pub fn all_whole(&self) -> bool {
+    pub fn all_intact(&self) -> bool {
         self.backups.iter().all(|backup| backup.whole)
     }
 }
@@ -221,7 +221,7 @@ impl From<v1::BackupVerdict> for VerdictView {
     fn from(verdict: v1::BackupVerdict) -> Self {
         Self {
             name: verdict.name,
-            taken_at: moment(verdict.taken_at_ms),
+            taken_at: from_unix_ms(verdict.taken_at_ms),
             whole: verdict.findings.is_empty(),
             files: verdict.files,
             bytes: verdict.bytes,

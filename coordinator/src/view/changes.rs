@@ -6,7 +6,7 @@ use liftlock_proto::v1::{NodePhase, RolloutPhase};
 use crate::view::Named as _;
 use crate::view::paint::Tone;
 use crate::view::rollout::{LeaseTime, RolloutNodeView, RolloutView};
-use crate::view::time::span;
+use crate::view::time::format_duration;
 
 /// One human-readable line that describes a change of a rollout or of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl Change {
         Self::of(Tone::Plain, text)
     }
 
-    fn happened(self, at: Option<Timestamp>) -> Self {
+    fn with_time(self, at: Option<Timestamp>) -> Self {
         Self { at, ..self }
     }
 }
@@ -47,7 +47,7 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
             None => format!("{from_version} → {to_version}"),
         };
         let text = format!("rollout {plan}: {way}{stop}, nodes: {count}");
-        changes.push(Change::plain(text).happened(now.started_at));
+        changes.push(Change::plain(text).with_time(now.started_at));
     }
     for node in &now.nodes {
         let earlier = before.and_then(|before| before.nodes.iter().find(|earlier| earlier.name == node.name));
@@ -57,10 +57,12 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
     }
     // After a path reaches a stop, the phase changes twice before the next stop. Report only the
     // first change, so that the stop is not reported twice.
-    if before.is_none_or(|before| before.phase != now.phase && !(reached(before) && reached(now))) {
+    if before.is_none_or(|before| {
+        before.phase != now.phase && !(is_intermediate_stop_done(before) && is_intermediate_stop_done(now))
+    }) {
         changes.push(phase(now));
-    } else if let Some(waits) = now.waits()
-        && before.and_then(RolloutView::waits) != Some(waits)
+    } else if let Some(waits) = now.wait_reason()
+        && before.and_then(RolloutView::wait_reason) != Some(waits)
     {
         changes.push(Change::of(Tone::Notice, format!("on hold: {waits}")));
     }
@@ -91,12 +93,12 @@ fn lease(before: Option<&RolloutNodeView>, now: &RolloutNodeView) -> Vec<Change>
     if let Some(token) = now.fencing_token
         && new_lease
     {
-        changes.push(Change::plain(format!("{name}: lease {token} granted")).happened(now.leased_at));
+        changes.push(Change::plain(format!("{name}: lease {token} granted")).with_time(now.leased_at));
     }
     let new_step = new_lease || before.map(|before| before.step_number) != Some(now.step_number);
     if now.step.is_some() && new_step {
         let at = now.progressed_at.or(now.lease_ended_at);
-        changes.push(Change::plain(format!("{name}: step {}", now.progress())).happened(at));
+        changes.push(Change::plain(format!("{name}: step {}", now.progress())).with_time(at));
     }
     changes
 }
@@ -124,11 +126,11 @@ fn outcome(before: Option<&RolloutNodeView>, now: &RolloutNodeView) -> Option<Ch
             (Tone::Notice, "has left the cluster; the rollout continues without it".to_owned())
         }
     };
-    Some(Change::of(tone, format!("{}: {text}", now.name)).happened(now.lease_ended_at))
+    Some(Change::of(tone, format!("{}: {text}", now.name)).with_time(now.lease_ended_at))
 }
 
 /// Whether the current stop is complete and another stop follows.
-fn reached(rollout: &RolloutView) -> bool {
+fn is_intermediate_stop_done(rollout: &RolloutView) -> bool {
     let goes_on = matches!(rollout.phase, RolloutPhase::BetweenStops | RolloutPhase::Raised);
     goes_on && !rollout.onward.is_empty()
 }
@@ -138,13 +140,17 @@ fn reached(rollout: &RolloutView) -> bool {
 fn phase(now: &RolloutView) -> Change {
     let state = format!("the rollout is {}", now.phase.name().replace('-', " "));
     let text = match (now.phase, &now.reason) {
-        _ if now.membership.is_some() && (reached(now) || now.phase == RolloutPhase::Raised) => {
+        _ if now.membership.is_some()
+            && (is_intermediate_stop_done(now) || now.phase == RolloutPhase::Raised) =>
+        {
             format!("done: {}", now.membership.as_deref().unwrap_or_default())
         }
-        _ if now.etcd.is_some() && (reached(now) || now.phase == RolloutPhase::Raised) => {
+        _ if now.etcd.is_some() && (is_intermediate_stop_done(now) || now.phase == RolloutPhase::Raised) => {
             format!("done: etcd {} runs on every control plane", now.etcd.as_deref().unwrap_or_default())
         }
-        _ if reached(now) => format!("reached an intermediate version: every node runs {}", now.to_version),
+        _ if is_intermediate_stop_done(now) => {
+            format!("reached an intermediate version: every node runs {}", now.to_version)
+        }
         (RolloutPhase::Raised, _) => format!("upgraded: every node runs {}", now.to_version),
         (RolloutPhase::Halted, Some(reason)) if repeats_a_failure(reason, now) => state,
         (_, Some(reason)) => format!("{state}: {reason}"),
@@ -154,7 +160,7 @@ fn phase(now: &RolloutView) -> Change {
         RolloutPhase::Paused | RolloutPhase::Halted => now.progressed_at,
         _ => now.ended_at,
     };
-    Change::of(now.tone(), text).happened(at)
+    Change::of(now.tone(), text).with_time(at)
 }
 
 fn repeats_a_failure(reason: &str, rollout: &RolloutView) -> bool {
@@ -163,8 +169,8 @@ fn repeats_a_failure(reason: &str, rollout: &RolloutView) -> bool {
 }
 
 fn time(time: &LeaseTime) -> String {
-    let spent = |seconds: Option<f64>| seconds.map(span).unwrap_or_default();
-    let Some(lease) = time.lease_s.map(span) else { return String::new() };
+    let spent = |seconds: Option<f64>| seconds.map(format_duration).unwrap_or_default();
+    let Some(lease) = time.lease_s.map(format_duration) else { return String::new() };
     format!(
         " in {lease} (commands {}, waits {}, snapshot {}, overhead {})",
         spent(time.child_s),

@@ -41,7 +41,7 @@ pub struct DifferenceView {
 
 impl DiffView {
     /// Compares the document with the settings of the current rollout.
-    pub fn beside_rollout(spec: &Spec, rollout: UpgradePlanView) -> Result<Self, serde_json::Error> {
+    pub fn against_rollout(spec: &Spec, rollout: UpgradePlanView) -> Result<Self, serde_json::Error> {
         let view = |Difference { field, one, other }| DifferenceView {
             field,
             document: one,
@@ -55,7 +55,7 @@ impl DiffView {
 
     /// Compares the document's target version with the versions that the cluster's nodes run. The
     /// document's policy is not compared, because nodes have no policy; only a rollout has one.
-    pub fn beside_nodes(target: KubernetesVersion, nodes: &[NodeView]) -> Self {
+    pub fn against_nodes(target: KubernetesVersion, nodes: &[NodeView]) -> Self {
         let target = target.to_string();
         let difference = |node: &NodeView, component, version: &Option<String>| {
             (version.as_ref() != Some(&target)).then(|| DifferenceView {
@@ -131,7 +131,7 @@ mod tests {
     fn diff_ignores_machines_that_are_not_in_the_cluster() {
         let nodes_that_differ = |nodes: Vec<v1::NodeEntry>| -> Vec<String> {
             let NodesView(nodes) = v1::ListNodesResponse { nodes }.into();
-            let view = DiffView::beside_nodes(KubernetesVersion::new(1, 36, 2), &nodes);
+            let view = DiffView::against_nodes(KubernetesVersion::new(1, 36, 2), &nodes);
             view.differences.into_iter().filter_map(|difference| difference.node).collect()
         };
         let spare = || node("n1", "v1.35.3", false);

@@ -22,7 +22,7 @@ pub struct CheckView {
     /// What was checked: `here` (the machine that runs `liftlock doctor`), `coordinator` or `node`.
     /// For `node`, the node's name is included.
     #[serde(flatten)]
-    pub place: Place,
+    pub place: Component,
     /// The check's name, such as `disk`.
     pub check: String,
     /// Whether there is a problem.
@@ -37,7 +37,7 @@ pub struct CheckView {
 /// The part of the system that a check examines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "place", content = "node", rename_all = "kebab-case")]
-pub enum Place {
+pub enum Component {
     /// The machine on which `liftlock doctor` runs, and its connection to the coordinator.
     Here,
     /// The coordinator.
@@ -69,7 +69,7 @@ impl State {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Component {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Here => f.write_str("this machine"),
@@ -79,7 +79,7 @@ impl fmt::Display for Place {
     }
 }
 
-impl Place {
+impl Component {
     /// Converts the result of a check to a [`CheckView`] for output. `self` says where the check
     /// was made.
     pub fn checked(self, check: Check) -> CheckView {
@@ -153,19 +153,19 @@ mod tests {
     use super::*;
     use crate::cli::output::{Format, render};
 
-    fn view(checks: Vec<(Place, Check)>) -> DoctorView {
+    fn view(checks: Vec<(Component, Check)>) -> DoctorView {
         DoctorView { checks: checks.into_iter().map(|(place, check)| place.checked(check)).collect() }
     }
 
     /// The last line names the problem to solve first.
     #[test]
     fn doctor_lists_problems_after_the_passed_checks() {
-        let w1 = || Place::Node("w1".to_owned());
+        let w1 = || Component::Node("w1".to_owned());
         let view = view(vec![
             (w1(), Check::failed("agent", "the agent is not connected", "start it")),
             (w1(), Check::warning("clock", "its clock is 20 s behind", "set it")),
-            (Place::Here, Check::passed("identity", "the identity is valid")),
-            (Place::Coordinator, Check::failed("disk", "the disk is full", "")),
+            (Component::Here, Check::passed("identity", "the identity is valid")),
+            (Component::Coordinator, Check::failed("disk", "the disk is full", "")),
         ]);
         assert_eq!(
             view.table(Paint::OFF),
@@ -179,9 +179,9 @@ mod tests {
 
     #[test]
     fn doctor_summary_counts_warnings_and_passed_checks() {
-        let fine = || (Place::Here, Check::passed("identity", "the identity is valid"));
+        let fine = || (Component::Here, Check::passed("identity", "the identity is valid"));
         assert!(view(vec![fine(), fine()]).table(Paint::OFF).ends_with("\n\nAll 2 checks passed.\n"));
-        let near = (Place::Here, Check::warning("identity", "the identity expires soon", ""));
+        let near = (Component::Here, Check::warning("identity", "the identity expires soon", ""));
         assert!(
             view(vec![fine(), near])
                 .table(Paint::OFF)
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn json_output_of_the_doctor_command_includes_the_node_name() {
-        let view = view(vec![(Place::Node("w1".to_owned()), Check::passed("disk", "there is space"))]);
+        let view = view(vec![(Component::Node("w1".to_owned()), Check::passed("disk", "there is space"))]);
         let json: serde_json::Value =
             serde_json::from_str(&render(&view, Format::Json, Paint::OFF).unwrap()).unwrap();
         let check = serde_json::json!({

@@ -11,10 +11,10 @@ use crate::printable;
 use crate::view::paint::{Paint, Tone};
 
 /// The maximum length of a setting in the table, in characters. Longer settings are shortened.
-const SHOWN: usize = 100;
+const MAX_VALUE_CHARS: usize = 100;
 
 /// The maximum number of node names that the table shows for one setting.
-const NAMED: usize = 5;
+const MAX_NODE_NAMES: usize = 5;
 
 /// A setting that an operator has changed, and the nodes that have this change.
 #[derive(Debug, Serialize)]
@@ -36,7 +36,7 @@ impl From<v1::PlannedEdit> for EditView {
 /// the whole value.
 fn short(text: &str) -> String {
     let text = printable::line(text);
-    match text.char_indices().nth(SHOWN) {
+    match text.char_indices().nth(MAX_VALUE_CHARS) {
         Some((at, _)) => format!("{}…", text.get(..at).unwrap_or_default()),
         None => text.into_owned(),
     }
@@ -63,7 +63,13 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
             }
             Fate::Lost => paint.paint(Tone::Bad, &format!("lost, {instead}")),
         };
-        let _ = writeln!(text, "  {} in {} on {}: {fate}", short(&edit.now()), edit.file, named(nodes));
+        let _ = writeln!(
+            text,
+            "  {} in {} on {}: {fate}",
+            short(&edit.describe_current()),
+            edit.file,
+            named(nodes)
+        );
     }
     if !joins.is_empty() && edits.iter().any(|EditView { edit, .. }| edit.is_in_a_file()) {
         let missing = "kubeadm writes their files from kubeadm-config and kubelet-config, so they do not \
@@ -75,8 +81,8 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
 }
 
 fn named(nodes: &[impl AsRef<str>]) -> String {
-    let named = nodes.iter().take(NAMED).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
-    match nodes.len().saturating_sub(NAMED) {
+    let named = nodes.iter().take(MAX_NODE_NAMES).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
+    match nodes.len().saturating_sub(MAX_NODE_NAMES) {
         0 => named,
         more => format!("{named} and {more} more"),
     }

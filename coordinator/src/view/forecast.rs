@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::{counted, non_empty, value_name};
 use crate::view::paint::{Paint, Tone};
-use crate::view::time::{seconds, span};
+use crate::view::time::{format_duration, seconds};
 
 /// The `kind` of a finding that reports a blocked drain. The table lists every finding of this
 /// kind, however many there are.
@@ -18,7 +18,7 @@ const BLOCKED: &str = "blocked";
 const REFUSED: &str = "refused";
 
 /// The table lists at most this many `downtime` findings, and at most this many `no-room` findings.
-const SHOWN: usize = 10;
+const MAX_FINDINGS_SHOWN: usize = 10;
 
 /// The forecast for all rollouts of a path.
 #[derive(Debug, Serialize)]
@@ -187,15 +187,18 @@ impl ForecastView {
                 Tone::Strong,
                 "every drain succeeds, no workload goes down, evicted pods fit elsewhere".to_owned(),
             ),
-            None => (Tone::Notice, self.without_a_halt()),
+            None => (Tone::Notice, self.summary_without_halt()),
         };
         let mut text = format!("{} {verdict}; {}.\n", paint.paint(tone, "Forecast:"), self.how_long());
         if let Some(windows) = &self.windows {
             let _ = writeln!(text, "  Windows: {windows}");
         }
-        for (kind, most) in
-            [(BLOCKED, usize::MAX), (REFUSED, usize::MAX), ("downtime", SHOWN), ("no-room", SHOWN)]
-        {
+        for (kind, most) in [
+            (BLOCKED, usize::MAX),
+            (REFUSED, usize::MAX),
+            ("downtime", MAX_FINDINGS_SHOWN),
+            ("no-room", MAX_FINDINGS_SHOWN),
+        ] {
             let of_kind = || self.findings.iter().filter(|finding| finding.kind == kind);
             for finding in of_kind().take(most) {
                 let tone = if finding.halts() { Tone::Bad } else { Tone::Notice };
@@ -225,7 +228,7 @@ impl ForecastView {
 
     /// Summarizes the forecast. Call this function only if the forecast predicts no halt of the
     /// rollout.
-    fn without_a_halt(&self) -> String {
+    fn summary_without_halt(&self) -> String {
         let at = |action: OnBlocked| {
             self.findings.iter().filter(move |finding| finding.on_blocked == Some(action))
         };
@@ -250,12 +253,12 @@ impl ForecastView {
             let raised = self.leases.iter().all(|role| role.part.is_none());
             let earlier =
                 counted(leases, if raised { "earlier node upgrade" } else { "earlier node change" });
-            return format!("estimated duration {}, based on {earlier}", span(duration));
+            return format!("estimated duration {}, based on {earlier}", format_duration(duration));
         }
         let known: Vec<String> = self
             .leases
             .iter()
-            .map(|known| format!("{} takes {}", known.what(), span(known.lease_s)))
+            .map(|known| format!("{} takes {}", known.what(), format_duration(known.lease_s)))
             .collect();
         if known.is_empty() {
             "the duration is unknown, as no similar node of this cluster was upgraded before".to_owned()

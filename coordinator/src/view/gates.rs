@@ -113,7 +113,7 @@ impl View for GatesView {
             }
         }
         let mut table = Table::new(&["GATE", "STATE", "ACCEPTABLE", "CHECKED", "CONDITION"])
-            .spare(&["CHECKED", "ACCEPTABLE"]);
+            .optional_columns(&["CHECKED", "ACCEPTABLE"]);
         for gate in gates {
             table.row(vec![
                 Cell::plain(&gate.name).full(),

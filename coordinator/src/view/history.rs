@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::view::paint::Paint;
 use crate::view::table::{Cell, Table};
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 use crate::view::{View, non_empty};
 
 /// The requested events from the history of upgrades.
@@ -47,7 +47,7 @@ impl From<v1::HistoryEvent> for HistoryEventView {
     fn from(event: v1::HistoryEvent) -> Self {
         Self {
             sequence: event.sequence,
-            time: moment(event.at_ms),
+            time: from_unix_ms(event.at_ms),
             kind: event.kind,
             plan: non_empty(event.plan_id),
             node: non_empty(event.node),
@@ -89,12 +89,12 @@ impl View for HistoryView {
             return "There are no events yet.\n".to_owned();
         }
         let mut table = Table::new(&["NO", "TIME", "KIND", "PLAN", "NODE", "LEASE", "OPERATOR", "TEXT"])
-            .spare(&["NO", "KIND", "PLAN", "LEASE", "NODE"]);
+            .optional_columns(&["NO", "KIND", "PLAN", "LEASE", "NODE"]);
         for event in &self.0 {
             let text = |text: &Option<String>| Cell::plain(text.clone().unwrap_or_default());
             table.row(vec![
                 Cell::plain(event.sequence.to_string()),
-                Cell::plain(clock(event.time)),
+                Cell::plain(format_timestamp(event.time)),
                 Cell::plain(&event.kind),
                 text(&event.plan),
                 text(&event.node),

@@ -8,7 +8,7 @@ use liftlock_proto::v1;
 use serde::Serialize;
 
 use crate::view::paint::{Paint, Tone};
-use crate::view::time::{clock, moment, seconds, span};
+use crate::view::time::{format_duration, format_timestamp, from_unix_ms, seconds};
 use crate::view::{View, non_empty};
 
 /// The commands whose output the node has kept.
@@ -63,10 +63,10 @@ impl LogsView {
         let mut commands: Vec<CommandView> = message.commands.into_iter().map(Into::into).collect();
         if of_step && let Some(plan) = commands.last().map(|newest| newest.plan.clone()) {
             commands.retain(|command| command.plan == plan);
-            commands.iter_mut().for_each(CommandView::show);
+            commands.iter_mut().for_each(CommandView::request_output);
         }
         if let Some(newest) = commands.last_mut() {
-            newest.show();
+            newest.request_output();
         }
         Self { node: node.to_string(), fencing_token: token(message.fencing_token), commands }
     }
@@ -86,8 +86,8 @@ impl From<v1::CommandEntry> for CommandView {
             attempt: entry.attempt,
             fencing_token: token(entry.fencing_token),
             command: entry.command,
-            started_at: moment(entry.started_at_ms),
-            ended_at: moment(entry.ended_at_ms),
+            started_at: from_unix_ms(entry.started_at_ms),
+            ended_at: from_unix_ms(entry.ended_at_ms),
             result: non_empty(entry.result),
             failed: entry.failed,
             output: None,
@@ -97,13 +97,13 @@ impl From<v1::CommandEntry> for CommandView {
 }
 
 impl CommandView {
-    fn show(&mut self) {
+    fn request_output(&mut self) {
         self.output = Some(String::new());
     }
 
     /// A line with the command, as in a shell: `$ kubeadm upgrade node`.
     pub fn heading(&self, paint: Paint) -> String {
-        paint.paint(Tone::Strong, &paint.whole(&format!("$ {}", self.command))) + "\n"
+        paint.paint(Tone::Strong, &paint.unbreakable(&format!("$ {}", self.command))) + "\n"
     }
 
     /// The start time, the step and the result of the command.
@@ -111,8 +111,9 @@ impl CommandView {
         let attempt = if self.attempt > 1 { format!(" (attempt {})", self.attempt) } else { String::new() };
         let result = self.result.as_deref().unwrap_or("running");
         let result = paint.paint(if self.failed { Tone::Bad } else { Tone::Plain }, result);
-        let duration = self.duration.map(|duration| format!(" after {}", span(duration))).unwrap_or_default();
-        format!("{}  {}{attempt}  {result}{duration}\n", clock(self.started_at), self.step)
+        let duration =
+            self.duration.map(|duration| format!(" after {}", format_duration(duration))).unwrap_or_default();
+        format!("{}  {}{attempt}  {result}{duration}\n", format_timestamp(self.started_at), self.step)
     }
 }
 
@@ -122,7 +123,7 @@ impl View for CommandView {
     fn table(&self, paint: Paint) -> String {
         match &self.output {
             // Replace tabs with spaces. Otherwise they would be escaped as control characters.
-            Some(output) => paint.whole(&output.replace('\t', "    ")),
+            Some(output) => paint.unbreakable(&output.replace('\t', "    ")),
             None => self.summary(paint),
         }
     }

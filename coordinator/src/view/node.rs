@@ -10,7 +10,7 @@ use crate::view::history::{HistoryEventView, HistoryView};
 use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::{RolloutNodeView, RolloutView};
 use crate::view::table::{Cell, Table};
-use crate::view::time::{clock, span};
+use crate::view::time::{format_duration, format_timestamp};
 use crate::view::{Named as _, View};
 
 /// A node of a rollout.
@@ -46,7 +46,7 @@ impl RolloutNodeDetails {
         let standstill = standstill.filter(|standstill| standstill.node.as_ref() == Some(&node.name));
         let mut text = standstill.map(|found| found.line(now, paint) + "\n").unwrap_or_default();
         let agent = if node.connected { "" } else { "agent not connected" };
-        let time = node.lease_seconds(now).map(span).unwrap_or_default();
+        let time = node.lease_seconds(now).map(format_duration).unwrap_or_default();
         let facts = [node.phase.shown(), node.progress(), time, agent.to_owned()];
         let facts: Vec<String> = facts.into_iter().filter(|fact| !fact.is_empty()).collect();
         let _ = writeln!(text, "{} ({}): {}", node.name, node.role, facts.join(", "));
@@ -72,7 +72,7 @@ impl RolloutNodeDetails {
         let mut table = Table::new(&["TIME", "EVENT"]);
         for (index, event) in self.events.iter().enumerate() {
             if event.kind != "step-started" || Some(index) == last {
-                table.row(vec![Cell::plain(clock(event.time)), Cell::plain(&event.text).full()]);
+                table.row(vec![Cell::plain(format_timestamp(event.time)), Cell::plain(&event.text).full()]);
             }
         }
         table

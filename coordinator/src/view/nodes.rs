@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::RolloutView;
 use crate::view::table::{Cell, Table};
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 use crate::view::{View, non_empty};
 
 /// All nodes, sorted by name.
@@ -105,7 +105,7 @@ impl From<v1::NodeEntry> for NodeView {
             role: if control_plane { "control-plane" } else { "worker" },
             enrolled: message.enrolled,
             connected: message.connected,
-            last_seen: moment(message.last_seen_ms),
+            last_seen: from_unix_ms(message.last_seen_ms),
             in_cluster: object.is_some(),
             ready: object.as_ref().map(|object| object.ready),
             unschedulable: object.as_ref().map(|object| object.unschedulable),
@@ -177,7 +177,7 @@ impl View for NodesView {
         }
         let mut table =
             Table::new(&["NODE", "ROLE", "STATE", "KUBELET", "CONTROL PLANE", "AGENT", "PACKAGES"])
-                .spare(&["PACKAGES", "ROLE"]);
+                .optional_columns(&["PACKAGES", "ROLE"]);
         for node in &self.0 {
             let cell = |text: &Option<String>| Cell::plain(text.clone().unwrap_or_default());
             table.row(vec![
@@ -194,7 +194,8 @@ impl View for NodesView {
         for node in &self.0 {
             if !node.connected && node.last_seen.is_some() {
                 let name = paint.paint(Tone::Notice, &format!("{}:", node.name));
-                let _ = writeln!(text, "{name} the agent was last seen at {}", clock(node.last_seen));
+                let _ =
+                    writeln!(text, "{name} the agent was last seen at {}", format_timestamp(node.last_seen));
             }
             for error in &node.errors {
                 let _ = writeln!(text, "{} {error}", paint.paint(Tone::Notice, &format!("{}:", node.name)));

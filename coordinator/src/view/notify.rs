@@ -71,7 +71,8 @@ impl View for NotifyView {
                     /etc/liftlock/coordinator.toml and restart liftlock.\n"
                 .to_owned();
         }
-        let mut table = Table::new(&["NAME", "TYPE", "EVENTS", "WAITING", "RESULT"]).spare(&["EVENTS"]);
+        let mut table =
+            Table::new(&["NAME", "TYPE", "EVENTS", "WAITING", "RESULT"]).optional_columns(&["EVENTS"]);
         for destination in &self.destinations {
             table.row(vec![
                 Cell::plain(&destination.name),

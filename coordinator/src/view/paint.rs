@@ -59,7 +59,7 @@ impl Paint {
 
     /// Sets the width of the terminal. `None` means that there is no terminal.
     #[must_use]
-    pub fn within(self, columns: Option<usize>) -> Self {
+    pub fn with_columns(self, columns: Option<usize>) -> Self {
         Self { columns, ..self }
     }
 
@@ -67,7 +67,7 @@ impl Paint {
     /// every table must fit into a width of `columns`.
     #[must_use]
     pub fn on_screen(self, columns: usize) -> Self {
-        Self { on: self.on, ..Self::OFF }.within(Some(columns))
+        Self { on: self.on, ..Self::OFF }.with_columns(Some(columns))
     }
 
     /// Makes tables show all columns, without truncating any text.
@@ -83,7 +83,7 @@ impl Paint {
 
     /// Keeps a text on one line when the output is wrapped. Use this, for example, for a command
     /// that the user will copy.
-    pub fn whole(self, text: &str) -> String {
+    pub fn unbreakable(self, text: &str) -> String {
         if self.columns.is_some() { text.replace(' ', NO_BREAK) } else { text.to_owned() }
     }
 

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use liftlock_proto::argv::{Argv, commands, kubeadm_upgrade_apply_back};
+use liftlock_proto::argv::{Argv, commands, kubeadm_upgrade_apply_rollback};
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
 use liftlock_proto::convert::MessageError;
 use liftlock_proto::etcd_release::EtcdRelease;
@@ -255,7 +255,7 @@ impl From<Plan> for PlanView {
             PointOfNoReturn::At { node, step, cause } => Some(PointOfNoReturnView {
                 node: node.to_string(),
                 step,
-                why: no_way_back(*cause, plan.to_version),
+                why: point_of_no_return_text(*cause, plan.to_version),
             }),
             PointOfNoReturn::Nowhere | PointOfNoReturn::Behind => None,
         };
@@ -298,7 +298,7 @@ fn step_view(step: &Step, source: &PackageSource, etcd_changes: bool) -> StepVie
         step::Reversal::KubeadmForce => Reversal::KubeadmForce,
         step::Reversal::Never => Reversal::Impossible,
     };
-    let asks = asks(step).or_else(|| out_of_directory(step, source));
+    let asks = describe_agent_work(step).or_else(|| describe_local_packages(step, source));
     StepView { step: step.name(), commands: commands(step, source), asks, reversal }
 }
 
@@ -430,7 +430,7 @@ impl PlanAnswerView {
 
 impl View for PlanView {
     fn table(&self, paint: Paint) -> String {
-        format!("{}{}\n{}\n", self.heading(paint), self.commands(paint), self.way_back_text(paint))
+        format!("{}{}\n{}\n", self.heading(paint), self.commands(paint), self.rollback_limit_text(paint))
     }
 }
 
@@ -475,7 +475,7 @@ impl PlanView {
                 counted(node.steps.len(), "step")
             );
         }
-        let _ = writeln!(text, "{}", self.way_back_text(paint));
+        let _ = writeln!(text, "{}", self.rollback_limit_text(paint));
         text
     }
 
@@ -552,28 +552,28 @@ impl PlanView {
             if here && begins {
                 write_point(text, paint);
             }
-            write_step(text, number, step, Some(self.undone(step.reversal)), paint);
+            write_step(text, number, step, Some(self.undo_text(step.reversal)), paint);
             if here && !begins {
                 write_point(text, paint);
             }
         }
     }
 
-    fn undone(&self, reversal: Reversal) -> String {
+    fn undo_text(&self, reversal: Reversal) -> String {
         match reversal {
             Reversal::Nothing => "nothing to undo".to_owned(),
             Reversal::Automatic => "undo: by the agent".to_owned(),
             Reversal::Impossible => "undo: impossible".to_owned(),
             Reversal::KubeadmForce => {
                 let argv =
-                    kubeadm_upgrade_apply_back(self.from_version, &self.policy.ignore_preflight_errors);
+                    kubeadm_upgrade_apply_rollback(self.from_version, &self.policy.ignore_preflight_errors);
                 format!("undo: `{}`", argv.join(" "))
             }
         }
     }
 
     /// Returns a sentence that says up to which point the upgrade can be rolled back.
-    pub(super) fn way_back_text(&self, paint: Paint) -> String {
+    pub(super) fn rollback_limit_text(&self, paint: Paint) -> String {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
                 let line = format!("Point of no return: {} on {}.", end.step, end.node);
@@ -628,7 +628,7 @@ fn why_etcd(release: EtcdRelease) -> String {
     )
 }
 
-fn no_way_back(cause: Cause, to: KubernetesVersion) -> String {
+fn point_of_no_return_text(cause: Cause, to: KubernetesVersion) -> String {
     let minor = to.minor_name();
     match cause {
         Cause::EtcdMinor => format!(
@@ -676,7 +676,7 @@ fn write_step(text: &mut String, number: usize, step: &StepView, undone: Option<
     let _ = writeln!(text, "{}", line.trim_end());
     for command in &step.commands {
         let args: Vec<String> = command.iter().map(|argument| quote_argument(argument)).collect();
-        let _ = writeln!(text, "{}", paint.whole(&format!("        $ {}", args.join(" "))));
+        let _ = writeln!(text, "{}", paint.unbreakable(&format!("        $ {}", args.join(" "))));
     }
     if let Some(asks) = &step.asks {
         let _ = writeln!(text, "        {asks}");
@@ -698,7 +698,7 @@ fn write_point(text: &mut String, paint: Paint) {
 
 /// Describes a step that gets its packages from a local directory or from plain files. Returns
 /// `None` if the step does not handle packages, or if the packages come from repositories.
-fn out_of_directory(step: &Step, source: &PackageSource) -> Option<String> {
+fn describe_local_packages(step: &Step, source: &PackageSource) -> Option<String> {
     let directory = source.directory.as_deref().unwrap_or("the node's configured package folder");
     let listed = format!("in {directory}, verified against that folder's SHA256SUMS");
     if source.directory.is_none() && source.manager != PackageManager::Files {
@@ -719,7 +719,7 @@ fn out_of_directory(step: &Step, source: &PackageSource) -> Option<String> {
 
 /// Describes the work that the agent does itself in `step`, without running a command. Returns
 /// `None` if the step only runs commands.
-fn asks(step: &Step) -> Option<String> {
+fn describe_agent_work(step: &Step) -> Option<String> {
     Some(match step {
         Step::RefreshPackages {}
         | Step::FetchPackages { .. }

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::core::plan::pools::OTHERS;
 use crate::view::plan::{PlanView, PlannedNodeView};
-use crate::view::time::span;
+use crate::view::time::format_duration;
 
 /// A pool of workers in a plan.
 #[derive(Debug, Serialize)]
@@ -63,7 +63,7 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
             Some(most) => write!(text, "up to {most} at a time, within one zone"),
         };
         if pool.canary_nodes > 0 && !only_canaries {
-            let (first, soak) = (pool.canary_nodes, span(pool.soak_s.into()));
+            let (first, soak) = (pool.canary_nodes, format_duration(pool.soak_s.into()));
             let _ = write!(text, "; canary nodes: {first}, upgraded first and observed for {soak}");
         }
         if pool.pause_after {

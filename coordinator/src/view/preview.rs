@@ -55,7 +55,7 @@ impl Preview {
     pub(crate) fn text(&self, order: &Order, paint: Paint) -> Result<String, String> {
         match order {
             Order::Resume(_) | Order::Retry(_) => Ok(self.continuation(paint)),
-            Order::Abort(_) => Ok(self.end(paint)),
+            Order::Abort(_) => Ok(self.abort_text(paint)),
             Order::Rollback(RollbackRequest { node }) => match self.rollback_refusal() {
                 Some(why) if node.is_empty() => Err(why),
                 _ => Ok(self.rollback(paint)),
@@ -63,8 +63,8 @@ impl Preview {
         }
     }
 
-    /// Says what happens after `resume` or `retry`: which changed settings will be lost, which nodes
-    /// are upgraded next, and until when a rollback is possible.
+    /// Says what happens after `resume` or `retry`: which changed settings will be lost, which
+    /// nodes are upgraded next, and until when a rollback is possible.
     fn continuation(&self, paint: Paint) -> String {
         let mut text = String::new();
         for warning in &self.rollout.warnings {
@@ -104,13 +104,13 @@ impl Preview {
         }
         let heading =
             self.heading("Continues with", next.len(), self.plan.from_version, self.plan.to_version);
-        let until = self.way_back(paint);
+        let until = self.rollback_limit_text(paint);
         format!("{}\n{}{until}\n", paint.paint(Tone::Strong, &heading), numbered(&next))
     }
 
     /// Describes how far the upgrade can go before a rollback becomes impossible. If the upgrade is
     /// already past this point, the text says so.
-    fn way_back(&self, paint: Paint) -> String {
+    fn rollback_limit_text(&self, paint: Paint) -> String {
         let stays = self
             .started_nodes()
             .find_map(|(node, reached)| Some((node, irreversible_step(&self.plan, node, reached)?)));
@@ -124,7 +124,7 @@ impl Preview {
                  does not support such a rollback."
                     .to_owned()
             }
-            _ => PlanView::from(self.plan.clone()).way_back_text(paint),
+            _ => PlanView::from(self.plan.clone()).rollback_limit_text(paint),
         }
     }
 
@@ -195,7 +195,7 @@ impl Preview {
     }
 
     /// Describes the rollout after `abort`: what happens to each node, and what stays unfinished.
-    fn end(&self, paint: Paint) -> String {
+    fn abort_text(&self, paint: Paint) -> String {
         let Plan { nodes, from_version, to_version, .. } = &self.plan;
         let heading = self.heading("Ends the rollout of", nodes.len(), *from_version, *to_version);
         let mut text = format!("{}\n", paint.paint(Tone::Strong, &heading));
@@ -354,7 +354,7 @@ mod tests {
         let text = "Ends the rollout of 3 nodes, v1.30.4 → v1.31.2\n  Finishes first: w1\n  Is not upgraded: \
                     w2\n  Stays as it is: cp1\nThis cannot be undone. After that, this rollout cannot be \
                     resumed or rolled back.\n";
-        assert_eq!(preview(RolloutPhase::Aborting, [Raised, Leased, Prepared]).end(Paint::OFF), text);
+        assert_eq!(preview(RolloutPhase::Aborting, [Raised, Leased, Prepared]).abort_text(Paint::OFF), text);
     }
 
     #[test]

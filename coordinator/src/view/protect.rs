@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::view::backups::size;
 use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 use crate::view::{View, counted, non_empty};
 
 /// The protected paths of a node.
@@ -91,7 +91,7 @@ pub struct FindingView {
 
 impl From<v1::Seal> for SealView {
     fn from(seal: v1::Seal) -> Self {
-        Self { backup: seal.backup, plan: seal.plan_id, taken_at: moment(seal.taken_at_ms) }
+        Self { backup: seal.backup, plan: seal.plan_id, taken_at: from_unix_ms(seal.taken_at_ms) }
     }
 }
 
@@ -133,7 +133,8 @@ impl ProtectedPathView {
 
 impl View for ProtectedPathsView {
     fn table(&self, paint: Paint) -> String {
-        let mut table = Table::new(&["PATH", "CLASS", "SOURCE", "RECORDED CONTENT"]).spare(&["SOURCE"]);
+        let mut table =
+            Table::new(&["PATH", "CLASS", "SOURCE", "RECORDED CONTENT"]).optional_columns(&["SOURCE"]);
         for path in &self.paths {
             table.row(vec![
                 Cell::plain(&path.path).full(),
@@ -148,7 +149,7 @@ impl View for ProtectedPathsView {
                 writeln!(
                     text,
                     "The content of these paths was last recorded at {}, in the backup {}.",
-                    clock(seal.taken_at),
+                    format_timestamp(seal.taken_at),
                     seal.backup
                 )
             }
@@ -185,7 +186,7 @@ impl From<v1::ProtectedPathFinding> for FindingView {
 
 impl View for ProtectionVerdictView {
     fn table(&self, paint: Paint) -> String {
-        let since = clock(self.seal.as_ref().and_then(|seal| seal.taken_at));
+        let since = format_timestamp(self.seal.as_ref().and_then(|seal| seal.taken_at));
         if self.intact {
             let (paths, intact) =
                 (counted(self.paths, "protected path"), paint.paint(Tone::Good, "unchanged"));

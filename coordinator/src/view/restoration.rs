@@ -150,14 +150,14 @@ impl View for RestorationView {
             for instruction in &stage.instructions {
                 if let Some(argv) = &instruction.run {
                     let args: Vec<String> = argv.iter().map(|arg| quoted(arg)).collect();
-                    let _ = writeln!(text, "{}", paint.whole(&format!("   {}", args.join(" "))));
+                    let _ = writeln!(text, "{}", paint.unbreakable(&format!("   {}", args.join(" "))));
                 }
                 if let Some(until) = instruction.until {
                     let until = format!("   # repeat until it {}", until.replace('-', " "));
-                    let _ = writeln!(text, "{}", paint.whole(&until));
+                    let _ = writeln!(text, "{}", paint.unbreakable(&until));
                 }
                 if let Some(what) = &instruction.r#do {
-                    let _ = writeln!(text, "{}", paint.whole(&format!("   # {what}")));
+                    let _ = writeln!(text, "{}", paint.unbreakable(&format!("   # {what}")));
                 }
             }
         }

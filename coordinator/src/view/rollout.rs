@@ -12,7 +12,7 @@ use crate::core::rollout::cause::Cause;
 use crate::core::rollout::window::minutes;
 use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
-use crate::view::time::{clock, moment, seconds, span};
+use crate::view::time::{format_duration, format_timestamp, from_unix_ms, seconds};
 use crate::view::{Named, View, by_name, non_empty, value_name};
 
 /// The progress of a rollout, as `liftlock status` shows it.
@@ -206,15 +206,15 @@ impl From<v1::Rollout> for RolloutView {
             to_version: plan.to_version,
             phase,
             reason: non_empty(message.reason),
-            held_until: moment(message.held_until_ms),
-            started_at: moment(message.started_at_ms),
-            ended_at: moment(message.ended_at_ms),
+            held_until: from_unix_ms(message.held_until_ms),
+            started_at: from_unix_ms(message.started_at_ms),
+            ended_at: from_unix_ms(message.ended_at_ms),
             started_by: message.started_by,
             nodes,
-            progressed_at: moment(message.progressed_at_ms),
-            halted_at: moment(message.halted_at_ms),
+            progressed_at: from_unix_ms(message.progressed_at_ms),
+            halted_at: from_unix_ms(message.halted_at_ms),
             waits_for: message.waits_for.parse().ok(),
-            expected_end: moment(message.expected_end_ms),
+            expected_end: from_unix_ms(message.expected_end_ms),
         }
     }
 }
@@ -261,13 +261,13 @@ impl From<v1::RolloutNode> for RolloutNodeView {
             step_number: message.step_number,
             steps_total: message.steps_total,
             failure: non_empty(message.failure),
-            leased_at: moment(message.leased_at_ms),
-            lease_ended_at: moment(message.lease_ended_at_ms),
+            leased_at: from_unix_ms(message.leased_at_ms),
+            lease_ended_at: from_unix_ms(message.lease_ended_at_ms),
             time: message.timings.filter(|_| ended).map(Into::into).unwrap_or_default(),
             connected: message.connected,
             last_output: non_empty(message.last_output),
-            progressed_at: moment(message.progressed_at_ms),
-            absent_since: moment(message.absent_since_ms),
+            progressed_at: from_unix_ms(message.progressed_at_ms),
+            absent_since: from_unix_ms(message.absent_since_ms),
             revoked: message.revoked,
             rolls_back,
         }
@@ -344,7 +344,7 @@ impl RolloutView {
 
     /// Returns why the rollout is waiting. Returns `None` if it is not waiting, or if it needs an
     /// operator's action.
-    pub fn waits(&self) -> Option<&str> {
+    pub fn wait_reason(&self) -> Option<&str> {
         self.reason.as_deref().filter(|_| self.phase == RolloutPhase::Running)
     }
 
@@ -392,7 +392,7 @@ impl RolloutView {
             0..60 => ", in less than a minute".to_owned(),
             _ => format!(", in {}", minutes(left)),
         };
-        Some(format!("{what} {}{left}", clock(Some(end))))
+        Some(format!("{what} {}{left}", format_timestamp(Some(end))))
     }
 
     /// Returns whether `liftlock retry` is useful for this node. It is useful if the node has
@@ -579,7 +579,7 @@ impl RolloutView {
                 Cell::plain(&node.name),
                 Cell::new(node.tone(), node.phase.shown()),
                 Cell::plain(step),
-                Cell::plain(node.lease_seconds(now).map(span).unwrap_or_default()),
+                Cell::plain(node.lease_seconds(now).map(format_duration).unwrap_or_default()),
             ];
             let agent =
                 if node.lacks_agent() { Cell::new(Tone::Bad, "not connected") } else { Cell::plain("") };
@@ -596,7 +596,7 @@ impl RolloutView {
             "AGENT",
         ]);
         for node in &self.nodes {
-            let time = |seconds: Option<f64>| Cell::plain(seconds.map(span).unwrap_or_default());
+            let time = |seconds: Option<f64>| Cell::plain(seconds.map(format_duration).unwrap_or_default());
             let agent =
                 if node.connected { Cell::plain("connected") } else { Cell::new(Tone::Bad, "not connected") };
             table.row(vec![
@@ -623,12 +623,12 @@ impl RolloutView {
         let first = standstill.as_ref().map(|standstill| standstill.line(now, paint) + "\n");
         let mut text = first.unwrap_or_default();
         let _ = writeln!(text, "{}", self.headline(paint));
-        let _ = write!(text, "Started {} by {}", clock(self.started_at), self.started_by);
+        let _ = write!(text, "Started {} by {}", format_timestamp(self.started_at), self.started_by);
         if let Some(document) = &self.document {
             let _ = write!(text, ", document {document}");
         }
         if self.ended_at.is_some() {
-            let _ = write!(text, ", ended {}", clock(self.ended_at));
+            let _ = write!(text, ", ended {}", format_timestamp(self.ended_at));
         } else if let Some(end) = self.expected_end_text(now) {
             let _ = write!(text, ", {end}");
         }
@@ -644,7 +644,7 @@ impl RolloutView {
         let below = self.phase == RolloutPhase::Halted && !self.is_raised();
         let is_first = |reason: &str| standstill.as_ref().is_some_and(|first| first.why.starts_with(reason));
         if let Some(reason) = self.reason.as_ref().filter(|reason| !below && !is_first(reason)) {
-            let hold = self.waits().map(|_| paint.paint(Tone::Notice, "On hold:") + " ");
+            let hold = self.wait_reason().map(|_| paint.paint(Tone::Notice, "On hold:") + " ");
             let _ = writeln!(text, "{}{}", hold.unwrap_or_default(), paint.paint(self.tone(), reason));
         }
         if let Some(plans) = &self.plans {

@@ -11,19 +11,19 @@ use crate::core::rollout::cause::Cause;
 use crate::core::rollout::window::minutes;
 use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::{RolloutNodeView, RolloutView, sentence};
-use crate::view::time::{clock, elapsed};
+use crate::view::time::{elapsed, format_timestamp};
 
 /// How long an agent may be disconnected before the rollout counts as stuck. A normal reboot takes
 /// less time.
-const ABSENT: SignedDuration = SignedDuration::from_mins(5);
+const DISCONNECTED_THRESHOLD: SignedDuration = SignedDuration::from_mins(5);
 
 /// How long pods may block a drain before the rollout counts as stuck. Usually a disruption budget
 /// delays a drain only briefly, until the replacements of the evicted pods are ready.
-const BLOCKED: SignedDuration = SignedDuration::from_mins(2);
+const BLOCKED_DRAIN_THRESHOLD: SignedDuration = SignedDuration::from_mins(2);
 
 /// How long a step may run before the rollout counts as stuck. The agent has its own time limits
 /// for commands, and nearly all of them are shorter than this.
-const STEP: SignedDuration = SignedDuration::from_mins(30);
+const STEP_THRESHOLD: SignedDuration = SignedDuration::from_mins(30);
 
 /// Why a rollout makes no progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,12 +50,16 @@ impl Standstill {
         let help = if help.is_empty() { String::new() } else { format!(". {help}") };
         if *stuck {
             let since = since.map(|since| {
-                format!(" for {}, since {}", elapsed(now.duration_since(since)), clock(Some(since)))
+                format!(
+                    " for {}, since {}",
+                    elapsed(now.duration_since(since)),
+                    format_timestamp(Some(since))
+                )
             });
             let stuck = format!("STUCK{}:", since.unwrap_or_default());
             format!("{} {why}{help}", paint.paint(Tone::Bad, &stuck))
         } else {
-            let since = since.map(|since| format!(" (since {})", clock(Some(since))));
+            let since = since.map(|since| format!(" (since {})", format_timestamp(Some(since))));
             format!("{} {why}{}{help}", paint.paint(Tone::Notice, "On hold:"), since.unwrap_or_default())
         }
     }
@@ -184,20 +188,20 @@ impl RolloutNodeView {
         if self.step.is_none() && output.contains(LEFT_RUNNING) {
             let why = format!("on {name}, {output}");
             let waits = self.stuck(Cause::CommandRuns, Some(since), why, String::new());
-            return Some(Standstill { stuck: lasts >= STEP, ..waits });
+            return Some(Standstill { stuck: lasts >= STEP_THRESHOLD, ..waits });
         }
-        if step == "drain" && output.contains(NOT_EVICTED) && lasts >= BLOCKED {
+        if step == "drain" && output.contains(NOT_EVICTED) && lasts >= BLOCKED_DRAIN_THRESHOLD {
             let why = format!("the drain of {name} is blocked, {output}");
             let help = "`kubectl get pdb -A` shows which disruption budgets allow no eviction.";
             return Some(self.stuck(Cause::DrainBlocked, Some(since), why, help.to_owned()));
         }
         let help = format!("`liftlock logs {name}` shows the output.");
         let why = format!("{name} has not finished {step}");
-        (lasts >= STEP).then(|| self.stuck(Cause::StepSlow, Some(since), why, help))
+        (lasts >= STEP_THRESHOLD).then(|| self.stuck(Cause::StepSlow, Some(since), why, help))
     }
 
     fn without_agent(&self, role: &str, now: Timestamp) -> Option<Standstill> {
-        let since = self.absent_since.filter(|since| now.duration_since(*since) >= ABSENT)?;
+        let since = self.absent_since.filter(|since| now.duration_since(*since) >= DISCONNECTED_THRESHOLD)?;
         let name = &self.name;
         let (why, help) = if self.revoked {
             ("its certificate was revoked", sentence(&enrol_again(name)))

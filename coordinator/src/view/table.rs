@@ -10,7 +10,7 @@ const GAP: usize = 2;
 
 /// The minimum width of a column that contains sentences. On a narrow terminal, the table drops
 /// other columns to keep this width.
-const READABLE: usize = 24;
+const MIN_TEXT_WIDTH: usize = 24;
 
 /// A table that is printed for people to read. If the terminal is wide enough, each column is as
 /// wide as its widest cell.
@@ -62,12 +62,12 @@ impl Cell {
         self.text.chars().count()
     }
 
-    fn least(&self) -> usize {
+    fn min_width(&self) -> usize {
         if !self.full {
             return self.width();
         }
         let words = self.text.split(' ').map(|word| word.chars().count());
-        words.max().unwrap_or(0).max(READABLE.min(self.width()))
+        words.max().unwrap_or(0).max(MIN_TEXT_WIDTH.min(self.width()))
     }
 
     /// Fits the text into a column of this width. A text that is too wide is wrapped if the cell is
@@ -93,7 +93,7 @@ impl Table {
     /// Names the columns that may be left out on a narrow terminal. The first one in `titles` is
     /// left out first.
     #[must_use]
-    pub fn spare(mut self, titles: &[&str]) -> Self {
+    pub fn optional_columns(mut self, titles: &[&str]) -> Self {
         let position = |title: &&str| self.heading.iter().position(|cell| cell.text == *title);
         self.spare = titles.iter().filter_map(position).collect();
         self
@@ -115,7 +115,7 @@ impl Table {
         let column = |position: usize| {
             let cells = || self.lines().filter_map(move |line| line.get(position));
             let width = cells().map(Cell::width).max().unwrap_or(0);
-            Column { position, width, least: cells().map(Cell::least).max().unwrap_or(0) }
+            Column { position, width, least: cells().map(Cell::min_width).max().unwrap_or(0) }
         };
         let mut columns: Vec<Column> = (0..self.heading.len()).map(column).collect();
         let fits = |columns: &[Column], width: fn(&Column) -> usize| {
@@ -163,7 +163,7 @@ impl Table {
                 text.push('\n');
             }
         }
-        if paint.is_wide() { paint.whole(&text) } else { text }
+        if paint.is_wide() { paint.unbreakable(&text) } else { text }
     }
 }
 
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn widest_cells_are_shortened_until_the_table_fits() {
-        let fit = |columns| table().render(Paint::OFF.within(columns));
+        let fit = |columns| table().render(Paint::OFF.with_columns(columns));
         assert_eq!(fit(Some(16)), "NODE      PHASE\na-long-…  raised\nb         -\n");
         assert_eq!(fit(Some(19)), fit(None), "it fits already");
         assert_eq!(fit(Some(0)), "…  …\n…  …\nb  -\n", "a terminal can be too narrow for any table");
@@ -193,14 +193,14 @@ mod tests {
 
     #[test]
     fn table_fits_a_narrow_terminal_by_wrapping_text_and_omitting_optional_columns() {
-        let mut table = Table::new(&["NO", "GATE", "CONDITION"]).spare(&["NO"]);
+        let mut table = Table::new(&["NO", "GATE", "CONDITION"]).optional_columns(&["NO"]);
         let condition = "every Node of the cluster is Ready";
         table.row(vec![
             Cell::plain("17"),
             Cell::plain("node-not-ready").full(),
             Cell::plain(condition).full(),
         ]);
-        let fit = |columns| table.render(Paint::OFF.within(columns));
+        let fit = |columns| table.render(Paint::OFF.with_columns(columns));
         assert_eq!(fit(None).lines().next_back(), Some(&*format!("17  node-not-ready  {condition}")));
         assert_eq!(
             fit(Some(44)),

@@ -27,7 +27,7 @@ use crate::view::nodes::NodesView;
 use crate::view::paint::Paint;
 use crate::view::plan::{PlanAnswerView, PlanView, RefusalView, quote_argument};
 use crate::view::rollout::RolloutView;
-use crate::view::time::clock;
+use crate::view::time::format_timestamp;
 use crate::view::tokens::{NewTokenView, TokensView};
 use crate::view::upgrade_plan::UpgradePlanView;
 use crate::view::versions::VersionsView;
@@ -551,7 +551,7 @@ fn rollout_table_fits_into_a_terminal_of_80_columns() {
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    let narrow = table(Paint::OFF.within(Some(80)));
+    let narrow = table(Paint::OFF.with_columns(Some(80)));
     assert!(narrow.iter().all(|line| line.chars().count() <= 80), "{narrow:#?}");
     assert!(narrow[2].starts_with("ip-10-0-12-cp2") && narrow[2].contains('…'), "{narrow:#?}");
     assert!(!table(Paint::OFF).concat().contains('…'), "without a terminal nothing is shortened");
@@ -760,7 +760,8 @@ fn progress_output_explains_a_halt_even_if_no_node_failed() {
 #[test]
 fn progress_log_shows_the_times_at_which_leases_started_and_ended() {
     let log = changes(None, &halted().into());
-    let at = |text: &str| clock(log.iter().find(|change| change.text.starts_with(text)).unwrap().at);
+    let at =
+        |text: &str| format_timestamp(log.iter().find(|change| change.text.starts_with(text)).unwrap().at);
     assert_eq!(at("rollout "), "2026-01-01T12:00:00Z");
     assert_eq!(at("cp2: lease 8 granted"), "2026-01-01T12:01:22Z");
     assert_eq!(at("cp2: failed"), "2026-01-01T12:13:20Z");
@@ -825,7 +826,7 @@ fn node_table_fits_into_a_terminal_of_80_columns() {
     for node in &mut nodes.nodes {
         node.name = format!("ip-10-0-12-{}.eu-central-1.compute.internal", node.name);
     }
-    let table = NodesView::from(nodes).table(Paint::OFF.within(Some(80)));
+    let table = NodesView::from(nodes).table(Paint::OFF.with_columns(Some(80)));
     let rows: Vec<&str> = table.lines().take(4).collect();
     assert!(rows.iter().all(|row| row.chars().count() <= 80), "{rows:#?}");
     assert!(rows[1].starts_with("ip-10-0-12-cp1") && rows[1].contains("v1.19.7"), "{rows:#?}");
@@ -834,7 +835,7 @@ fn node_table_fits_into_a_terminal_of_80_columns() {
 #[test]
 fn terminal_output_wraps_long_lines_between_words() {
     let text = |paint| render(&path(), Format::Table, paint).unwrap();
-    let (whole, wrapped) = (text(Paint::OFF), text(Paint::OFF.within(Some(80))));
+    let (whole, wrapped) = (text(Paint::OFF), text(Paint::OFF.with_columns(Some(80))));
     assert!(wrapped.lines().all(|line| line.chars().count() <= 80), "{wrapped}");
     assert!(wrapped.split_whitespace().eq(whole.split_whitespace()), "{wrapped}");
 }

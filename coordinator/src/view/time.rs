@@ -8,13 +8,13 @@ use crate::core::rollout::window::minutes;
 
 /// Converts milliseconds since the Unix epoch, as used in gRPC messages, to a timestamp. Returns
 /// `None` for 0, which means "never".
-pub fn moment(unix_ms: u64) -> Option<Timestamp> {
+pub fn from_unix_ms(unix_ms: u64) -> Option<Timestamp> {
     let ms = i64::try_from(unix_ms).ok().filter(|&ms| ms > 0)?;
     Timestamp::from_millisecond(ms).ok()
 }
 
 /// Formats a time in UTC and whole seconds: `2026-01-31T12:00:00Z`. `None` becomes an empty text.
-pub fn clock(moment: Option<Timestamp>) -> String {
+pub fn format_timestamp(moment: Option<Timestamp>) -> String {
     moment.map(|moment| moment.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()).unwrap_or_default()
 }
 
@@ -29,7 +29,7 @@ pub fn seconds(ms: u64) -> f64 {
 }
 
 /// Formats a duration in seconds for people: `0.45 s`, `61.2 s` or `12 min 5 s`.
-pub fn span(seconds: f64) -> String {
+pub fn format_duration(seconds: f64) -> String {
     if seconds < 10.0 {
         return format!("{seconds:.2} s");
     }
@@ -55,8 +55,8 @@ mod tests {
     /// A time is shown in UTC and whole seconds. The timestamp 0 means "never" and becomes `None`.
     #[test]
     fn time_is_shown_in_utc() {
-        assert_eq!(clock(moment(1_767_268_800_123)), "2026-01-01T12:00:00Z");
-        assert_eq!(moment(0), None);
+        assert_eq!(format_timestamp(from_unix_ms(1_767_268_800_123)), "2026-01-01T12:00:00Z");
+        assert_eq!(from_unix_ms(0), None);
     }
 
     #[test]
@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn short_durations_have_more_decimal_places_than_long_durations() {
-        assert_eq!(span(0.447), "0.45 s");
-        assert_eq!(span(61.23), "61.2 s");
-        assert_eq!(span(725.9), "12 min 5 s");
+        assert_eq!(format_duration(0.447), "0.45 s");
+        assert_eq!(format_duration(61.23), "61.2 s");
+        assert_eq!(format_duration(725.9), "12 min 5 s");
     }
 }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::view::paint::{Paint, Tone};
 use crate::view::restoration::quoted;
 use crate::view::table::{Cell, Table};
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 use crate::view::{View, value_name};
 
 /// All tokens that the coordinator still stores.
@@ -82,7 +82,7 @@ impl JoinCommandView {
             command: format!("echo {token} | liftlock-agent join {node} --coordinator {coordinator}"),
             id: token.id.clone(),
             token: token.to_string(),
-            expires_at: moment(expires_at_ms),
+            expires_at: from_unix_ms(expires_at_ms),
         }
     }
 }
@@ -99,7 +99,7 @@ impl From<v1::TokenEntry> for TokenView {
             subject: value_name(entry.subject().as_str_name(), "SUBJECT_"),
             id: entry.id,
             name: entry.name,
-            expires_at: moment(entry.expires_at_ms),
+            expires_at: from_unix_ms(entry.expires_at_ms),
             used: entry.used,
             revoked: entry.revoked,
             scope: entry.scope,
@@ -109,7 +109,7 @@ impl From<v1::TokenEntry> for TokenView {
 
 impl From<v1::CreateTokenResponse> for NewTokenView {
     fn from(message: v1::CreateTokenResponse) -> Self {
-        Self { id: message.id, token: message.token, expires_at: moment(message.expires_at_ms) }
+        Self { id: message.id, token: message.token, expires_at: from_unix_ms(message.expires_at_ms) }
     }
 }
 
@@ -133,7 +133,7 @@ impl View for TokensView {
                     format!("{} ({})", token.subject, token.scope)
                 }),
                 Cell::plain(&token.name),
-                Cell::plain(clock(token.expires_at)),
+                Cell::plain(format_timestamp(token.expires_at)),
                 state,
             ]);
         }
@@ -143,7 +143,7 @@ impl View for TokensView {
 
 impl View for JoinCommandsView {
     fn table(&self, paint: Paint) -> String {
-        self.0.iter().map(|join| paint.whole(&join.command) + "\n").collect()
+        self.0.iter().map(|join| paint.unbreakable(&join.command) + "\n").collect()
     }
 }
 

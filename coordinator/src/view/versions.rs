@@ -12,7 +12,7 @@ use crate::view::{View, non_empty, value_name};
 
 /// A cell lists at most this many nodes by name. If there are more nodes, the cell shows only a
 /// count.
-const NAMED: usize = 3;
+const MAX_NODE_NAMES: usize = 3;
 
 /// All Kubernetes versions that the nodes run or can install, plus the versions in the operator's
 /// catalogue.
@@ -88,7 +88,11 @@ impl VersionView {
 
 /// A cell with the nodes' names, such as `cp1, w1`, or only their number if there are many.
 fn named(nodes: &[String]) -> Cell {
-    Cell::plain(if nodes.len() > NAMED { format!("{} nodes", nodes.len()) } else { nodes.join(", ") })
+    Cell::plain(if nodes.len() > MAX_NODE_NAMES {
+        format!("{} nodes", nodes.len())
+    } else {
+        nodes.join(", ")
+    })
 }
 
 fn in_a_line(text: &str) -> String {
@@ -99,7 +103,7 @@ impl View for VersionsView {
     fn table(&self, paint: Paint) -> String {
         let mut table =
             Table::new(&["VERSION", "CATALOGUE", "KUBELETS", "CONTROL PLANES", "OFFERED BY", "NOTES"])
-                .spare(&["CONTROL PLANES", "KUBELETS"]);
+                .optional_columns(&["CONTROL PLANES", "KUBELETS"]);
         for version in &self.versions {
             table.row(vec![
                 Cell::plain(&version.version),

@@ -20,8 +20,8 @@ pub(crate) fn wrapped(text: &str, columns: usize) -> String {
             let words = line.trim_start_matches(' ');
             let indent = " ".repeat(line.len() - words.len());
             let further = format!("{indent}  ");
-            let options = at_spaces(columns).initial_indent(&indent).subsequent_indent(&further);
-            let words = with_whole_commands(words);
+            let options = wrap_options(columns).initial_indent(&indent).subsequent_indent(&further);
+            let words = with_unbreakable_commands(words);
             wrapped.push_str(&textwrap::wrap(&words, options.break_words(false)).join("\n"));
         }
         wrapped.push_str(end);
@@ -32,15 +32,15 @@ pub(crate) fn wrapped(text: &str, columns: usize) -> String {
 /// Wraps a text for a column of this width. A word that is wider than the column is split across
 /// lines.
 pub(super) fn in_column(text: &str, width: usize) -> Vec<Cow<'_, str>> {
-    textwrap::wrap(text, at_spaces(width))
+    textwrap::wrap(text, wrap_options(width))
 }
 
-fn at_spaces<'a>(width: usize) -> Options<'a> {
+fn wrap_options<'a>(width: usize) -> Options<'a> {
     let options = Options::new(width).word_separator(WordSeparator::AsciiSpace);
     options.word_splitter(WordSplitter::NoHyphenation)
 }
 
-fn with_whole_commands(line: &str) -> String {
+fn with_unbreakable_commands(line: &str) -> String {
     let parts: Vec<&str> = line.split('`').collect();
     // If the last backquote is never closed, the text after it is not a command.
     let last = parts.len().saturating_sub(1);
@@ -68,7 +68,7 @@ mod tests {
     fn text_wrapping_never_splits_a_command_across_lines() {
         let text = "see `kubectl get nodes -o wide` there; it's `odd";
         assert_eq!(wrapped(text, 24), "see\n  `kubectl get nodes -o wide`\n  there; it's `odd");
-        let command = Paint::OFF.within(Some(10)).whole("  $ apt-get install kubeadm");
+        let command = Paint::OFF.with_columns(Some(10)).unbreakable("  $ apt-get install kubeadm");
         assert_eq!(wrapped(&command, 10), "  $ apt-get install kubeadm");
     }
 

@@ -1,9 +1,9 @@
 //! Signed plans. An agent can be configured with operators' keys. It then runs only steps that
 //! these operators have signed. So whoever controls the coordinator cannot invent steps.
 //!
-//! A [`Share`] is one node's part of a plan. The hashes of all shares in an upgrade path form a
-//! [`Tree`], and operators sign its root. So an agent needs only its own share and a few hashes to
-//! check a signature, even in a cluster with thousands of nodes.
+//! A [`NodeAuthorization`] is one node's part of a plan. The hashes of all shares in an upgrade
+//! path form a [`Tree`], and operators sign its root. So an agent needs only its own share and a
+//! few hashes to check a signature, even in a cluster with thousands of nodes.
 
 mod signature;
 mod tree;
@@ -21,12 +21,12 @@ use crate::step::Step;
 use crate::v1;
 
 /// The maximum number of signatures for one upgrade path.
-pub const MOST_SIGNATURES: usize = 64;
+pub const MAX_SIGNATURES: usize = 64;
 
 /// Everything that one node may do under one signed plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Share {
+pub struct NodeAuthorization {
     /// The plan's hash.
     pub plan: String,
     /// The position of this plan in the sequence of all signed plans.
@@ -106,7 +106,7 @@ pub struct Signers {
 
 /// The error returned if a plan or rollback lacks the valid signatures that the node requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unsigned {
+pub enum SignatureError {
     /// Too few operators have signed the upgrade.
     #[error(
         "the plan has too few valid signatures (required by the node's agent.toml: {required}, valid: \
@@ -129,7 +129,7 @@ pub enum Unsigned {
 impl Signers {
     /// Checks whether `signatures` allow `work` at the time `now_ms` (in milliseconds since the
     /// Unix epoch). Signatures of unknown keys do not count, and each key counts once.
-    pub fn check(&self, work: Work, signatures: &[Signed], now_ms: u64) -> Result<(), Unsigned> {
+    pub fn check(&self, work: Work, signatures: &[Signed], now_ms: u64) -> Result<(), SignatureError> {
         let count = |purpose: Purpose, at_ms: u64| {
             let valid = signatures.iter().filter(|one| one.purpose == purpose && at_ms < one.expires_at_ms);
             valid.filter_map(|one| self.keys.get(&one.key)).collect::<BTreeSet<_>>().len()
@@ -139,11 +139,11 @@ impl Signers {
         let rollback_is_signed = count(Purpose::RollBack, now_ms) > 0;
         match work {
             Work::Upgrade | Work::RollBackOnFailure if valid >= required => Ok(()),
-            Work::Upgrade => Err(Unsigned::Upgrade { required, valid, expired: ever > valid }),
-            _ if ever < required => Err(Unsigned::Upgrade { required, valid, expired: false }),
+            Work::Upgrade => Err(SignatureError::Upgrade { required, valid, expired: ever > valid }),
+            _ if ever < required => Err(SignatureError::Upgrade { required, valid, expired: false }),
             Work::UndoUnfinished => Ok(()),
             Work::RollBackOnFailure | Work::RollBackOnOrder if rollback_is_signed => Ok(()),
-            Work::RollBackOnFailure | Work::RollBackOnOrder => Err(Unsigned::Rollback),
+            Work::RollBackOnFailure | Work::RollBackOnOrder => Err(SignatureError::Rollback),
         }
     }
 }
@@ -160,13 +160,13 @@ impl From<v1::Signers> for Signers {
     }
 }
 
-/// Reads the node's part of a signed plan (its [`Share`]) from `approval`, and verifies the
-/// signatures. Returns that part and the signatures that cover it. The caller must still
+/// Reads the node's part of a signed plan (its [`NodeAuthorization`]) from `approval`, and verifies
+/// the signatures. Returns that part and the signatures that cover it. The caller must still
 /// [check](Signers::check) that the signing keys are trusted.
-pub fn open(approval: &v1::Approval) -> Result<(Share, Vec<Signed>), String> {
+pub fn open(approval: &v1::Approval) -> Result<(NodeAuthorization, Vec<Signed>), String> {
     let share = serde_json::from_slice(&approval.share).map_err(|error| error.to_string())?;
     let root = tree::root_from(&approval.share, &approval.proof);
-    let signatures = approval.signatures.iter().take(MOST_SIGNATURES).cloned();
+    let signatures = approval.signatures.iter().take(MAX_SIGNATURES).cloned();
     let signed = signatures.filter_map(|one| Signature::try_from(one).ok()?.verify(&root));
     Ok((share, signed.collect()))
 }
@@ -188,7 +188,7 @@ mod tests {
     fn upgrade_needs_unexpired_signatures_from_distinct_trusted_keys() {
         let (alice, bob) = (signed("alice", Purpose::Raise, 100), signed("bob", Purpose::Raise, 50));
         let check = |signatures: &[Signed], now_ms| two_of_three().check(Work::Upgrade, signatures, now_ms);
-        let one = |expired| Err(Unsigned::Upgrade { required: 2, valid: 1, expired });
+        let one = |expired| Err(SignatureError::Upgrade { required: 2, valid: 1, expired });
         assert_eq!(check(&[alice.clone(), bob.clone()], 49), Ok(()));
         assert_eq!(check(&[alice.clone(), bob], 50), one(true));
         assert_eq!(check(&[alice.clone(), signed("alice", Purpose::Raise, 99)], 0), one(false));

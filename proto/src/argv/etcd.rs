@@ -10,12 +10,12 @@ pub fn etcd_tool_version(program: &str) -> Argv {
 /// `etcdctl snapshot restore`: tests a snapshot by restoring it into a scratch folder. The folder
 /// must not exist yet; the command creates it with mode 0700. The restored etcd cluster has one
 /// member and is never started.
-pub fn etcd_rehearse(program: &str, snapshot: &str, data_dir: &str) -> Argv {
+pub fn etcd_test_restore(program: &str, snapshot: &str, data_dir: &str) -> Argv {
     argv(&[program, "snapshot", "restore", snapshot, &format!("--data-dir={data_dir}")])
 }
 
 /// The folder to which an operator moves the static pod manifests during a restore of etcd.
-pub const RESTORE_ASIDE: &str = "/etc/kubernetes/liftlock-restore";
+pub const RESTORE_MANIFESTS_DIR: &str = "/etc/kubernetes/liftlock-restore";
 
 /// `ctr … images list`: prints the image's name if the image exists in `k8s.io`, the containerd
 /// namespace that the kubelet uses.

@@ -18,24 +18,24 @@ pub fn kubeadm_upgrade_apply(version: KubernetesVersion, ignored: &[String]) -> 
 /// server may have been unavailable shortly before. After such an outage, a kubelet can take up to
 /// 60 s to notice the Job's pod, so the check could fail. The repair of a half-upgraded control
 /// plane must not depend on this check.
-const JOB: &str = "CreateJob";
+const CREATE_JOB_CHECK: &str = "CreateJob";
 
 /// Repeats or reverts an upgrade: `kubeadm upgrade apply v1.36.2 --force --yes
 /// --ignore-preflight-errors=CreateJob`. The command also ignores errors of the preflight checks in
 /// `ignored`.
 pub fn kubeadm_upgrade_apply_force(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let apply = argv(&["kubeadm", "upgrade", "apply", &version.to_string(), "--force", "--yes"]);
-    [apply, ignore_preflight_errors(&and(ignored, &[JOB]))].concat()
+    [apply, ignore_preflight_errors(&merge_checks(ignored, &[CREATE_JOB_CHECK]))].concat()
 }
 
 /// Combines two lists of preflight checks, without duplicates.
-fn and(ignored: &[String], checks: &[&str]) -> Vec<String> {
+fn merge_checks(ignored: &[String], checks: &[&str]) -> Vec<String> {
     let more = checks.iter().filter(|check| !ignores(ignored, check));
     ignored.iter().cloned().chain(more.map(|&check| check.to_owned())).collect()
 }
 
 /// The first Kubernetes minor version in which `kubeadm upgrade apply` can skip phases.
-pub const PHASES: u16 = 32;
+pub const SKIP_PHASES_MIN_MINOR: u16 = 32;
 
 /// The preflight checks that fail if the cluster runs a newer `CoreDNS` than kubeadm would install.
 /// The option `--force` does not skip these checks.
@@ -45,11 +45,11 @@ const NEWER_COREDNS: [&str; 2] = ["CoreDNSUnsupportedPlugins", "CoreDNSMigration
 /// kubeadm cannot downgrade `CoreDNS`, so the command skips `CoreDNS` if that kubeadm supports
 /// `--skip-phases`. Example: `kubeadm upgrade apply v1.35.3 --force --yes
 /// --ignore-preflight-errors=… --skip-phases=addon/coredns`.
-pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]) -> Argv {
-    if version.minor < PHASES {
+pub fn kubeadm_upgrade_apply_rollback(version: KubernetesVersion, ignored: &[String]) -> Argv {
+    if version.minor < SKIP_PHASES_MIN_MINOR {
         return kubeadm_upgrade_apply_force(version, ignored);
     }
-    let mut argv = kubeadm_upgrade_apply_force(version, &and(ignored, &NEWER_COREDNS));
+    let mut argv = kubeadm_upgrade_apply_force(version, &merge_checks(ignored, &NEWER_COREDNS));
     argv.push("--skip-phases=addon/coredns".to_owned());
     argv
 }
@@ -60,7 +60,7 @@ pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]
 /// checks in `ignored`.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
-    if version.minor >= PHASES {
+    if version.minor >= SKIP_PHASES_MIN_MINOR {
         argv.push("--skip-phases=control-plane,kubelet-config,addon/coredns".to_owned());
     }
     argv
@@ -170,7 +170,7 @@ pub fn with_patches(mut kubeadm: Argv, folder: Option<&str>) -> Argv {
 /// A command that runs only a single phase is returned unchanged, because it applies no add-ons and
 /// does not accept `--skip-phases`.
 pub fn without_addons(mut kubeadm: Argv, version: KubernetesVersion, addons: &[&str]) -> Argv {
-    if version.minor >= PHASES && !kubeadm.iter().any(|arg| arg == "phase") {
+    if version.minor >= SKIP_PHASES_MIN_MINOR && !kubeadm.iter().any(|arg| arg == "phase") {
         kubeadm.extend(addons.iter().map(|addon| format!("--skip-phases=addon/{addon}")));
     }
     kubeadm
@@ -200,7 +200,7 @@ mod tests {
     fn rollback_with_kubeadm_1_32_or_newer_skips_coredns() {
         let back = |minor, ignored: &[&str]| {
             let ignored: Vec<String> = ignored.iter().map(|&name| name.to_owned()).collect();
-            kubeadm_upgrade_apply_back(KubernetesVersion::new(1, minor, 3), &ignored).join(" ")
+            kubeadm_upgrade_apply_rollback(KubernetesVersion::new(1, minor, 3), &ignored).join(" ")
         };
         assert_eq!(
             back(35, &[]),

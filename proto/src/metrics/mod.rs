@@ -18,7 +18,7 @@ pub type Labels = Vec<(&'static str, String)>;
 
 /// The upper limits of the buckets in which [`Durations`] are counted, in seconds. Most steps take
 /// seconds, but a drain can take hours.
-const LIMITS: [f64; 9] = [1.0, 5.0, 15.0, 60.0, 180.0, 600.0, 1800.0, 3600.0, 10_800.0];
+const DURATION_BUCKETS: [f64; 9] = [1.0, 5.0, 15.0, 60.0, 180.0, 600.0, 1800.0, 3600.0, 10_800.0];
 
 /// The metrics of a program at one moment.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ pub struct Durations {
 impl Durations {
     /// Creates an empty histogram. It counts durations separately for each value of `label`.
     pub fn by(label: &'static str) -> Self {
-        let measured = Family::<Labels, Histogram>::new_with_constructor(|| Histogram::new(LIMITS));
+        let measured = Family::<Labels, Histogram>::new_with_constructor(|| Histogram::new(DURATION_BUCKETS));
         Self { label, measured }
     }
 

@@ -27,7 +27,7 @@ const FORMAT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8
 const CLIENTS: usize = 16;
 
 /// How long a client may be connected. Each connection gets one answer.
-const LIMIT: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the server waits before it retries after an error, such as a port already in use.
 const RETRY: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ where
                 tokio::spawn(async move {
                     // Ignore errors and timeouts, because they affect only this client's
                     // connection.
-                    let _ = timeout(LIMIT, answer(stream, metrics)).await;
+                    let _ = timeout(CONNECTION_TIMEOUT, answer(stream, metrics)).await;
                     drop(place);
                 });
             }

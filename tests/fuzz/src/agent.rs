@@ -12,7 +12,7 @@ use liftlock_agent::disk::memory::MemoryDisk;
 use liftlock_agent::identity::{Enrolled, IdentityStore, Issuer};
 use liftlock_agent::invitation::Invitation;
 use liftlock_agent::resources::Resources;
-use liftlock_agent::session::{Agent, Heard, Tasks, Transport, TransportError, Workplace};
+use liftlock_agent::session::{Agent, AgentContext, IncomingMessages, Tasks, Transport, TransportError};
 use liftlock_agent::signing::Signing;
 use liftlock_agent::steps;
 use liftlock_agent::twin::{Shape, Twin};
@@ -128,7 +128,7 @@ async fn open(twin: &Twin, outside: &Outside, needs_signature: bool) -> Option<A
         signers: needs_signature.then(|| Signers { keys: ["nobody".to_owned()].into(), required: 1 }),
         cluster_ca: vec![CLUSTER_CA.to_owned()],
     };
-    let place = Workplace {
+    let place = AgentContext {
         host: twin.host("cp1"),
         resources: Resources { signing: Arc::new(signing), ..twin.resources("cp1") },
         node: "cp1".parse().ok()?,
@@ -186,7 +186,7 @@ impl Transport for Outside {
         _: &CoordinatorUrl,
         _: &Identity,
         from_agent: mpsc::Receiver<v1::AgentMessage>,
-    ) -> Result<Heard, TransportError> {
+    ) -> Result<IncomingMessages, TransportError> {
         self.state().from_agent = Some(from_agent);
         let outside = self.clone();
         let next = move || outside.state().next.pop_front();

@@ -87,7 +87,7 @@ impl Coordinator {
         macro_rules! call {
             ($($kind:literal $call:ident)*) => {
                 match kind {
-                    0 => self.hear(next(bytes)?),
+                    0 => self.handle_message(next(bytes)?),
                     1 => self.enroll(&next(bytes)?),
                     2 => self.upgrade(next(bytes)?).await,
                     $($kind => self.operators.$call(self.request(next(bytes)?)).await.ok().map(drop),)*
@@ -127,7 +127,7 @@ impl Coordinator {
         self.operators.apply(self.request(order)).await.ok().map(drop)
     }
 
-    fn hear(&mut self, message: v1::AgentMessage) -> Option<()> {
+    fn handle_message(&mut self, message: v1::AgentMessage) -> Option<()> {
         let (node, payload) = (message.node.parse::<NodeName>().ok()?, message.message?);
         if let FromAgent::Hello(hello) = payload {
             return self.open_session(node, v1::Hello { step_list_version: STEP_LIST_VERSION, ..hello });
@@ -138,7 +138,7 @@ impl Coordinator {
             FromAgent::Answer(answer) => last.answer.clone_from(answer),
             _ => {}
         });
-        self.keeper.hear(&node, *session, payload).ok().map(drop)
+        self.keeper.handle_message(&node, *session, payload).ok().map(drop)
     }
 
     fn open_session(&mut self, node: NodeName, hello: v1::Hello) -> Option<()> {
@@ -160,7 +160,7 @@ impl Coordinator {
                     Order::Question(question) => FromAgent::Answer(v1::Answer { id: question.id, ..answer }),
                     _ => continue,
                 };
-                _ = keeper.hear(&node, session, reply);
+                _ = keeper.handle_message(&node, session, reply);
             }
         });
         Some(())

@@ -4,7 +4,7 @@ use liftlock::core::approval::Proposal;
 use liftlock::core::restoration::{Situation, Snapshot};
 use liftlock::view::View;
 use liftlock::view::backups::{BackupsView, PrunedView, VerdictsView};
-use liftlock::view::doctor::{DoctorView, Place};
+use liftlock::view::doctor::{Component, DoctorView};
 use liftlock::view::gates::GatesView;
 use liftlock::view::history::HistoryView;
 use liftlock::view::logs::LogsView;
@@ -62,7 +62,9 @@ fn text(view: &impl View) -> String {
 }
 
 fn checks(checks: Vec<v1::Check>) -> String {
-    text(&DoctorView { checks: checks.into_iter().map(|check| Place::Coordinator.checked(check)).collect() })
+    text(&DoctorView {
+        checks: checks.into_iter().map(|check| Component::Coordinator.checked(check)).collect(),
+    })
 }
 
 /// Checks the proposal that an operator is asked to sign, and formats its plans as text. Returns

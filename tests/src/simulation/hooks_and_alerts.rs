@@ -115,7 +115,7 @@ impl Outside {
             Some(_) => Ok(vec![alert()]),
         };
         self.invariants.log(|| format!("Prometheus answers: {answer:?}"));
-        keeper.alerts_are(answer);
+        keeper.set_alerts(answer);
         true
     }
 }

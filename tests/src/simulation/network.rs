@@ -12,7 +12,7 @@ use futures::StreamExt;
 use liftlock::keeper::SessionId;
 use liftlock_agent::host::Clock;
 use liftlock_agent::identity::Issuer;
-use liftlock_agent::session::{Heard, Transport, TransportError};
+use liftlock_agent::session::{IncomingMessages, Transport, TransportError};
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
 use liftlock_proto::v1::agent_message::Message as FromAgent;
@@ -469,7 +469,7 @@ impl Transport for NodeTransport {
         _: &CoordinatorUrl,
         _: &Identity,
         from_agent: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, TransportError> {
+    ) -> Result<IncomingMessages, TransportError> {
         match self.network.dial(&self.node, from_agent) {
             Ok((heard, renewals)) => {
                 let (invariants, node) = (self.network.invariants.clone(), self.node.clone());

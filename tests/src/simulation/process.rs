@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures::future::BoxFuture;
 use liftlock_agent::identity::{Enrolled, IdentityStore};
-use liftlock_agent::session::{Agent, Tasks, Workplace};
+use liftlock_agent::session::{Agent, AgentContext, Tasks};
 use tokio::sync::watch;
 
 use super::lock;
@@ -71,7 +71,7 @@ impl Process {
     /// Starts an agent in the same way as the agent's `main`. The future `before` runs first. It
     /// simulates another systemd unit that runs before the agent starts.
     pub(super) fn start(
-        place: Workplace,
+        place: AgentContext,
         started: Started,
         store: IdentityStore,
         enrolled: Enrolled,

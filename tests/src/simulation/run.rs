@@ -11,7 +11,7 @@ use liftlock::identity::authority::Authority;
 use liftlock::keeper::{Keeper, LEASE_TTL_MS, Order};
 use liftlock_agent::identity::{Enrolled, IdentityStore};
 use liftlock_agent::redeploy::import::import;
-use liftlock_agent::session::Workplace;
+use liftlock_agent::session::AgentContext;
 use liftlock_agent::steps;
 use liftlock_agent::twin::{Budget, Fault, Meanwhile, Picture, Shape, Twin, World};
 use liftlock_proto::enrollment::Identity;
@@ -462,7 +462,7 @@ impl<'a> Simulation<'a> {
         let resources = self.twin.resources(name);
         let clock = Arc::clone(&host.clock);
         let transport = NodeTransport { network: self.network.clone(), node: name.to_owned(), clock };
-        let place = Workplace {
+        let place = AgentContext {
             host: host.clone(),
             resources: resources.clone(),
             node: node_name.clone(),
@@ -508,7 +508,7 @@ impl<'a> Simulation<'a> {
         let keeper = Keeper::open(Box::new(self.store.clone()), Arc::clone(self.authority), Box::new(clock));
         match keeper {
             Ok(keeper) => {
-                let keeper = keeper.asking_between_nodes().marking_nodes(true);
+                let keeper = keeper.with_gate_recheck().with_taints(true);
                 let keeper = keeper.with_hooks([HOOK.to_owned()].into());
                 let asks = self.schedule.around.alarms.is_some();
                 self.keeper = Some(if asks { keeper.asking_for_alerts() } else { keeper });
@@ -596,7 +596,7 @@ impl<'a> Simulation<'a> {
             // The session has already ended, so ignore a closed stream or a late message from the
             // agent.
             (_, None) => {}
-            (Some(message), Some(session)) => match keeper.hear(&name, session, message) {
+            (Some(message), Some(session)) => match keeper.handle_message(&name, session, message) {
                 Ok(true) => {}
                 Ok(false) => self.network.refuse(connection, Status::aborted("the session has ended")),
                 Err(error) => {
@@ -837,7 +837,7 @@ impl<'a> Simulation<'a> {
         let Some(keeper) = &self.keeper else { return false };
         // Let the keeper check whether a waiting rollout can continue. In the real coordinator, a
         // timer makes this call at about the same interval.
-        keeper.look_again();
+        keeper.recheck_rollout();
         // If a rollout exists, the plan was applied. The operator may not know this, because the
         // coordinator can crash after it has stored the rollout and before it answers.
         self.operator.applied |= keeper.rollout(None).is_ok();

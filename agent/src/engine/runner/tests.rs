@@ -192,11 +192,11 @@ impl Bench {
         Journals::new(Arc::new(self.disk.clone()), "/journal".into(), "cp1".parse().unwrap()).unwrap()
     }
 
-    fn gear(&self, token: u64) -> Gear {
+    fn gear(&self, token: u64) -> EngineDeps {
         let host = self.twin.host("cp1");
         let deadline = host.clock.monotonic() + TTL;
         let bench = self.clone();
-        Gear {
+        EngineDeps {
             node: "cp1".parse().unwrap(),
             lease: Arc::new(Lease::new(FencingToken(token), deadline)),
             reporter: Arc::new(self.clone()),
@@ -311,7 +311,7 @@ fn step_keeps_its_saved_rollback_data_across_agent_crashes() {
 #[test]
 fn lease_fails_if_the_agent_crashes_too_often_during_one_step() {
     let bench = Bench::new(Behaviour { die: all(u32::MAX), ..Behaviour::default() });
-    for _ in 0..MAX_CUT_OFF {
+    for _ in 0..MAX_INTERRUPTIONS {
         assert_eq!(bench.run(header(7)).done().map(|_| ()), None, "it did not die");
     }
     let failure = bench.ended(header(7)).failure.unwrap();

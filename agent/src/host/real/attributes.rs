@@ -10,7 +10,7 @@ use crate::host::trees::{Entry, Kind, Moment, Name, Stamp};
 
 /// The largest size of an attribute, and of the list of attribute names (`XATTR_SIZE_MAX`,
 /// `XATTR_LIST_MAX`).
-const LARGEST: usize = 64 << 10;
+const MAX_XATTR_BYTES: usize = 64 << 10;
 
 /// Builds the `Entry` of a file or folder from its `stat` result.
 #[allow(clippy::useless_conversion, reason = "`st_nlink` has 32 bits on some platforms")]
@@ -46,7 +46,7 @@ pub(super) fn xattrs(file: impl AsFd) -> Result<BTreeMap<Name, Name>> {
         Ok(0) | Err(Errno::NOTSUP) => return Ok(BTreeMap::new()),
         Ok(length) => few.get(..length).unwrap_or_default().to_vec(),
         Err(Errno::RANGE) => {
-            let mut many = vec![0; LARGEST];
+            let mut many = vec![0; MAX_XATTR_BYTES];
             let length = fs::flistxattr(&file, &mut many)?;
             many.truncate(length);
             many
@@ -54,7 +54,7 @@ pub(super) fn xattrs(file: impl AsFd) -> Result<BTreeMap<Name, Name>> {
         Err(error) => return Err(error),
     };
     let mut xattrs = BTreeMap::new();
-    let mut value = vec![0; LARGEST];
+    let mut value = vec![0; MAX_XATTR_BYTES];
     for name in names.split(|&byte| byte == 0).filter(|name| !name.is_empty()) {
         match fs::fgetxattr(&file, name, &mut value) {
             Ok(length) => {

@@ -14,7 +14,8 @@ use crate::host::trees::Place;
 use crate::host::{HostError, HostResult};
 
 /// The flags for opening each parent folder on the way to a file.
-const THROUGH: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const PARENT_OPEN_FLAGS: OFlags =
+    OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Whether the kernel has reported that it does not support openat2.
 static WITHOUT_OPENAT2: AtomicBool = AtomicBool::new(false);
@@ -61,7 +62,7 @@ fn open_by_component(folder: BorrowedFd<'_>, path: &[u8], flags: OFlags, mounts:
     };
     let mut above: Option<OwnedFd> = None;
     for name in components {
-        above = Some(step(above.as_ref().map_or(folder, AsFd::as_fd), name, THROUGH)?);
+        above = Some(step(above.as_ref().map_or(folder, AsFd::as_fd), name, PARENT_OPEN_FLAGS)?);
     }
     step(above.as_ref().map_or(folder, AsFd::as_fd), last, flags)
 }

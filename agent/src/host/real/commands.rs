@@ -20,16 +20,16 @@ use crate::host::outputs;
 use crate::host::{Bounds, Commands, HostError, HostResult, Layout, Limits, Lines, Silent, UnitState};
 
 /// How long systemd may take to restart journald.
-const JOURNAL: Duration = Duration::from_secs(30);
+const JOURNALD_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long systemd may take to restart the agent. The agent itself stops within 20 s.
-const AGENT: Duration = Duration::from_mins(1);
+const AGENT_RESTART_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The unit that upgrades the package of the agent.
 const AGENT_UPGRADE: &str = "liftlock-upgrade-agent";
 
 /// How long kubeadm may take to upload the certificates.
-const UPLOAD: Duration = Duration::from_mins(2);
+const UPLOAD_CERTS_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Runs the commands of the steps.
 #[derive(Debug, Clone)]
@@ -58,14 +58,14 @@ impl RealCommands {
     /// Restarts journald after the machine's id has changed. Until its restart, journald writes its
     /// files under the old id, and journalctl does not show these files.
     pub async fn restart_journal(&self) -> HostResult<()> {
-        self.programs.output(&argv::systemctl_restart_journal(), JOURNAL).await.map(drop)
+        self.programs.output(&argv::systemctl_restart_journal(), JOURNALD_RESTART_TIMEOUT).await.map(drop)
     }
 
     /// Starts the agent's own service, and enables it so that it starts at every boot. Restarts the
     /// agent if it is already running. Does not wait for the agent to connect.
     pub async fn start_agent(&self) -> HostResult<()> {
-        self.programs.output(&argv::systemctl_enable_agent(), AGENT).await?;
-        self.programs.output(&argv::systemctl_restart_agent(), AGENT).await.map(drop)
+        self.programs.output(&argv::systemctl_enable_agent(), AGENT_RESTART_TIMEOUT).await?;
+        self.programs.output(&argv::systemctl_restart_agent(), AGENT_RESTART_TIMEOUT).await.map(drop)
     }
 }
 
@@ -115,7 +115,7 @@ impl Commands for RealCommands {
         );
         let scratch = Scratch::new(self.state_dir.join("invite"))?;
         let argv = argv::kubeadm_upload_certs(scratch.write("kubeadm.yaml", &configuration)?.as_str());
-        let output = self.programs.output(&argv, UPLOAD).await.map_err(without_keys)?;
+        let output = self.programs.output(&argv, UPLOAD_CERTS_TIMEOUT).await.map_err(without_keys)?;
         let key = output.lines().map(str::trim).find(|line| is_key(line));
         key.map(Into::into).ok_or_else(|| HostError::Malformed {
             what: format!("the output of `{}`", argv.join(" ")),

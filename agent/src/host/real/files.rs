@@ -11,7 +11,7 @@ use rustix::fs::{self, FileType, Mode};
 use rustix::io::Errno;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::tree::{self, Spot};
+use super::tree::{self, EntryAt};
 use crate::host::lease::Permit;
 use crate::host::{
     ChunkSink, Clearance, CopiedFile, Files, HostError, HostResult, Inspection, Layout, NewFile,
@@ -50,7 +50,7 @@ impl RealFiles {
     }
 
     /// Checks a path, and then runs a blocking file operation on it.
-    async fn on<T: Send + 'static>(
+    async fn with_checked_path<T: Send + 'static>(
         &self,
         path: &Utf8Path,
         work: impl FnOnce(&Utf8Path) -> HostResult<T> + Send + 'static,
@@ -96,11 +96,11 @@ impl Files for RealFiles {
     }
 
     async fn list(&self, path: &Utf8Path) -> HostResult<Vec<String>> {
-        self.on(path, tree::names_in).await
+        self.with_checked_path(path, tree::names_in).await
     }
 
     async fn exists(&self, path: &Utf8Path) -> HostResult<bool> {
-        self.on(path, |path| match path.try_exists() {
+        self.with_checked_path(path, |path| match path.try_exists() {
             // A parent of the path is not a folder.
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(false),
             exists => exists.map_err(failed("cannot check the existence of", path)),
@@ -125,7 +125,7 @@ impl Files for RealFiles {
     }
 
     async fn space(&self, path: &Utf8Path) -> HostResult<Space> {
-        self.on(path, |path| {
+        self.with_checked_path(path, |path| {
             let there = path
                 .ancestors()
                 .find(|path| path.exists())
@@ -142,21 +142,21 @@ impl Files for RealFiles {
     }
 
     async fn size_of_tree(&self, path: &Utf8Path) -> HostResult<u64> {
-        self.on(path, tree::size).await
+        self.with_checked_path(path, tree::size).await
     }
 
     async fn make_durable(&self, path: &Utf8Path) -> HostResult<()> {
-        self.on(path, tree::sync).await
+        self.with_checked_path(path, tree::sync).await
     }
 
     async fn write(&self, _: &Permit, path: &Utf8Path, content: &[u8], mode: u32) -> HostResult<()> {
         let content = content.to_owned();
-        self.on(path, move |path| replace(path, &content, mode)).await
+        self.with_checked_path(path, move |path| replace(path, &content, mode)).await
     }
 
     async fn rewrite(&self, _: &Permit, path: &Utf8Path, content: &[u8]) -> HostResult<()> {
         let content = content.to_owned();
-        self.on(path, move |path| rewrite(path, &content)).await
+        self.with_checked_path(path, move |path| rewrite(path, &content)).await
     }
 
     async fn install_program(&self, _: &Permit, from: &Utf8Path, to: &Utf8Path) -> HostResult<()> {
@@ -171,7 +171,7 @@ impl Files for RealFiles {
     }
 
     async fn create_dir(&self, _: &Permit, path: &Utf8Path, mode: u32) -> HostResult<()> {
-        self.on(path, move |path| make_folder(path, mode)).await
+        self.with_checked_path(path, move |path| make_folder(path, mode)).await
     }
 
     async fn copy_tree(&self, _: &Permit, from: &Utf8Path, to: &Utf8Path) -> HostResult<Vec<CopiedFile>> {
@@ -207,19 +207,19 @@ impl Files for RealFiles {
     }
 
     async fn remove_file(&self, _: &Permit, path: &Utf8Path) -> HostResult<()> {
-        self.on(path, remove).await
+        self.with_checked_path(path, remove).await
     }
 
     async fn remove_tree(&self, _: &dyn Clearance, path: &Utf8Path) -> HostResult<()> {
-        self.on(path, tree::remove_all).await
+        self.with_checked_path(path, tree::remove_all).await
     }
 
     async fn files_below(&self, path: &Utf8Path) -> HostResult<Vec<Utf8PathBuf>> {
-        self.on(path, tree::files).await
+        self.with_checked_path(path, tree::files).await
     }
 
     async fn inspect(&self, path: &Utf8Path, inspect: Inspection) -> HostResult<bool> {
-        self.on(path, |path| {
+        self.with_checked_path(path, |path| {
             let Some(file) = found(open(path)).map_err(failed("cannot open", path))? else {
                 return Ok(false);
             };
@@ -231,7 +231,7 @@ impl Files for RealFiles {
     }
 
     async fn create(&self, _: &Permit, path: &Utf8Path) -> HostResult<Box<dyn NewFile>> {
-        let part = self.on(path, |path| Part::new(path, 0o600)).await?;
+        let part = self.with_checked_path(path, |path| Part::new(path, 0o600)).await?;
         let file =
             tokio::fs::File::from_std(part.file.try_clone().map_err(failed("cannot open", &part.path))?);
         Ok(Box::new(Stream { part, file }))
@@ -386,7 +386,7 @@ fn take(from: &Utf8Path, to: &Utf8Path) -> HostResult<Option<CopiedFile>> {
 
 fn restore(from: &Utf8Path, to: &Utf8Path) -> HostResult<()> {
     let (folder, name) = tree::folder_of(from)?;
-    let source = Spot { folder: folder.as_fd(), name, path: from };
+    let source = EntryAt { folder: folder.as_fd(), name, path: from };
     let kind = FileType::from_raw_mode(source.status()?.st_mode);
     if !matches!(kind, FileType::RegularFile | FileType::Symlink) {
         return Err(HostError::Malformed {
@@ -396,7 +396,7 @@ fn restore(from: &Utf8Path, to: &Utf8Path) -> HostResult<()> {
     }
     let mut part = Part::new(to, 0o600)?;
     // Copy the backup over the empty temporary file that `Part::new` has just created.
-    tree::copy_entry(source, Spot { folder: part.folder.as_fd(), name: &part.name, path: to })?;
+    tree::copy_entry(source, EntryAt { folder: part.folder.as_fd(), name: &part.name, path: to })?;
     part.rename()
 }
 

@@ -18,16 +18,16 @@ use super::{clean_output, tree};
 use crate::host::outputs::{self, End, Origin, Record};
 use crate::host::{Clock as _, HostResult};
 
-/// If a command's output is too long, only its first `BEGINNING` bytes and its last `ENDING` bytes
-/// are stored.
-const BEGINNING: usize = 768 * 1024;
-const ENDING: usize = 256 * 1024;
+/// If a command's output is too long, only its first `HEAD_BYTES` bytes and its last `TAIL_BYTES`
+/// bytes are stored.
+const HEAD_BYTES: usize = 768 * 1024;
+const TAIL_BYTES: usize = 256 * 1024;
 
 /// The largest total size of the stored outputs of all commands, in bytes.
-const ALL: u64 = 64 * 1024 * 1024;
+const MAX_TOTAL_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The largest number of commands whose output is stored.
-const MOST: usize = 1000;
+const MAX_OUTPUTS: usize = 1000;
 
 /// The longest stored line, in bytes. A longer line is split into several.
 const LONGEST_LINE: usize = 64 * 1024;
@@ -55,17 +55,22 @@ impl Outputs {
     /// Starts to store the output of a systemd unit. Stores it from the beginning, even if an
     /// earlier agent process has already stored a part of it. Removes the oldest outputs if there
     /// are too many.
-    pub(super) fn begin(&self, origin: &Origin, started: &Started, log: &Utf8Path) -> HostResult<Kept> {
+    pub(super) fn begin(
+        &self,
+        origin: &Origin,
+        started: &Started,
+        log: &Utf8Path,
+    ) -> HostResult<OutputRecorder> {
         make_folder(&self.folder, 0o700)?;
         let records = self.records()?;
         let known = records.iter().rev().find(|record| started.joined && record.unit == started.unit);
         let record = known.cloned().unwrap_or_else(|| next(&records, origin, started));
         self.make_room(records, record.token)?;
-        self.keep(Record { end: None, ..record }, log)
+        self.open_recorder(Record { end: None, ..record }, log)
     }
 
     /// Returns the records of the commands that have no result yet.
-    pub(super) fn open(&self) -> HostResult<Vec<Record>> {
+    pub(super) fn unfinished_records(&self) -> HostResult<Vec<Record>> {
         Ok(self.records()?.into_iter().filter(|record| record.end.is_none()).collect())
     }
 
@@ -74,16 +79,16 @@ impl Outputs {
     pub(super) fn lost(&self, record: Record, log: &Utf8Path) -> HostResult<()> {
         let how = "unknown result: the machine was restarted, or the unit was removed";
         if log.exists() {
-            return self.keep(record, log)?.finish(how, false);
+            return self.open_recorder(record, log)?.finish(how, false);
         }
         write_end(&self.folder, record, how, false)
     }
 
-    fn keep(&self, record: Record, log: &Utf8Path) -> HostResult<Kept> {
+    fn open_recorder(&self, record: Record, log: &Utf8Path) -> HostResult<OutputRecorder> {
         replace(&record.path(&self.folder), &as_json(&record), 0o600)?;
         let path = record.text(&self.folder);
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        Ok(Kept {
+        Ok(OutputRecorder {
             folder: self.folder.clone(),
             record,
             log: File::open(log).map_err(failed("cannot open", log))?,
@@ -121,7 +126,7 @@ impl Outputs {
         let mut bytes: u64 = records.iter().map(size).sum();
         let mut count = records.len();
         for record in records {
-            if bytes <= ALL && count < MOST {
+            if bytes <= MAX_TOTAL_BYTES && count < MAX_OUTPUTS {
                 break;
             }
             if record.end.is_some() && (record.token != newest || newest == FencingToken::default()) {
@@ -167,7 +172,7 @@ fn write_end(folder: &Utf8Path, record: Record, how: &str, well: bool) -> HostRe
 }
 
 /// Stores the output of one command while the command runs.
-pub(super) struct Kept {
+pub(super) struct OutputRecorder {
     folder: Utf8PathBuf,
     record: Record,
     /// The log file of the systemd unit. The field `at` is the position up to which this file has
@@ -180,11 +185,11 @@ pub(super) struct Kept {
     /// would leave a gap in the output.
     text: Option<File>,
     /// How many bytes from the start of the command's output are stored so far. When this number
-    /// exceeds [`BEGINNING`], the field `full` becomes true.
+    /// exceeds [`HEAD_BYTES`], the field `full` becomes true.
     beginning: usize,
     full: bool,
-    /// The last lines of a long output. Lines are collected here only after the first [`BEGINNING`]
-    /// bytes of the output were stored.
+    /// The last lines of a long output. Lines are collected here only after the first
+    /// [`HEAD_BYTES`] bytes of the output were stored.
     ending: VecDeque<String>,
     ending_bytes: usize,
     left_out: usize,
@@ -192,14 +197,14 @@ pub(super) struct Kept {
     cut: bool,
 }
 
-impl Kept {
+impl OutputRecorder {
     /// Reads what the unit has written since the last call.
     pub(super) fn read(&mut self) -> io::Result<()> {
         let end = self.log.metadata()?.len();
         let mut buffer = vec![0; LONGEST_LINE];
         let mut lines = String::new();
         while self.at < end {
-            self.pass_over(end);
+            self.skip_middle(end);
             let length = self.log.read_at(&mut buffer, self.at)?;
             if length == 0 {
                 break;
@@ -225,8 +230,8 @@ impl Kept {
 
     /// Skips the middle of a long output, because a command may print faster than the agent can
     /// store the output. `end` is the current size of the log.
-    fn pass_over(&mut self, end: u64) {
-        let next = end.saturating_sub(ENDING as u64);
+    fn skip_middle(&mut self, end: u64) {
+        let next = end.saturating_sub(TAIL_BYTES as u64);
         if self.full && next > self.at {
             let passed = usize::try_from(next - self.at).unwrap_or(usize::MAX);
             self.left_out = self.left_out.saturating_add(passed) + self.rest.len() + self.ending_bytes;
@@ -269,14 +274,14 @@ impl Kept {
         let line = clean_output::line(&self.rest) + "\n";
         self.beginning += self.rest.len();
         self.rest.clear();
-        self.full |= self.beginning > BEGINNING;
+        self.full |= self.beginning > HEAD_BYTES;
         if !self.full {
             lines.push_str(&line);
             return;
         }
         self.ending_bytes += line.len();
         self.ending.push_back(line);
-        while self.ending_bytes > ENDING
+        while self.ending_bytes > TAIL_BYTES
             && let Some(line) = self.ending.pop_front()
         {
             self.ending_bytes -= line.len();

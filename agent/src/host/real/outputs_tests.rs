@@ -8,7 +8,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::name::FencingToken;
 use liftlock_proto::v1::{OutputText, ReadOutput};
 
-use super::outputs::{Kept, Outputs, Started};
+use super::outputs::{OutputRecorder, Outputs, Started};
 use crate::host::outputs::{self, Origin, Record};
 use crate::host::testing::NodeFolder;
 
@@ -31,7 +31,7 @@ impl Node {
         log.write_all(text.as_bytes()).unwrap();
     }
 
-    fn begin(&self, step: &'static str, token: u64, joined: bool) -> Kept {
+    fn begin(&self, step: &'static str, token: u64, joined: bool) -> OutputRecorder {
         let origin = Origin { plan: "p-0123456789ab".parse().unwrap(), step, token: FencingToken(token) };
         let argv = vec!["run".to_owned(), step.to_owned()];
         let started = Started { unit: format!("unit-{step}"), argv, at_ms: 1000 + token, joined };
@@ -101,7 +101,7 @@ async fn stored_output_of_a_command_survives_a_restart_of_the_machine() {
     let node = Node::new();
     node.prints("one\n");
     drop(node.begin("install-kubeadm", 7, false));
-    for record in node.outputs.open().unwrap() {
+    for record in node.outputs.unfinished_records().unwrap() {
         node.outputs.lost(record, &node.log).unwrap();
     }
     let records = node.records().await;

@@ -34,7 +34,7 @@ pub(super) fn put_back(top: &Utf8Path, place: &Place, entry: &Entry, content: &C
                 .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?;
             apply(&file, entry)?;
             fs::fsync(&file)?;
-            in_place(&folder, &name)
+            rename_into_place(&folder, &name)
         }
         (Kind::File { .. }, Content::Present) => {
             let file = beneath::open(&folder, &name, OFlags::NONBLOCK, in_tree)?;
@@ -55,7 +55,7 @@ pub(super) fn put_back(top: &Utf8Path, place: &Place, entry: &Entry, content: &C
             tree::remove(&folder, PART)?;
             let link = SpecialFile::link(&folder, PART, target.as_bytes())?;
             link.set_owner_and_times(entry.uid, entry.gid, &times(entry))?;
-            in_place(&folder, &name)
+            rename_into_place(&folder, &name)
         }
         (Kind::Pipe, _) => special(&folder, &name, entry, FileType::Fifo, 0),
         (Kind::CharacterDevice(number), _) => {
@@ -74,7 +74,7 @@ pub(super) fn link(top: &Utf8Path, place: &Place, of: &Name) -> HostResult<()> {
     let link = || {
         tree::remove(&folder, PART)?;
         fs::linkat(&first_folder, first_name.as_slice(), &folder, PART, AtFlags::empty())?;
-        in_place(&folder, &name)?;
+        rename_into_place(&folder, &name)?;
         // Remove the temporary link if it still exists. The rename does not remove it if the target
         // was already a hard link to the same file.
         tree::remove(&folder, PART)
@@ -142,7 +142,7 @@ fn move_over(
     fs::unlinkat(folder, name, AtFlags::empty()).map_err(failed("cannot remove", from))
 }
 
-fn in_place(folder: &OwnedFd, name: &[u8]) -> Result<()> {
+fn rename_into_place(folder: &OwnedFd, name: &[u8]) -> Result<()> {
     fs::renameat(folder, PART, folder, name)?;
     fs::fsync(folder)
 }
@@ -152,12 +152,12 @@ fn special(folder: &OwnedFd, name: &[u8], entry: &Entry, kind: FileType, number:
     let file = SpecialFile::node(folder, PART, kind, number)?;
     file.set_owner_and_times(entry.uid, entry.gid, &times(entry))?;
     file.set_mode(entry.mode)?;
-    in_place(folder, name)
+    rename_into_place(folder, name)
 }
 
 /// Converts an error from reading a stored copy of a file. An error without an OS error code means
 /// that the copy cannot be decrypted, and becomes `EBADMSG`. Other errors stay unchanged.
-fn damage(error: std::io::Error) -> std::io::Error {
+fn backup_read_error(error: std::io::Error) -> std::io::Error {
     if error.raw_os_error().is_some() { error } else { Errno::BADMSG.into() }
 }
 
@@ -172,8 +172,8 @@ fn fill(file: &mut File, content: &Content, sparse: bool) -> std::io::Result<()>
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let mut source = File::from(fs::open(source.as_str(), flags, Mode::empty())?);
             let source: Box<dyn Read> = if let Some(key) = key {
-                let mut plain = key.reader(source).map_err(damage)?;
-                plain.seek(SeekFrom::Start(*offset)).map_err(damage)?;
+                let mut plain = key.reader(source).map_err(backup_read_error)?;
+                plain.seek(SeekFrom::Start(*offset)).map_err(backup_read_error)?;
                 Box::new(plain)
             } else {
                 source.seek(SeekFrom::Start(*offset))?;
@@ -183,7 +183,7 @@ fn fill(file: &mut File, content: &Content, sparse: bool) -> std::io::Result<()>
             let mut buffer = Vec::with_capacity(CHUNK);
             loop {
                 buffer.clear();
-                source.by_ref().take(CHUNK as u64).read_to_end(&mut buffer).map_err(damage)?;
+                source.by_ref().take(CHUNK as u64).read_to_end(&mut buffer).map_err(backup_read_error)?;
                 if buffer.is_empty() {
                     break;
                 }

@@ -29,7 +29,7 @@ use crate::host::{HostError, HostResult};
 /// for the pods. On a smaller node, a scan uses one thread for each core, because extra threads
 /// slow the scan down. For example, on two cores with a cold cache, two threads took 3.2 s and 16
 /// threads took 4.8 s.
-const MOST_THREADS: usize = 16;
+const MAX_THREADS: usize = 16;
 
 /// How many files a thread takes from the queue at once. The number is small, so that several
 /// threads can share the work in one large folder.
@@ -41,7 +41,7 @@ const CHUNK: usize = 128 << 10;
 
 /// The coarsest timestamp resolution that a node's file system may have, in seconds. Examples of
 /// coarse file systems are ext3 and FAT.
-const COARSEST: i64 = 2;
+const COARSEST_TIMESTAMP_SECS: i64 = 2;
 
 const FILE: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
 
@@ -103,7 +103,7 @@ struct Walk<'a> {
 
 #[derive(Default)]
 struct Queue {
-    work: Yield,
+    work: ScanProgress,
     /// The number of threads that are running a job of this folder scan.
     busy: usize,
     failure: Option<HostError>,
@@ -112,7 +112,7 @@ struct Queue {
 /// The progress of a folder scan ([`Survey`]). It holds the pending jobs and the entries found so
 /// far. Each job examines one folder, or reads some of a folder's files.
 #[derive(Default)]
-struct Yield {
+struct ScanProgress {
     jobs: Vec<Job>,
     found: Vec<Found>,
 }
@@ -136,13 +136,13 @@ enum Job {
 impl<'a> Walk<'a> {
     fn new(survey: &'a Survey) -> Self {
         let began = survey.known.as_ref().map(|known| known.began).unwrap_or_default();
-        let settled = Moment(began.0.saturating_sub(COARSEST), began.1);
+        let settled = Moment(began.0.saturating_sub(COARSEST_TIMESTAMP_SECS), began.1);
         Self { survey, settled, queue: Mutex::default(), changed: Condvar::new() }
     }
 
     fn run(&self, root: OwnedFd) -> HostResult<BTreeMap<Name, Arc<Listing>>> {
         self.list(root, &Name::default(), &mut self.lock().work)?;
-        let threads = available_parallelism().map_or(1, NonZero::get).min(MOST_THREADS);
+        let threads = available_parallelism().map_or(1, NonZero::get).min(MAX_THREADS);
         std::thread::scope(|scope| {
             for _ in 0..threads {
                 scope.spawn(|| self.work());
@@ -173,7 +173,7 @@ impl<'a> Walk<'a> {
             };
             queue.busy += 1;
             drop(queue);
-            let mut yielded = Yield::default();
+            let mut yielded = ScanProgress::default();
             let done = self.job(job, &mut yielded, &mut buffer);
             queue = self.lock();
             queue.busy -= 1;
@@ -188,7 +188,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn job(&self, job: Job, yielded: &mut Yield, buffer: &mut [u8]) -> HostResult<()> {
+    fn job(&self, job: Job, yielded: &mut ScanProgress, buffer: &mut [u8]) -> HostResult<()> {
         match job {
             Job::Folder { above, name, path, status } => {
                 let inside = path.join(&name);
@@ -223,7 +223,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Lists a folder. Creates new jobs for its subfolders and for the files that must be read.
-    fn list(&self, folder: OwnedFd, path: &Name, yielded: &mut Yield) -> HostResult<()> {
+    fn list(&self, folder: OwnedFd, path: &Name, yielded: &mut ScanProgress) -> HostResult<()> {
         let folder = Arc::new(folder);
         let known = self.survey.known.as_ref().and_then(|known| known.folders.get(path));
         let mut same = Vec::with_capacity(known.map_or(0, |known| known.len()));

@@ -29,14 +29,14 @@ pub(super) const NEW: OFlags =
 
 /// A file or folder, identified by its name and a handle to its parent folder.
 #[derive(Clone, Copy)]
-pub(super) struct Spot<'a> {
+pub(super) struct EntryAt<'a> {
     /// The open parent folder, which contains the entry `name`.
     pub(super) folder: BorrowedFd<'a>,
     pub(super) name: &'a str,
     pub(super) path: &'a Utf8Path,
 }
 
-impl Spot<'_> {
+impl EntryAt<'_> {
     pub(super) fn status(&self) -> HostResult<Stat> {
         fs::statat(self.folder, self.name, AtFlags::SYMLINK_NOFOLLOW)
             .map_err(failed("cannot stat", self.path))
@@ -47,12 +47,12 @@ impl Spot<'_> {
 /// does not exist. The parent folder of `to` must exist. The copy is synced to disk before this
 /// function returns.
 pub(super) fn copy(from: &Utf8Path, to: &Utf8Path) -> HostResult<Vec<CopiedFile>> {
-    if !there(from)? {
+    if !exists(from)? {
         return Ok(Vec::new());
     }
     let ((from_folder, from_name), (to_folder, to_name)) = (folder_of(from)?, folder_of(to)?);
-    let source = Spot { folder: from_folder.as_fd(), name: from_name, path: from };
-    let target = Spot { folder: to_folder.as_fd(), name: to_name, path: to };
+    let source = EntryAt { folder: from_folder.as_fd(), name: from_name, path: from };
+    let target = EntryAt { folder: to_folder.as_fd(), name: to_name, path: to };
     let copied = copy_entry(source, target)?;
     fs::fsync(&to_folder).map_err(failed("cannot sync the folder of", to))?;
     Ok(copied)
@@ -60,7 +60,7 @@ pub(super) fn copy(from: &Utf8Path, to: &Utf8Path) -> HostResult<Vec<CopiedFile>
 
 /// Copies a file, a link, or a folder with its content. Replaces any entries that an interrupted
 /// copy has left at `to`.
-pub(super) fn copy_entry(from: Spot<'_>, to: Spot<'_>) -> HostResult<Vec<CopiedFile>> {
+pub(super) fn copy_entry(from: EntryAt<'_>, to: EntryAt<'_>) -> HostResult<Vec<CopiedFile>> {
     let status = from.status()?;
     let mut copy = Copy { device: status.st_dev, links: HashMap::new(), files: Vec::new() };
     copy.entry(from, to, Utf8Path::new(""), &status)?;
@@ -83,14 +83,14 @@ pub(super) fn size(path: &Utf8Path) -> HostResult<u64> {
 /// Syncs the file or folder at `path`, all regular files and folders below it, and its parent
 /// folder. Does nothing if the path does not exist.
 pub(super) fn sync(path: &Utf8Path) -> HostResult<()> {
-    if !there(path)? {
+    if !exists(path)? {
         return Ok(());
     }
     walk(path, Mounts::Crossed, &mut |entry| {
         if entry.mounted || !matches!(entry.kind, FileType::RegularFile | FileType::Directory) {
             return Ok(());
         }
-        let Spot { folder, name, path } = entry.at;
+        let EntryAt { folder, name, path } = entry.at;
         match found(fs::openat(folder, name, SOURCE, Mode::empty())).map_err(failed("cannot open", path))? {
             Some(opened) => fs::fsync(&opened).map_err(failed("cannot sync", path)),
             None => Ok(()),
@@ -121,9 +121,9 @@ pub(super) fn remove_all(path: &Utf8Path) -> HostResult<()> {
         return Ok(());
     }
     let (folder, name) = folder_of(path)?;
-    let doomed = path.with_file_name(doomed(name));
+    let doomed = path.with_file_name(removal_name(name));
     empty_out(&doomed)?;
-    if there(path)? {
+    if exists(path)? {
         let refuse =
             &mut |entry: &Entry<'_>| if entry.mounted { Err(mounted(entry.at.path)) } else { Ok(()) };
         walk(path, Mounts::Refused, refuse)?;
@@ -136,13 +136,13 @@ pub(super) fn remove_all(path: &Utf8Path) -> HostResult<()> {
 }
 
 /// The temporary name that a folder gets before it is removed.
-fn doomed(name: &str) -> String {
+fn removal_name(name: &str) -> String {
     format!(".{name}{HALF_REMOVED}")
 }
 
 fn empty_out(path: &Utf8Path) -> HostResult<()> {
     walk(path, Mounts::Refused, &mut |entry| {
-        let Spot { folder, name, path } = entry.at;
+        let EntryAt { folder, name, path } = entry.at;
         let flags = match entry.kind {
             _ if entry.mounted => return Err(mounted(path)),
             FileType::Directory => AtFlags::REMOVEDIR,
@@ -162,7 +162,7 @@ fn mounted(path: &Utf8Path) -> HostError {
 }
 
 struct Entry<'a> {
-    at: Spot<'a>,
+    at: EntryAt<'a>,
     kind: FileType,
     size: u64,
     /// True if this entry is a mount point. The walk does not enter it.
@@ -175,7 +175,7 @@ type Visit<'a> = dyn FnMut(&Entry<'_>) -> HostResult<()> + 'a;
 /// content. Does nothing if the path does not exist. With [`Mounts::Crossed`], `path` may be a
 /// mount point, and the walk also enters mounts of the same file system below `path`.
 fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
-    if !there(path)? {
+    if !exists(path)? {
         return Ok(());
     }
     let (folder, name) = folder_of(path)?;
@@ -185,14 +185,14 @@ fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()
             Some(fs::fstat(&folder).map_err(failed("cannot stat the folder of", path))?.st_dev)
         }
     };
-    walk_from(Spot { folder: folder.as_fd(), name, path }, device, mounts, visit)
+    walk_from(EntryAt { folder: folder.as_fd(), name, path }, device, mounts, visit)
 }
 
 /// Calls `visit` for everything below `at`, and then for `at` itself. Does not enter folders on
 /// other file systems. `device` is the device number of the file system to walk; it defaults to the
 /// device of `at`.
-fn walk_from(at: Spot<'_>, device: Option<u64>, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
-    let Spot { folder, name, path } = at;
+fn walk_from(at: EntryAt<'_>, device: Option<u64>, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
+    let EntryAt { folder, name, path } = at;
     // Another process on the node may remove a file or folder after it was listed. This is not an
     // error.
     let status = found(fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW));
@@ -211,7 +211,7 @@ fn walk_from(at: Spot<'_>, device: Option<u64>, mounts: Mounts, visit: &mut Visi
             inside => {
                 let inside = inside.map_err(failed("cannot open", path))?;
                 for name in &names(&inside, path)? {
-                    let at = Spot { folder: inside.as_fd(), name, path: &path.join(name) };
+                    let at = EntryAt { folder: inside.as_fd(), name, path: &path.join(name) };
                     walk_from(at, Some(device), mounts, visit)?;
                 }
             }
@@ -220,7 +220,7 @@ fn walk_from(at: Spot<'_>, device: Option<u64>, mounts: Mounts, visit: &mut Visi
     visit(&Entry { at, kind, size: u64::try_from(status.st_size).unwrap_or_default(), mounted })
 }
 
-fn there(path: &Utf8Path) -> HostResult<bool> {
+fn exists(path: &Utf8Path) -> HostResult<bool> {
     Ok(found(fs::lstat(path.as_str())).map_err(failed("cannot stat", path))?.is_some())
 }
 
@@ -235,7 +235,13 @@ struct Copy {
 impl Copy {
     /// Copies one entry of the tree. `path` is relative to the copy's root, and empty for the root
     /// itself.
-    fn entry(&mut self, from: Spot<'_>, to: Spot<'_>, path: &Utf8Path, status: &Stat) -> HostResult<()> {
+    fn entry(
+        &mut self,
+        from: EntryAt<'_>,
+        to: EntryAt<'_>,
+        path: &Utf8Path,
+        status: &Stat,
+    ) -> HostResult<()> {
         match FileType::from_raw_mode(status.st_mode) {
             FileType::Directory => self.folder(from, to, path, status),
             FileType::RegularFile => self.file(from, to, path, status),
@@ -248,12 +254,18 @@ impl Copy {
         }
     }
 
-    fn folder(&mut self, from: Spot<'_>, to: Spot<'_>, path: &Utf8Path, status: &Stat) -> HostResult<()> {
+    fn folder(
+        &mut self,
+        from: EntryAt<'_>,
+        to: EntryAt<'_>,
+        path: &Utf8Path,
+        status: &Stat,
+    ) -> HostResult<()> {
         match fs::mkdirat(to.folder, to.name, Mode::RWXU) {
             Err(Errno::EXIST) => {}
             made => made.map_err(failed("cannot create the folder", to.path))?,
         }
-        let open = |at: Spot<'_>| {
+        let open = |at: EntryAt<'_>| {
             fs::openat(at.folder, at.name, FOLDER, Mode::empty()).map_err(failed("cannot open", at.path))
         };
         let into = open(to)?;
@@ -261,8 +273,8 @@ impl Copy {
             let out = open(from)?;
             for name in &names(&out, from.path)? {
                 let (source, target) = (from.path.join(name), to.path.join(name));
-                let from = Spot { folder: out.as_fd(), name, path: &source };
-                let to = Spot { folder: into.as_fd(), name, path: &target };
+                let from = EntryAt { folder: out.as_fd(), name, path: &source };
+                let to = EntryAt { folder: into.as_fd(), name, path: &target };
                 self.entry(from, to, &path.join(name), &from.status()?)?;
             }
         }
@@ -270,7 +282,7 @@ impl Copy {
         fs::fsync(&into).map_err(failed("cannot sync", to.path))
     }
 
-    fn file(&mut self, from: Spot<'_>, to: Spot<'_>, path: &Utf8Path, status: &Stat) -> HostResult<()> {
+    fn file(&mut self, from: EntryAt<'_>, to: EntryAt<'_>, path: &Utf8Path, status: &Stat) -> HostResult<()> {
         remove(to.folder, to.name).map_err(failed("cannot replace", to.path))?;
         let inode = (status.st_dev, status.st_ino);
         if let Some((first, place)) = self.links.get(&inode) {
@@ -298,7 +310,7 @@ impl Copy {
 }
 
 /// Creates a symbolic link to `leads_to`, with the owner and times in `status`.
-fn make_link(at: Spot<'_>, leads_to: &CStr, status: &Stat) -> rustix::io::Result<()> {
+fn make_link(at: EntryAt<'_>, leads_to: &CStr, status: &Stat) -> rustix::io::Result<()> {
     remove(at.folder, at.name)?;
     let link = SpecialFile::link(at.folder, at.name, leads_to)?;
     link.set_owner_and_times(status.st_uid, status.st_gid, &times(status))
@@ -371,14 +383,14 @@ pub(super) fn names(folder: impl AsFd, path: &Utf8Path) -> HostResult<Vec<String
         match entry.file_name().to_str() {
             Ok("." | "..") => {}
             Ok(name) => names.push(name.to_owned()),
-            Err(_) => return Err(no_text(path, entry.file_name())),
+            Err(_) => return Err(non_utf8_name_error(path, entry.file_name())),
         }
     }
     names.sort_unstable();
     Ok(names)
 }
 
-fn no_text(folder: &Utf8Path, name: &CStr) -> HostError {
+fn non_utf8_name_error(folder: &Utf8Path, name: &CStr) -> HostError {
     HostError::Malformed {
         what: format!("the name {name:?} in {folder}"),
         why: "it is not UTF-8; rename the file or move it away".to_owned(),
@@ -423,7 +435,7 @@ mod tests {
         let (_folder, path) = folder();
         let (from, to) = (path.join("tree"), path.join("copy"));
         let (inside, name) = folder_of(&from).unwrap();
-        let source = Spot { folder: inside.as_fd(), name, path: &from };
+        let source = EntryAt { folder: inside.as_fd(), name, path: &from };
         let status = source.status().unwrap();
         let device = status.st_dev + 1;
         for mounts in [Mounts::Crossed, Mounts::Refused] {
@@ -438,7 +450,7 @@ mod tests {
         assert_eq!(size(&from).unwrap(), 7);
 
         let mut copy = Copy { device, links: HashMap::new(), files: Vec::new() };
-        let target = Spot { folder: inside.as_fd(), name: "copy", path: &to };
+        let target = EntryAt { folder: inside.as_fd(), name: "copy", path: &to };
         copy.entry(source, target, Utf8Path::new(""), &status).unwrap();
         assert_eq!(copy.files, []);
         assert_eq!(names_in(&to).unwrap(), [""; 0]);
@@ -456,8 +468,8 @@ mod tests {
         std::fs::create_dir(&elsewhere).unwrap();
         std::fs::write(elsewhere.join("file"), "stays").unwrap();
         std::os::unix::fs::symlink(&elsewhere, tree.join("a/link")).unwrap();
-        std::fs::create_dir(path.join(doomed("tree"))).unwrap();
-        std::fs::write(path.join(doomed("tree")).join("half"), "").unwrap();
+        std::fs::create_dir(path.join(removal_name("tree"))).unwrap();
+        std::fs::write(path.join(removal_name("tree")).join("half"), "").unwrap();
         assert_eq!(files(&tree).unwrap(), ["file"]);
         remove_all(&tree).unwrap();
         remove_all(&tree).unwrap();

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 use super::clean_output;
 use super::files::{failed, on_a_thread};
-use super::outputs::Kept;
+use super::outputs::OutputRecorder;
 use super::programs::LAST_LINES;
 use super::readiness::Readable;
 use crate::host::{HostResult, Lines};
@@ -23,19 +23,19 @@ const LONGEST_LINE: usize = 4096;
 
 /// The maximum number of bytes in one read of the log. If there is more new output than this, the
 /// oldest bytes are skipped.
-const AT_ONCE: u64 = 1024 * 1024;
+const MAX_READ_BYTES: u64 = 1024 * 1024;
 
 /// The largest number of non-empty lines that are reported from one read of the log. If there are
-/// more, the oldest lines are skipped. Without this limit, one read of [`AT_ONCE`] bytes could
-/// yield half a million lines, and processing them would delay the renewal of the lease.
-const LINES_AT_ONCE: usize = 10_000;
+/// more, the oldest lines are skipped. Without this limit, one read of [`MAX_READ_BYTES`] bytes
+/// could yield half a million lines, and processing them would delay the renewal of the lease.
+const MAX_READ_LINES: usize = 10_000;
 
 /// The maximum size of a log, in bytes. A command that writes more is stopped, because it could
 /// fill the disk.
-const LARGEST: u64 = 64 * 1024 * 1024;
+const MAX_LOG_BYTES: u64 = 64 * 1024 * 1024;
 
 /// How often the agent polls a log if it cannot watch the log with inotify.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A reader for the log of a systemd unit. It reads only what was appended since its last read.
 pub(super) struct UnitLog {
@@ -52,7 +52,7 @@ pub(super) struct UnitLog {
     last: VecDeque<String>,
     /// The writer that stores the command's whole output on the node. `None` if storing was not
     /// requested or has failed.
-    kept: Option<Kept>,
+    kept: Option<OutputRecorder>,
 }
 
 impl UnitLog {
@@ -67,7 +67,7 @@ impl UnitLog {
         // happens in between, it causes at most one needless wake-up.
         let events = watch()
             .inspect_err(
-                |error| tracing::warn!(%path, %error, "cannot watch the log of a command with inotify; the agent polls the log every {LOOK:?} instead"),
+                |error| tracing::warn!(%path, %error, "cannot watch the log of a command with inotify; the agent polls the log every {POLL_INTERVAL:?} instead"),
             )
             .ok();
         let file = File::open(path).map_err(failed("cannot open", path))?;
@@ -84,7 +84,7 @@ impl UnitLog {
 
     /// Makes this reader copy the unit's whole log to a file on the node. Future output is copied
     /// too.
-    pub(super) fn keep(&mut self, kept: Kept) {
+    pub(super) fn set_recorder(&mut self, kept: OutputRecorder) {
         self.kept = Some(kept);
     }
 
@@ -102,7 +102,7 @@ impl UnitLog {
     /// Waits until the log may contain new output from the unit. It is safe to cancel this wait.
     pub(super) async fn changed(&self) -> HostResult<()> {
         let Some(events) = &self.events else {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             return Ok(());
         };
         let mut ready = events.ready().await.map_err(failed("cannot watch", &self.path))?;
@@ -120,9 +120,9 @@ impl UnitLog {
         }
     }
 
-    /// Whether the log has exceeded the size limit [`LARGEST`].
+    /// Whether the log has exceeded the size limit [`MAX_LOG_BYTES`].
     pub(super) fn is_too_long(&self) -> HostResult<bool> {
-        Ok(self.written()? > LARGEST)
+        Ok(self.written()? > MAX_LOG_BYTES)
     }
 
     fn written(&self) -> HostResult<u64> {
@@ -132,13 +132,13 @@ impl UnitLog {
     /// Passes every complete line to `lines`, and returns whether the log has grown. Stops at the
     /// current end of the log, so that the call returns even if a command never stops printing.
     pub(super) fn read(&mut self, lines: &dyn Lines) -> HostResult<bool> {
-        if let Some(Err(error)) = self.kept.as_mut().map(Kept::read) {
+        if let Some(Err(error)) = self.kept.as_mut().map(OutputRecorder::read) {
             tracing::warn!(log = %self.path, %error, "cannot store new output of a command; `liftlock logs` may show only a part of it");
         }
         let end = self.written()?;
         let any = end > self.at;
-        if end.saturating_sub(self.at) > AT_ONCE {
-            let next = end - AT_ONCE;
+        if end.saturating_sub(self.at) > MAX_READ_BYTES {
+            let next = end - MAX_READ_BYTES;
             lines.line(&format!("({} bytes of earlier output were skipped)", next - self.at));
             self.file.seek(SeekFrom::Start(next)).map_err(failed("cannot read", &self.path))?;
             self.at = next;
@@ -150,7 +150,7 @@ impl UnitLog {
         self.at = self.at.saturating_add(u64::try_from(length).unwrap_or(u64::MAX));
         let mut line_ends =
             bytes.windows(2).enumerate().filter(|(_, pair)| matches!(pair, [last, b'\n'] if *last != b'\n'));
-        let skipped = line_ends.nth_back(LINES_AT_ONCE).map_or(0, |(at, _)| at + 2);
+        let skipped = line_ends.nth_back(MAX_READ_LINES).map_or(0, |(at, _)| at + 2);
         if skipped > 0 {
             lines.line(&format!("({skipped} bytes of earlier output were skipped)"));
             self.rest.clear();
@@ -267,23 +267,23 @@ mod tests {
     async fn reader_skips_to_the_end_of_a_large_log() {
         let (mut file, mut log, lines) = log(&[b'a'; 1000]);
         log.read(&lines).unwrap();
-        let most = usize::try_from(AT_ONCE).unwrap();
+        let most = usize::try_from(MAX_READ_BYTES).unwrap();
         file.write_all(&vec![b'\n'; most]).unwrap();
         file.write_all(b"the end\n").unwrap();
         log.read(&lines).unwrap();
         assert_eq!(lines.take(), ["(8 bytes of earlier output were skipped)", "the end"]);
         assert!(!log.is_too_long().unwrap());
-        file.as_file().set_len(LARGEST + 1).unwrap();
+        file.as_file().set_len(MAX_LOG_BYTES + 1).unwrap();
         assert!(log.is_too_long().unwrap());
     }
 
     #[tokio::test]
     async fn reader_keeps_only_the_last_lines_if_too_many_arrive_at_once() {
-        let (_file, mut log, lines) = log(&b"y\n".repeat(LINES_AT_ONCE + 3));
+        let (_file, mut log, lines) = log(&b"y\n".repeat(MAX_READ_LINES + 3));
         log.read(&lines).unwrap();
         let passed_on = lines.take();
         assert_eq!(passed_on[0], "(6 bytes of earlier output were skipped)");
-        assert_eq!(passed_on[1..], vec!["y"; LINES_AT_ONCE]);
+        assert_eq!(passed_on[1..], vec!["y"; MAX_READ_LINES]);
     }
 
     #[tokio::test]

@@ -25,13 +25,13 @@ use crate::host::lease::Permit;
 use crate::host::{Bounds, Clock as _, HostError, HostResult, Limits, Lines, UnitState};
 
 /// The longest time for one request to systemd.
-const ASKING: Duration = Duration::from_secs(30);
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time between SIGTERM and SIGKILL, in seconds.
 const STOP_SECONDS: u64 = 30;
 /// The number of consecutive requests to systemd that may fail before the agent gives up. Some
 /// failures are expected: during an upgrade of its own package, systemd re-executes itself and
 /// briefly does not answer. The pause between the requests gets longer each time.
-const ANSWERS_MISSED: u32 = 10;
+const MAX_FAILED_REQUESTS: u32 = 10;
 /// The first pause between two polls of systemd. It is short, because systemd quickly notices that
 /// a process has exited. Later pauses grow up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
@@ -67,7 +67,7 @@ pub(super) enum Allowed<'a> {
 
 /// The properties that `systemctl show` prints for a unit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Shown {
+struct UnitProperties {
     load: String,
     active: String,
     sub: String,
@@ -122,7 +122,7 @@ impl Units {
             }
         }
         let outputs = self.outputs.clone();
-        for record in on_a_thread(move || outputs.open()).await? {
+        for record in on_a_thread(move || outputs.unfinished_records()).await? {
             if self.show(&format!("{}.service", record.unit)).await?.load == "not-found" {
                 let (outputs, log) = (self.outputs.clone(), self.log_of(&record.unit));
                 on_a_thread(move || outputs.lost(record, &log)).await?;
@@ -131,7 +131,7 @@ impl Units {
         for name in names.iter().filter_map(|name| name.strip_suffix(".log")) {
             if self.show(&format!("{name}.service")).await?.load == "not-found" {
                 tracing::info!(unit = name, "removing the log of a systemd unit that no longer exists");
-                forget(self.log_of(name)).await?;
+                remove_unit_files(self.log_of(name)).await?;
             }
         }
         Ok(())
@@ -181,7 +181,7 @@ impl Units {
         let shown = self.show(&unit).await?;
         if shown.load != "not-found" && shown.ended() {
             self.release(&unit, &shown).await?;
-            forget(self.log_of(name)).await?;
+            remove_unit_files(self.log_of(name)).await?;
         }
         Ok(())
     }
@@ -204,7 +204,7 @@ impl Units {
             if let Err(error) = self.start(allowed, name, argv, bounds, &log_path).await {
                 let shown = self.show(&unit).await?;
                 self.release(&unit, &shown).await?;
-                forget(log_path).await?;
+                remove_unit_files(log_path).await?;
                 return Err(error);
             }
         } else if there.description == argv.join(" ") {
@@ -236,7 +236,7 @@ impl Units {
                 let end = shown.end();
                 log.ended(&end.to_string(), end == End::Well).await;
                 self.release(&unit, &shown).await?;
-                forget(log_path).await?;
+                remove_unit_files(log_path).await?;
                 let (argv, output) = (argv.clone(), log.last_lines());
                 let status = match end {
                     End::Well => return Ok(()),
@@ -249,13 +249,13 @@ impl Units {
             Followed::Over { what, limit } => {
                 let why = format!("it {what} ({} s)", limit.as_secs());
                 self.end(&unit, &mut log, &why, lines).await?;
-                forget(log_path).await?;
+                remove_unit_files(log_path).await?;
                 Err(HostError::CommandLimit { argv: argv.clone(), what, limit, output: log.last_lines() })
             }
             Followed::TooLong => {
                 let why = "its output would have filled the disk";
                 self.end(&unit, &mut log, why, lines).await?;
-                forget(log_path).await?;
+                remove_unit_files(log_path).await?;
                 let (status, output) = (format!("it was stopped, because {why}"), log.last_lines());
                 Err(HostError::Command { argv: argv.clone(), status, output })
             }
@@ -273,7 +273,7 @@ impl Units {
         path: &Utf8Path,
         unit: &str,
         argv: &Argv,
-        there: &Shown,
+        there: &UnitProperties,
         lines: &dyn Lines,
     ) {
         let Some(origin) = lines.origin() else { return };
@@ -282,7 +282,7 @@ impl Units {
         let started = Started { unit: unit.to_owned(), argv: argv.clone(), at_ms, joined };
         let (outputs, path) = (self.outputs.clone(), path.to_owned());
         match on_a_thread(move || outputs.begin(&origin, &started, &path)).await {
-            Ok(kept) => log.keep(kept),
+            Ok(kept) => log.set_recorder(kept),
             Err(error) => {
                 tracing::warn!(unit, %error, "cannot store a command's output, so `liftlock logs` will not show it");
             }
@@ -343,7 +343,7 @@ impl Units {
         if let Allowed::ByLease(permit) = allowed {
             permit.still_holds(&RealClock)?;
         }
-        self.programs.output(&start, ASKING).await.map(drop)
+        self.programs.output(&start, SYSTEMD_TIMEOUT).await.map(drop)
     }
 
     /// Passes the unit's output to `lines` until the unit ends or exceeds a limit. `age` is how
@@ -386,7 +386,7 @@ impl Units {
     }
 
     /// Waits until systemd reports the end of the unit's process.
-    async fn end_of(&self, unit: &str) -> HostResult<Shown> {
+    async fn end_of(&self, unit: &str) -> HostResult<UnitProperties> {
         let mut pause = FIRST_PAUSE;
         let mut missed = 0;
         let mut gone = None;
@@ -403,7 +403,7 @@ impl Units {
                         continue;
                     }
                 }
-                Err(error) if missed == ANSWERS_MISSED => return Err(error),
+                Err(error) if missed == MAX_FAILED_REQUESTS => return Err(error),
                 Err(error) => {
                     missed += 1;
                     tracing::warn!(unit, %error, "systemd did not report the state of a unit; the agent asks again");
@@ -439,7 +439,7 @@ impl Units {
 
     /// Makes systemd forget a unit that has ended. Also stops the processes that remain in the
     /// unit's control group.
-    async fn release(&self, unit: &str, shown: &Shown) -> HostResult<()> {
+    async fn release(&self, unit: &str, shown: &UnitProperties) -> HostResult<()> {
         match (shown.load.as_str(), shown.active.as_str()) {
             ("not-found", _) | (_, "inactive") => Ok(()),
             (_, "failed") => self.systemctl("reset-failed", unit).await,
@@ -449,13 +449,13 @@ impl Units {
 
     async fn systemctl(&self, verb: &str, unit: &str) -> HostResult<()> {
         let argv = ["systemctl".to_owned(), verb.to_owned(), unit.to_owned()].into();
-        self.programs.output(&argv, ASKING + Duration::from_secs(STOP_SECONDS)).await.map(drop)
+        self.programs.output(&argv, SYSTEMD_TIMEOUT + Duration::from_secs(STOP_SECONDS)).await.map(drop)
     }
 
-    async fn show(&self, unit: &str) -> HostResult<Shown> {
+    async fn show(&self, unit: &str) -> HostResult<UnitProperties> {
         let argv = ["systemctl", "show", unit, &format!("--property={PROPERTIES}")].map(str::to_owned).into();
-        let text = self.programs.output(&argv, ASKING).await?;
-        Ok(Shown::parse(&text))
+        let text = self.programs.output(&argv, SYSTEMD_TIMEOUT).await?;
+        Ok(UnitProperties::parse(&text))
     }
 }
 
@@ -470,7 +470,7 @@ impl std::fmt::Display for End {
 }
 
 enum Followed {
-    Ended(Shown),
+    Ended(UnitProperties),
     Over {
         what: &'static str,
         limit: Duration,
@@ -479,7 +479,7 @@ enum Followed {
     TooLong,
 }
 
-impl Shown {
+impl UnitProperties {
     fn parse(text: &str) -> Self {
         let mut shown = Self::default();
         for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
@@ -578,7 +578,7 @@ fn admit_name(name: &str) -> HostResult<()> {
     }
 }
 
-async fn forget(log: Utf8PathBuf) -> HostResult<()> {
+async fn remove_unit_files(log: Utf8PathBuf) -> HostResult<()> {
     let remove = |path: &Utf8Path| {
         found(rustix::fs::unlink(path.as_str())).map(drop).map_err(failed("cannot remove", path))
     };
@@ -592,7 +592,7 @@ mod tests {
 
     #[test]
     fn pid_and_start_time_of_a_running_unit_are_read_from_its_systemd_properties() {
-        let shown = Shown::parse(recorded!("systemd/show-running"));
+        let shown = UnitProperties::parse(recorded!("systemd/show-running"));
         assert!(shown.running() && !shown.ended());
         assert_eq!((shown.main_pid, shown.started_monotonic_us), (2519, 1_110_042_215));
     }
@@ -611,20 +611,21 @@ mod tests {
             (recorded!("systemd/show-fail"), End::Badly("exit status 7".to_owned())),
             (late, End::Killed("signal 15 (SIGTERM)".to_owned())),
         ] {
-            let shown = Shown::parse(text);
+            let shown = UnitProperties::parse(text);
             assert!(shown.ended() && !shown.running(), "{text}");
             assert_eq!(shown.end(), end, "{text}");
         }
-        let unknown = Shown::parse(recorded!("systemd/show-unknown"));
+        let unknown = UnitProperties::parse(recorded!("systemd/show-unknown"));
         assert_eq!((unknown.load.as_str(), unknown.result.as_str()), ("not-found", "success"));
-        let dumped = Shown { code: nix::libc::CLD_DUMPED, status: 6, ..Shown::parse(late) };
+        let dumped = UnitProperties { code: nix::libc::CLD_DUMPED, status: 6, ..UnitProperties::parse(late) };
         assert_eq!(dumped.end(), End::Killed("signal 6 (SIGABRT), core dumped".to_owned()));
     }
 
     #[test]
     fn systemd_unit_does_not_count_as_ended_while_it_is_stopping() {
-        let shown =
-            Shown::parse("LoadState=loaded\nActiveState=deactivating\nSubState=stop-sigterm\nMainPID=0\n");
+        let shown = UnitProperties::parse(
+            "LoadState=loaded\nActiveState=deactivating\nSubState=stop-sigterm\nMainPID=0\n",
+        );
         assert!(!shown.ended() && !shown.running());
     }
 
@@ -662,7 +663,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn unit_counts_as_successful_only_if_systemd_says_so(text in "[A-Za-z]{0,12}(=[a-z0-9-]{0,8})?(\n(ActiveState|SubState|ExecMainCode|MainPID)=[a-z0-9-]{0,8}){0,6}") {
-            let shown = Shown::parse(&text);
+            let shown = UnitProperties::parse(&text);
             if shown.end() == End::Well {
                 proptest::prop_assert!(text.contains("ActiveState=active") && text.contains("ExecMainCode=1"));
             }

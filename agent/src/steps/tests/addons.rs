@@ -9,7 +9,7 @@ use super::every_step::same;
 use super::harness::{End, Leased, TO, assert_contains_all, shape};
 use crate::addons::preview::preview;
 use crate::addons::record::Record;
-use crate::addons::set::{Set, Trusted};
+use crate::addons::set::{Set, SetResult};
 use crate::addons::{Addons, LABEL};
 use crate::host::objects::ObjectName;
 use crate::twin::Twin;
@@ -62,7 +62,7 @@ fn get(leased: &Leased, path: &str) -> Option<Value> {
     leased.twin.world().cluster.stored.get(path).cloned()
 }
 
-fn set(leased: &Leased) -> Trusted {
+fn set(leased: &Leased) -> SetResult {
     let (host, addons) = (leased.twin.host(leased.node), leased.twin.resources(leased.node).addons);
     leased.twin.drive(Set::of_version(&host, &addons, TO)).done().unwrap().unwrap().unwrap()
 }

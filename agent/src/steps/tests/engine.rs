@@ -13,7 +13,7 @@ use crate::disk::memory::MemoryDisk;
 use crate::engine::context::Context;
 use crate::engine::journal::Header;
 use crate::engine::recovery::{Journals, LeaseAction};
-use crate::engine::runner::{Engine, Gear, Observer, Stopped};
+use crate::engine::runner::{Engine, EngineDeps, Observer, Stopped};
 use crate::engine::transition::{End, Event};
 use crate::steps::runner;
 use crate::twin::{Fault, Meanwhile, Outcome};
@@ -38,7 +38,7 @@ fn granted(leased: &Leased, disk: &MemoryDisk) -> Outcome<Result<End, Stopped>> 
     };
     let resources = leased.twin.resources(leased.node);
     let steps = Arc::new(move |step: &Step| runner(step, &resources));
-    let gear = Gear { host, node, lease, reporter, observer: Arc::new(Deaf), steps };
+    let gear = EngineDeps { host, node, lease, reporter, observer: Arc::new(Deaf), steps };
     leased.twin.drive(async { Engine::new(journal, gear).run().await })
 }
 

@@ -14,7 +14,7 @@ use liftlock_proto::version::KubernetesVersion;
 use super::{addons, hooks};
 use crate::engine::context::{Captured, Context, PrepareContext, Reporter, TimeSpent};
 use crate::engine::fence;
-use crate::engine::meter::Moments;
+use crate::engine::meter::TimeRanges;
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 use crate::host::Space;
 use crate::host::lease::Lease;
@@ -45,7 +45,7 @@ pub(super) struct Leased {
 #[derive(Default)]
 pub(super) struct Log {
     lines: Mutex<Vec<String>>,
-    spent: Mutex<BTreeMap<TimeSpent, Moments>>,
+    spent: Mutex<BTreeMap<TimeSpent, TimeRanges>>,
 }
 
 impl Log {
@@ -54,7 +54,7 @@ impl Log {
     }
 
     pub(super) fn spent(&self, on: TimeSpent) -> Duration {
-        self.spent.lock().unwrap().get(&on).map(Moments::total).unwrap_or_default()
+        self.spent.lock().unwrap().get(&on).map(TimeRanges::total).unwrap_or_default()
     }
 }
 

@@ -30,7 +30,7 @@ fn lease_knowing_the_manifest(leased: &mut Leased, token: u64) {
     let sha256 = FileDigest::of(leased.read(SCHEDULER).unwrap().as_bytes()).sha256;
     let known = vec![RewrittenFile { path: SCHEDULER.to_owned(), sha256, lost: Vec::new() }];
     leased.lease_again(token);
-    leased.lease = Arc::new(Lease::new(FencingToken(token), Duration::MAX).knowing(known));
+    leased.lease = Arc::new(Lease::new(FencingToken(token), Duration::MAX).with_rewritten_files(known));
 }
 
 // Invariant: NODE-6

@@ -154,7 +154,7 @@ fn agent_restores_a_missing_manifest_and_waits_for_the_static_pod_to_restart() {
         };
         let restart = async {
             let backup = Backup::require(&cx).await?;
-            assert!(missing_manifests::put_back(&cx, Some(&backup)).await?);
+            assert!(missing_manifests::restore(&cx, Some(&backup)).await?);
             static_pods::settle(&cx, Some(&backup)).await?;
             let restored = containers().await?;
             cx.host.clock.sleep(Duration::from_mins(1)).await;
@@ -178,7 +178,7 @@ fn missing_manifest_is_restored_even_if_its_static_pod_never_stops() {
     });
     let restore = async {
         let backup = Backup::require(&cx).await?;
-        assert!(missing_manifests::put_back(&cx, Some(&backup)).await?);
+        assert!(missing_manifests::restore(&cx, Some(&backup)).await?);
         static_pods::settle(&cx, Some(&backup)).await
     };
     leased.twin.drive(restore).done().unwrap().unwrap();
@@ -360,7 +360,7 @@ fn certificates_outside_the_default_folder_are_backed_up_and_restored() {
         let cx = leased.context(&step);
         let put_back = async {
             let backup = Backup::require(&cx).await?;
-            control_plane::put_back_files(&cx, &backup).await
+            control_plane::restore_files(&cx, &backup).await
         };
         leased.twin.drive(put_back).done().unwrap().unwrap();
         assert_eq!(leased.read(&certificate).as_deref(), Some("made by init"), "{folder}");

@@ -17,7 +17,7 @@ use crate::view::table::{Cell, Table};
 
 /// The maximum total size of the archive's files before compression, in bytes. The first file that
 /// does not fit is left out, and so are all later files.
-const LARGEST: usize = 256 * 1024 * 1024;
+const MAX_ARCHIVE_BYTES: usize = 256 * 1024 * 1024;
 
 /// The files that were collected so far.
 pub(super) struct Archive {
@@ -71,7 +71,7 @@ impl Archive {
 
     fn add(&mut self, name: &str, about: &str, content: &str) -> Result<(), CliError> {
         self.bytes += content.len();
-        if self.bytes > LARGEST {
+        if self.bytes > MAX_ARCHIVE_BYTES {
             self.leave_out(name, "the bundle would become too large");
             return Ok(());
         }
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn file_is_left_out_if_the_bundle_would_become_too_large() {
         let mut archive = Archive::new("bundle");
-        archive.bytes = LARGEST;
+        archive.bytes = MAX_ARCHIVE_BYTES;
         archive.text("log.txt", "a log", "one line\n", |_| true).unwrap();
         let (_, list) = archive.finish(Paint::OFF).unwrap();
         assert!(list.contains("Left out: log.txt: the bundle would become too large"), "{list}");

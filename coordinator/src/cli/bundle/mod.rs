@@ -17,7 +17,7 @@ use crate::cli::connect::Client;
 use crate::cli::doctor::{self, Examination, machine};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::{Desk, masking, output};
+use crate::cli::{CliContext, masking, output};
 use crate::identity::files;
 use crate::view::backups::size;
 use crate::view::gates::GatesView;
@@ -39,7 +39,7 @@ pub struct BundleArgs {
     file: Option<PathBuf>,
 }
 
-pub(crate) async fn run(desk: &Desk, args: BundleArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: BundleArgs) -> Result<Exit, CliError> {
     let name = format!("liftlock-bundle-{}", Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
     let file = args.file.unwrap_or_else(|| format!("{name}.tar.gz").into());
     output::check_file(&file)?;

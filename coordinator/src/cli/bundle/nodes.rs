@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::secrets::{is_operators_own, starts_entry};
+use liftlock_proto::secrets::{is_operator_command, starts_entry};
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{AgentDescription, DescribeAgent, NodeEntry};
 use tokio::time::timeout;
@@ -21,10 +21,10 @@ use crate::cli::output::{self, Format};
 use crate::view::paint::Paint;
 
 /// How long an agent may take to answer one question.
-const LIMIT: Duration = Duration::from_mins(2);
+const AGENT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How many agents are asked at the same time.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_AGENTS: usize = 8;
 
 /// The largest number of commands whose output is collected from each node. The newest commands are
 /// chosen.
@@ -32,7 +32,7 @@ const COMMANDS: usize = 100;
 
 /// The limit for the command output that a bundle collects from one agent, in bytes. When an agent
 /// has sent this much, no more output is requested from it.
-const OUTPUT: usize = 2 * 1024 * 1024;
+const MAX_OUTPUT_BYTES: usize = 2 * 1024 * 1024;
 
 /// What an agent has answered.
 struct Answers {
@@ -61,7 +61,8 @@ pub(super) async fn add(
             _ => archive.leave_out(&format!("nodes/{}", entry.name), "its agent is not connected"),
         }
     }
-    let mut answers = stream::iter(connected).map(|node| ask_agent(client.clone(), node)).buffered(AT_ONCE);
+    let mut answers =
+        stream::iter(connected).map(|node| ask_agent(client.clone(), node)).buffered(MAX_CONCURRENT_AGENTS);
     while let Some(Answers { node, description, commands }) = answers.next().await {
         let name = |file: &str| format!("nodes/{node}/{file}");
         match description {
@@ -87,11 +88,12 @@ pub(super) async fn add(
 }
 
 async fn ask_agent(client: Client, node: NodeName) -> Answers {
-    let late = || CliError::Agent(format!("the agent did not answer within {} s", LIMIT.as_secs()));
+    let late = || CliError::Agent(format!("the agent did not answer within {} s", AGENT_TIMEOUT.as_secs()));
     let mut asking = client.clone();
     let description = ask(&mut asking, &node, Kind::DescribeAgent(DescribeAgent {}), answer!(Agent));
-    let description = timeout(LIMIT, description).await.unwrap_or_else(|_| Err(late()));
-    let commands = timeout(LIMIT, commands(client, node.clone())).await.unwrap_or_else(|_| Err(late()));
+    let description = timeout(AGENT_TIMEOUT, description).await.unwrap_or_else(|_| Err(late()));
+    let commands =
+        timeout(AGENT_TIMEOUT, commands(client, node.clone())).await.unwrap_or_else(|_| Err(late()));
     Answers { node: node.into(), description, commands }
 }
 
@@ -103,11 +105,11 @@ async fn commands(client: Client, node: NodeName) -> Result<String, CliError> {
     let mut bytes = 0;
     for (number, command) in view.commands.iter_mut().rev().enumerate() {
         command.output = None;
-        if number >= COMMANDS || bytes >= OUTPUT || is_operators_own(&command.command) {
+        if number >= COMMANDS || bytes >= MAX_OUTPUT_BYTES || is_operator_command(&command.command) {
             continue;
         }
         let (mut text, mut offset) = (String::new(), 0);
-        while bytes < OUTPUT
+        while bytes < MAX_OUTPUT_BYTES
             && let Some(page) = source.page(&command.name, &mut offset).await?
         {
             bytes += page.len();

@@ -8,7 +8,7 @@ use crate::clock::{Clock as _, SystemClock};
 /// The largest difference between two clocks that `liftlock doctor` accepts without a warning, in
 /// milliseconds. Liftlock also works with larger differences. But then logs are hard to compare,
 /// and an agent's new certificate may not be valid yet on the agent's machine.
-const LARGEST_MS: u64 = 10_000;
+const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 
 /// The times at which `liftlock doctor` sent a question and received the answer. Both are read from
 /// the local clock, in milliseconds since the Unix epoch.
@@ -44,7 +44,7 @@ impl Exchange {
 pub(super) fn check(ahead_ms: i64, node: &str) -> Check {
     const NAME: &str = "clock";
     let difference_ms = ahead_ms.unsigned_abs();
-    if difference_ms <= LARGEST_MS {
+    if difference_ms <= MAX_CLOCK_SKEW_MS {
         return Check::passed(NAME, "the clocks of the node and of the coordinator agree");
     }
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };

@@ -10,29 +10,31 @@ use liftlock_proto::v1::{Check, CheckResult};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use crate::cli::connect::{Found, Whereabouts};
+use crate::cli::connect::{ConnectOptions, LoadedIdentity};
 use crate::cli::error::CliError;
 use crate::clock::{Clock as _, SystemClock};
-use crate::view::doctor::{CheckView, Place};
-use crate::view::time::{clock, moment};
+use crate::view::doctor::{CheckView, Component};
+use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// How long a name server or the coordinator's machine may take to answer.
-const LIMIT: Duration = Duration::from_secs(5);
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `liftlock doctor` warns about a certificate that expires within this time: 5 days, in
 /// milliseconds.
-const SOON_MS: u64 = 5 * 24 * 3600 * 1000;
+const EXPIRY_WARNING_MS: u64 = 5 * 24 * 3600 * 1000;
 
 /// Checks the user's identity: the key and certificate that `liftlock` uses to connect to the
 /// coordinator.
-pub(super) fn identity(whereabouts: &Whereabouts) -> Check {
+pub(super) fn identity(whereabouts: &ConnectOptions) -> Check {
     const NAME: &str = "identity";
     let now_ms = SystemClock.unix_ms();
-    let valid = |found: Found| found.refuse_ended(now_ms).and_then(|()| Ok((found.ends_at_ms()?, found)));
+    let valid = |found: LoadedIdentity| {
+        found.ensure_not_expired(now_ms).and_then(|()| Ok((found.expires_at_ms()?, found)))
+    };
     match whereabouts.find().and_then(valid) {
         Ok((end_ms, found)) => {
-            let (folder, end) = (found.folder().display(), clock(moment(end_ms)));
-            if end_ms.saturating_sub(now_ms) > SOON_MS {
+            let (folder, end) = (found.folder().display(), format_timestamp(from_unix_ms(end_ms)));
+            if end_ms.saturating_sub(now_ms) > EXPIRY_WARNING_MS {
                 return Check::passed(NAME, format!("the identity in {folder} is valid until {end}"));
             }
             Check::warning(
@@ -48,7 +50,7 @@ pub(super) fn identity(whereabouts: &Whereabouts) -> Check {
 /// Finds out why the connection to the coordinator failed with `error`. Checks the user's key and
 /// certificate, and the coordinator's host name and port. If these checks find no cause, reports
 /// `error` itself as a failed check.
-pub(super) async fn explain(whereabouts: &Whereabouts, error: &CliError) -> Vec<CheckView> {
+pub(super) async fn explain(whereabouts: &ConnectOptions, error: &CliError) -> Vec<CheckView> {
     let mut checks = vec![identity(whereabouts)];
     let address = whereabouts.coordinator.clone();
     let address = address.or_else(|| Some(whereabouts.find().ok()?.coordinator().clone()));
@@ -58,27 +60,28 @@ pub(super) async fn explain(whereabouts: &Whereabouts, error: &CliError) -> Vec<
     if checks.iter().all(|check| check.result() != CheckResult::Failed) {
         checks.push(Check::failed("connection", error.to_string(), ""));
     }
-    checks.into_iter().map(|check| Place::Here.checked(check)).collect()
+    checks.into_iter().map(|check| Component::Here.checked(check)).collect()
 }
 
 /// Checks whether the coordinator's host name resolves to an address, and whether the coordinator's
 /// port is open at this address.
 async fn reach(coordinator: &CoordinatorUrl) -> Vec<Check> {
     let host = coordinator.host().trim_matches(['[', ']']);
-    let addresses: Vec<SocketAddr> = match timeout(LIMIT, lookup_host((host, coordinator.port()))).await {
-        Ok(Ok(found)) => found.collect(),
-        failed => {
-            let why = match failed {
-                Ok(Err(error)) => error.to_string(),
-                _ => format!("no name server answered within {} s", LIMIT.as_secs()),
-            };
-            return vec![Check::failed(
-                "name",
-                format!("found no IP address for the coordinator's name {host}: {why}"),
-                format!("check `getent hosts {host}`, or give another address with --coordinator URL"),
-            )];
-        }
-    };
+    let addresses: Vec<SocketAddr> =
+        match timeout(NETWORK_TIMEOUT, lookup_host((host, coordinator.port()))).await {
+            Ok(Ok(found)) => found.collect(),
+            failed => {
+                let why = match failed {
+                    Ok(Err(error)) => error.to_string(),
+                    _ => format!("no name server answered within {} s", NETWORK_TIMEOUT.as_secs()),
+                };
+                return vec![Check::failed(
+                    "name",
+                    format!("found no IP address for the coordinator's name {host}: {why}"),
+                    format!("check `getent hosts {host}`, or give another address with --coordinator URL"),
+                )];
+            }
+        };
     let mut checks = Vec::new();
     if host.parse::<IpAddr>().is_err() {
         checks.push(Check::passed("name", format!("the coordinator's name {host} has an IP address")));
@@ -92,7 +95,7 @@ async fn open_port(addresses: &[SocketAddr], coordinator: &CoordinatorUrl) -> Ch
     const NAME: &str = "port";
     let mut is_refused = false;
     for address in addresses {
-        match timeout(LIMIT, TcpStream::connect(address)).await {
+        match timeout(NETWORK_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return Check::passed(NAME, format!("a program listens at {coordinator}")),
             Ok(Err(error)) => is_refused |= error.kind() == ErrorKind::ConnectionRefused,
             Err(_) => {}
@@ -128,7 +131,7 @@ mod tests {
     /// Runs the doctor's connection checks against `address`, where no coordinator answers. Returns
     /// the names of the checks that failed.
     async fn failures(folder: &Path, address: SocketAddr) -> Vec<String> {
-        let whereabouts = Whereabouts {
+        let whereabouts = ConnectOptions {
             identity: Some(folder.to_owned()),
             coordinator: format!("https://{address}").parse().ok(),
             own_folder: None,

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::identity::files;
 use crate::serve::{DEFAULT_CONFIG, check_configuration};
-use crate::view::doctor::{CheckView, Place};
+use crate::view::doctor::{CheckView, Component};
 
 /// The services of Liftlock that can run on this machine.
 const SERVICES: [&str; 2] = ["liftlock", "liftlock-agent"];
@@ -22,7 +22,7 @@ const SERVICES: [&str; 2] = ["liftlock", "liftlock-agent"];
 const AGENT_CONFIG: &str = "/etc/liftlock/agent.toml";
 
 /// How long systemd may take to answer.
-const LIMIT: Duration = Duration::from_secs(20);
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The agent's settings that `liftlock doctor` checks. The agent checks its other settings itself
 /// when it starts.
@@ -48,7 +48,7 @@ pub(super) async fn check() -> Vec<CheckView> {
     };
     checks.extend(check_file(DEFAULT_CONFIG, "liftlock", coordinator));
     checks.extend(check_file(AGENT_CONFIG, "liftlock-agent", agent));
-    checks.into_iter().map(|check| Place::Here.checked(check)).collect()
+    checks.into_iter().map(|check| Component::Here.checked(check)).collect()
 }
 
 /// Checks the configuration file of a service. The callback `read` parses the file's text. Returns
@@ -88,7 +88,7 @@ pub(in crate::cli) async fn log(service: &str) -> Option<String> {
 async fn output(argv: &Argv) -> Option<String> {
     let (program, arguments) = argv.split_first()?;
     let run = Command::new(program).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = timeout(LIMIT, run).await.ok()?.ok()?;
+    let output = timeout(SYSTEMD_TIMEOUT, run).await.ok()?.ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

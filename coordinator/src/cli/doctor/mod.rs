@@ -14,13 +14,13 @@ use liftlock_proto::v1::{
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::ask::{answer, ask};
-use crate::cli::connect::{Client, Whereabouts};
+use crate::cli::connect::{Client, ConnectOptions};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::view::doctor::{CheckView, DoctorView, Place};
+use crate::view::doctor::{CheckView, Component, DoctorView};
 
 mod clocks;
 mod connection;
@@ -30,10 +30,10 @@ mod nodes;
 use clocks::Exchange;
 
 /// How long an agent may take for its checks.
-const LIMIT: Duration = Duration::from_mins(1);
+const AGENT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How many agents are asked at the same time.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT_AGENTS: usize = 32;
 
 /// Options of `doctor`.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ pub struct DoctorArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &Desk, args: DoctorArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(desk: &CliContext, args: DoctorArgs) -> Result<Exit, CliError> {
     let Examination { view, failure, .. } = examine(&desk.whereabouts, args.node.as_ref()).await?;
     desk.show(&view, args.output)?;
     Ok(match failure {
@@ -68,7 +68,7 @@ pub(super) struct Examination {
 
 /// Runs all checks of `liftlock doctor`. If a node is given, checks only that node.
 pub(super) async fn examine(
-    whereabouts: &Whereabouts,
+    whereabouts: &ConnectOptions,
     node: Option<&NodeName>,
 ) -> Result<Examination, CliError> {
     let mut checks = if node.is_some() { Vec::new() } else { machine::check().await };
@@ -80,7 +80,7 @@ pub(super) async fn examine(
             return Ok(Examination { view, coordinator: None, failure });
         }
     };
-    checks.push(Place::Here.checked(connection::identity(whereabouts)));
+    checks.push(Component::Here.checked(connection::identity(whereabouts)));
     let checkup = coordinator.as_ref().and_then(|coordinator| coordinator.checkup.clone());
     if node.is_none() || checkup.is_none() {
         checks.extend(of_coordinator(checkup.as_ref()));
@@ -94,13 +94,13 @@ pub(super) async fn examine(
             return Err(CliError::NotFound(format!("there is no node {node}: see `liftlock nodes`")));
         }
     } else {
-        checks.push(Place::Coordinator.checked(nodes::check_report(is_reported)));
+        checks.push(Component::Coordinator.checked(nodes::check_report(is_reported)));
     }
     let clock = checkup.as_ref().map(|checkup| exchange.ahead_ms(checkup));
     let each = stream::iter(entries).map(|entry| {
         let client = client.clone();
         async move {
-            let place = Place::Node(entry.name.clone());
+            let place = Component::Node(entry.name.clone());
             let mut checks = nodes::check(&entry, is_reported, version);
             // `clock` is `None` if the coordinator's version is too old to ask agents to check
             // their machines.
@@ -110,14 +110,14 @@ pub(super) async fn examine(
             checks.into_iter().map(|check| place.clone().checked(check)).collect::<Vec<CheckView>>()
         }
     });
-    checks.extend(each.buffered(AT_ONCE).collect::<Vec<_>>().await.into_iter().flatten());
+    checks.extend(each.buffered(MAX_CONCURRENT_AGENTS).collect::<Vec<_>>().await.into_iter().flatten());
     Ok(Examination { view: DoctorView { checks }, coordinator, failure: None })
 }
 
 /// Connects to the coordinator and asks it to check itself. The answer is `None` if the
 /// coordinator's version is too old to support this request.
 async fn reach(
-    whereabouts: &Whereabouts,
+    whereabouts: &ConnectOptions,
 ) -> Result<(Client, Exchange, Option<CheckCoordinatorResponse>), CliError> {
     let mut client = whereabouts.connect().await?;
     let exchange = Exchange::begin();
@@ -147,7 +147,7 @@ fn of_coordinator(checkup: Option<&Checkup>) -> Vec<CheckView> {
             (Check::warning(NAME, finding, fix), checks.clone())
         }
     };
-    [version].into_iter().chain(others).map(|check| Place::Coordinator.checked(check)).collect()
+    [version].into_iter().chain(others).map(|check| Component::Coordinator.checked(check)).collect()
 }
 
 /// Asks an agent to check its machine, and compares the agent's clock with the coordinator's clock.
@@ -156,7 +156,7 @@ async fn of_agent(mut client: Client, entry: &NodeEntry, coordinator_ahead_ms: i
     let Ok(node) = entry.name.parse::<NodeName>() else { return Vec::new() };
     let exchange = Exchange::begin();
     let asked = ask(&mut client, &node, Kind::CheckMachine(CheckMachine {}), answer!(Checkup));
-    match timeout(LIMIT, asked).await {
+    match timeout(AGENT_TIMEOUT, asked).await {
         Ok(Ok(checkup)) => {
             let ahead_ms = exchange.end().ahead_ms(&checkup).saturating_sub(coordinator_ahead_ms);
             [clocks::check(ahead_ms, &entry.name)].into_iter().chain(checkup.checks).collect()
@@ -166,7 +166,7 @@ async fn of_agent(mut client: Client, entry: &NodeEntry, coordinator_ahead_ms: i
         Ok(Err(error)) => vec![Check::warning(NAME, error.to_string(), "")],
         Err(_) => vec![Check::failed(
             NAME,
-            format!("the agent is connected but did not answer within {} s", LIMIT.as_secs()),
+            format!("the agent is connected but did not answer within {} s", AGENT_TIMEOUT.as_secs()),
             format!("`journalctl -u liftlock-agent` on {node} shows why"),
         )],
     }

@@ -3,7 +3,7 @@
 use liftlock_proto::v1::{Check, NodeEntry};
 
 use crate::core::rollout::absent::enrol_again;
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// The name of the check that reports whether a Node has an agent.
 const AGENT: &str = "agent";
@@ -45,9 +45,9 @@ pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<
         return vec![Check::failed(AGENT, "the certificate of the agent was revoked", enrol_again(name))];
     }
     if !connected {
-        let seen = match moment(*last_seen_ms) {
+        let seen = match from_unix_ms(*last_seen_ms) {
             None => String::new(),
-            seen => format!("; it was last seen at {}", clock(seen)),
+            seen => format!("; it was last seen at {}", format_timestamp(seen)),
         };
         return vec![Check::failed(
             AGENT,

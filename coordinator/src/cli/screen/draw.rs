@@ -187,7 +187,7 @@ fn table(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Line
     const MARK: &str = "> ";
     let rollout = &model.rollout;
     let narrower = paint.columns().map(|columns| columns.saturating_sub(MARK.len()));
-    let mut rows = lines(&rollout.brief_table(now).render(paint.within(narrower)), None);
+    let mut rows = lines(&rollout.brief_table(now).render(paint.with_columns(narrower)), None);
     let focus = model.focus().map(|node| node.name.as_str());
     // The first row is the heading.
     let at = rollout.nodes.iter().position(|node| Some(node.name.as_str()) == focus).map(|at| at + 1);
@@ -257,7 +257,7 @@ fn output(model: &Model, now: Timestamp, paint: Paint, room: usize) -> Vec<Line<
     }
     if shown.is_empty()
         && node.failure.is_none()
-        && let Some(last) = news(&model.rollout, node, now)
+        && let Some(last) = step_message(&model.rollout, node, now)
     {
         shown.extend(lines(last, paint.columns()));
     }
@@ -266,7 +266,7 @@ fn output(model: &Model, now: Timestamp, paint: Paint, room: usize) -> Vec<Line<
 
 /// The last message of the node's step, such as the pods that a drain waits for. `None` if the top
 /// of the screen already shows this message.
-fn news<'a>(rollout: &RolloutView, node: &'a RolloutNodeView, now: Timestamp) -> Option<&'a str> {
+fn step_message<'a>(rollout: &RolloutView, node: &'a RolloutNodeView, now: Timestamp) -> Option<&'a str> {
     let standstill = rollout.standstill(now);
     let shown = |last: &&str| standstill.as_ref().is_some_and(|standstill| standstill.why.contains(*last));
     node.last_output.as_deref().filter(|last| !shown(last))

@@ -27,7 +27,7 @@ use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::sync::watch;
 use tokio::time::interval;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -35,7 +35,7 @@ use crate::cli::follow::{self, Following};
 use crate::cli::orders;
 use crate::cli::output::Format;
 use crate::cli::progress::Display;
-use crate::cli::screen::model::{Message, Model, Request, Wish};
+use crate::cli::screen::model::{Effect, Message, Model, Request};
 use crate::cli::screen::terminal::Terminal;
 use crate::view::paint::Paint;
 use crate::view::rollout::RolloutView;
@@ -45,7 +45,7 @@ use crate::view::rollout::RolloutView;
 const TICK: Duration = Duration::from_millis(500);
 
 /// Whether the terminal can show the full-screen view.
-pub(crate) fn is_possible(desk: &Desk) -> bool {
+pub(crate) fn is_possible(desk: &CliContext) -> bool {
     let stdin = io::stdin();
     // A background process cannot show the view: the kernel would suspend it as soon as it changed
     // the terminal's settings.
@@ -57,7 +57,11 @@ pub(crate) fn is_possible(desk: &Desk) -> bool {
 
 /// Shows a rollout in the full-screen view until the rollout ends or the user closes the view.
 /// Afterwards, prints the rollout's state if the rollout has ended or halted.
-pub(crate) async fn follow(desk: &Desk, client: Client, rollout: RolloutView) -> Result<Exit, CliError> {
+pub(crate) async fn follow(
+    desk: &CliContext,
+    client: Client,
+    rollout: RolloutView,
+) -> Result<Exit, CliError> {
     let last = if is_over(&rollout) { rollout } else { show(desk, client, rollout).await? };
     if last.is_at_rest() {
         follow::conclude(&last, Format::Table, desk.paint)
@@ -93,7 +97,7 @@ impl Display for Feed {
 
 /// Shows the full-screen view. When the view ends, restores the terminal and returns the rollout's
 /// last state.
-async fn show(desk: &Desk, client: Client, rollout: RolloutView) -> Result<RolloutView, CliError> {
+async fn show(desk: &CliContext, client: Client, rollout: RolloutView) -> Result<RolloutView, CliError> {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let mut feed = Feed(sender);
     let mut following = Following::new(desk, &rollout.plan, &mut feed);
@@ -131,8 +135,8 @@ async fn show(desk: &Desk, client: Client, rollout: RolloutView) -> Result<Rollo
             _ = terminate.recv() => return Ok(model.rollout),
         };
         match model.update(message, now) {
-            Some(Wish::Close) => return Ok(model.rollout),
-            Some(Wish::Send(request)) => {
+            Some(Effect::Close) => return Ok(model.rollout),
+            Some(Effect::Send(request)) => {
                 requests.push(answer(client.clone(), request, desk.paint).boxed_local());
             }
             None => {}
@@ -167,7 +171,7 @@ async fn answer(mut client: Client, request: Request, paint: Paint) -> Message {
             let preview = orders::preview(&mut client, &order, paint).await;
             return Message::Preview(order, preview.map_err(|error| error.to_string()));
         }
-        Request::Give(order) => orders::give(&mut client, order).await,
+        Request::Give(order) => orders::send_order(&mut client, order).await,
         Request::Pause => client.pause(PauseRequest {}).await,
     };
     Message::Answer(answer.map(drop).map_err(|status| CliError::from(status).to_string()))

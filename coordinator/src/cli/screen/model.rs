@@ -13,10 +13,10 @@ use crate::view::rollout::{RolloutNodeView, RolloutView};
 
 /// How long the view stays open after the rollout has halted, if nobody presses a key. The view
 /// closes by itself because a script may be waiting for the command's exit code.
-const HALTED: SignedDuration = SignedDuration::from_mins(1);
+const CLOSE_AFTER_HALT: SignedDuration = SignedDuration::from_mins(1);
 
 /// How long the view shows the result of a key press.
-const ANSWER: SignedDuration = SignedDuration::from_secs(15);
+const NOTICE_DURATION: SignedDuration = SignedDuration::from_secs(15);
 
 /// Node phases, the most urgent first. If the operator has selected no node, the view selects the
 /// node with the most urgent phase.
@@ -152,7 +152,7 @@ pub(super) enum Message {
 
 /// What the caller must do after the view has handled a message.
 #[derive(Debug, PartialEq)]
-pub(super) enum Wish {
+pub(super) enum Effect {
     /// Close the view.
     Close,
     /// Send this request to the coordinator.
@@ -174,7 +174,7 @@ impl Model {
     /// Creates the state of the full-screen view for this rollout.
     pub(super) fn new(rollout: RolloutView, now: Timestamp) -> Self {
         Self {
-            closes_at: has_halted(&rollout).then(|| now + HALTED),
+            closes_at: has_halted(&rollout).then(|| now + CLOSE_AFTER_HALT),
             rollout,
             events: Vec::new(),
             output: Output::default(),
@@ -205,16 +205,16 @@ impl Model {
         notice.until.is_none_or(|until| now < until).then_some(notice.text.as_str())
     }
 
-    fn answer(&mut self, text: String, now: Timestamp) {
-        self.notice = Some(Notice { text, until: Some(now + ANSWER) });
+    fn show_notice(&mut self, text: String, now: Timestamp) {
+        self.notice = Some(Notice { text, until: Some(now + NOTICE_DURATION) });
     }
 
     /// Handles a message, and returns what the caller must do next.
-    pub(super) fn update(&mut self, message: Message, now: Timestamp) -> Option<Wish> {
+    pub(super) fn update(&mut self, message: Message, now: Timestamp) -> Option<Effect> {
         match message {
             Message::Rollout(rollout) => {
                 if has_halted(&rollout) != has_halted(&self.rollout) {
-                    self.closes_at = has_halted(&rollout).then(|| now + HALTED);
+                    self.closes_at = has_halted(&rollout).then(|| now + CLOSE_AFTER_HALT);
                 }
                 let is_news = rollout.phase != self.rollout.phase;
                 // A rollout update has arrived, so the connection works. Remove any notice about
@@ -233,7 +233,7 @@ impl Model {
                 self.notice = None;
                 self.page = Page::Question { order, preview, above: 0 };
             }
-            Message::Preview(_, Err(why)) | Message::Answer(Err(why)) => self.answer(why, now),
+            Message::Preview(_, Err(why)) | Message::Answer(Err(why)) => self.show_notice(why, now),
             Message::Answer(Ok(())) => self.notice = None,
             Message::Key(key) => {
                 self.closes_at = None;
@@ -261,9 +261,9 @@ impl Model {
         (*node, *command) = (piece.node, piece.command);
     }
 
-    fn press(&mut self, key: KeyEvent, now: Timestamp) -> Option<Wish> {
+    fn press(&mut self, key: KeyEvent, now: Timestamp) -> Option<Effect> {
         if key.modifiers.contains(KeyModifiers::CONTROL) {
-            return (key.code == KeyCode::Char('c')).then_some(Wish::Close);
+            return (key.code == KeyCode::Char('c')).then_some(Effect::Close);
         }
         let by = scrolls(key.code);
         match &mut self.page {
@@ -286,7 +286,7 @@ impl Model {
                 }
                 (None, _) => {
                     self.page = Page::Nodes;
-                    self.answer("Not confirmed: nothing was changed.".to_owned(), now);
+                    self.show_notice("Not confirmed: nothing was changed.".to_owned(), now);
                 }
             },
             Page::Help { above } => match by {
@@ -299,9 +299,9 @@ impl Model {
         None
     }
 
-    fn press_on_nodes(&mut self, code: KeyCode) -> Option<Wish> {
+    fn press_on_nodes(&mut self, code: KeyCode) -> Option<Effect> {
         match code {
-            KeyCode::Char('q') => return Some(Wish::Close),
+            KeyCode::Char('q') => return Some(Effect::Close),
             KeyCode::Char('p') => return Some(self.send(Request::Pause)),
             KeyCode::Char('r') => return Some(self.send(Request::Preview(Order::Resume(ResumeRequest {})))),
             KeyCode::Char('t') => {
@@ -316,9 +316,9 @@ impl Model {
         None
     }
 
-    fn send(&mut self, request: Request) -> Wish {
+    fn send(&mut self, request: Request) -> Effect {
         self.notice = Some(Notice { text: "Waiting for the coordinator".to_owned(), until: None });
-        Wish::Send(request)
+        Effect::Send(request)
     }
 
     /// Moves the selection by this number of nodes.

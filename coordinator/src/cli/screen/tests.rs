@@ -11,7 +11,7 @@ use ratatui::buffer::Cell;
 use ratatui::style::Color;
 
 use super::draw::draw;
-use super::model::{Message, Model, Page, Piece, Request, Wish};
+use super::model::{Effect, Message, Model, Page, Piece, Request};
 use crate::view::history::HistoryView;
 use crate::view::paint::Paint;
 use crate::view::rollout::RolloutView;
@@ -55,7 +55,7 @@ fn model(phase: RolloutPhase, nodes: Vec<v1::RolloutNode>) -> Model {
     Model::new(rollout(phase, nodes).into(), now())
 }
 
-fn press(model: &mut Model, code: KeyCode) -> Option<Wish> {
+fn press(model: &mut Model, code: KeyCode) -> Option<Effect> {
     model.update(Message::Key(KeyEvent::from(code)), now())
 }
 
@@ -183,10 +183,10 @@ fn retry_is_sent_only_after_the_operator_has_confirmed_it() {
     for (key, wish) in [
         (KeyCode::Char('n'), None),
         (KeyCode::Enter, None),
-        (KeyCode::Char('y'), Some(Wish::Send(Request::Give(order.clone())))),
+        (KeyCode::Char('y'), Some(Effect::Send(Request::Give(order.clone())))),
     ] {
         let asked = press(&mut model, KeyCode::Char('t'));
-        assert_eq!(asked, Some(Wish::Send(Request::Preview(order.clone()))));
+        assert_eq!(asked, Some(Effect::Send(Request::Preview(order.clone()))));
         model.update(Message::Preview(order.clone(), Ok("Continues with 1 node\n".to_owned())), now());
         assert_shows(&shown(&model, 80, 24), &["Continues with 1 node", "Retry w1? y: yes"]);
         assert_eq!(press(&mut model, key), wish);
@@ -199,11 +199,11 @@ fn retry_is_sent_only_after_the_operator_has_confirmed_it() {
 #[test]
 fn pausing_the_rollout_or_pressing_ctrl_c_needs_no_confirmation() {
     let mut model = model(RolloutPhase::Running, vec![at("w1", "drain")]);
-    assert_eq!(press(&mut model, KeyCode::Char('p')), Some(Wish::Send(Request::Pause)));
+    assert_eq!(press(&mut model, KeyCode::Char('p')), Some(Effect::Send(Request::Pause)));
     let ctrl_c = || Message::Key(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL));
     for page in [Page::Nodes, Page::Help { above: 0 }, Page::Log { below: 0 }] {
         model.page = page;
-        assert_eq!(model.update(ctrl_c(), now()), Some(Wish::Close));
+        assert_eq!(model.update(ctrl_c(), now()), Some(Effect::Close));
     }
 }
 

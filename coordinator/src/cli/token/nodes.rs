@@ -13,7 +13,7 @@ use liftlock_proto::v1::{
 };
 use tonic::Code;
 
-use crate::cli::Desk;
+use crate::cli::CliContext;
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -22,13 +22,13 @@ use crate::cli::output::{self, Format, OutputArgs};
 use crate::identity::token::MAX_AT_ONCE;
 use crate::plans::resource;
 use crate::view::counted;
-use crate::view::time::{clock, moment};
+use crate::view::time::{format_timestamp, from_unix_ms};
 use crate::view::tokens::{JoinCommandView, JoinCommandsView};
 
 /// Creates a token for each node, and prints the node's enrolment command. If printing fails,
 /// revokes the unprinted tokens, because nobody could use them.
 pub(super) async fn invite(
-    desk: &Desk,
+    desk: &CliContext,
     NodeList(nodes): NodeList,
     scope: &str,
     ttl: u32,
@@ -44,7 +44,7 @@ pub(super) async fn invite(
     let mut client = desk.whereabouts.connect().await?;
     let created = create(&mut client, &nodes, scope, ttl).await?;
     created.iter().try_for_each(|token| check_scope(token, scope))?;
-    let until = clock(created.last().and_then(|token| moment(token.expires_at_ms)));
+    let until = format_timestamp(created.last().and_then(|token| from_unix_ms(token.expires_at_ms)));
     let mut printed = 0;
     if let Err(error) = print(desk, &nodes, &created, args, &mut printed) {
         revoke(&mut client, created.get(printed..).unwrap_or_default()).await;
@@ -102,7 +102,7 @@ async fn create(
 /// Prints one command per node. Each command connects the node's agent to the coordinator. If
 /// printing fails, `printed` says how many commands were already printed.
 fn print(
-    desk: &Desk,
+    desk: &CliContext,
     nodes: &[NodeName],
     created: &[CreateTokenResponse],
     args: OutputArgs,
@@ -155,7 +155,7 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
 }
 
 /// The cluster's Nodes whose agents have not enrolled yet.
-pub(super) async fn without_agent(desk: &Desk, kubeconfig: &Path) -> Result<NodeList, CliError> {
+pub(super) async fn without_agent(desk: &CliContext, kubeconfig: &Path) -> Result<NodeList, CliError> {
     let nodes = resource::nodes(kubeconfig).await.map_err(|why| {
         CliError::Failed(format!(
             "cannot list the Nodes of the cluster: {why}. Give another file with --kubeconfig, or run `kubectl get nodes \

@@ -7,18 +7,18 @@ mod review;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use liftlock_proto::approval::{Hash, Position, Share, Signature, Signed, Tree};
+use liftlock_proto::approval::{Hash, NodeAuthorization, Position, Signature, Signed, Tree};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{OnFailure, Plan, PlannedNode};
 use liftlock_proto::strategy::Part;
 use liftlock_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use crate::core::rollout::membership::steps_back;
+use crate::core::rollout::membership::rollback_steps;
 
 /// The maximum number of package digests that operators can sign at once. The limit is needed
 /// because every node receives all digests along with its signed steps.
-pub const MOST_DIGESTS: usize = 256;
+pub const MAX_DIGESTS: usize = 256;
 
 /// The timestamp of a plan's first signature may be at most this many milliseconds in the future.
 ///
@@ -68,7 +68,7 @@ liftlock_proto::same_fields! {
 
 impl Proposal {
     /// The hash that operators sign. It is the root of a Merkle tree that has one leaf (a
-    /// [`Share`]) for each node in each plan.
+    /// [`NodeAuthorization`]) for each node in each plan.
     pub fn root(&self) -> Hash {
         self.tree().root()
     }
@@ -89,16 +89,16 @@ impl Proposal {
         Tree::of(self.nodes().map(|(stop, plan, planned)| json(&self.share(stop, plan, planned))))
     }
 
-    fn share(&self, stop: usize, plan: &Plan, planned: &PlannedNode) -> Share {
+    fn share(&self, stop: usize, plan: &Plan, planned: &PlannedNode) -> NodeAuthorization {
         let Terms { proposed_at_ms, cluster_ca, invitation_keys, package_digests } = &self.terms;
         let key = invitation_keys.get(planned.name.as_str()).filter(|_| planned.part() == Part::Join);
-        Share {
+        NodeAuthorization {
             plan: plan.hash.clone(),
             position: Position { proposed_at_ms: *proposed_at_ms, stop },
             node: planned.name.clone(),
             prepare: planned.prepare.clone(),
             steps: planned.steps.clone(),
-            rollback_steps: steps_back(plan, planned),
+            rollback_steps: rollback_steps(plan, planned),
             rolls_back_on_failure: plan.policy.on_failure == OnFailure::RollBackCluster,
             cluster_ca: cluster_ca.clone(),
             invitation_key: key.cloned(),
@@ -107,9 +107,9 @@ impl Proposal {
     }
 }
 
-/// Serialises a [`Share`] as JSON. This never fails, because JSON can express every value of a
-/// `Share`.
-fn json(share: &Share) -> Vec<u8> {
+/// Serialises a [`NodeAuthorization`] as JSON. This never fails, because JSON can express every
+/// value of a `NodeAuthorization`.
+fn json(share: &NodeAuthorization) -> Vec<u8> {
     serde_json::to_vec(share).unwrap_or_default()
 }
 

@@ -35,7 +35,7 @@ impl Proposal {
             }
             for planned in &plan.nodes {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
-                if let Some(step) = steps.find(|step| !follows(step, planned, plan)) {
+                if let Some(step) = steps.find(|step| !is_step_allowed(step, planned, plan)) {
                     return Some(format!(
                         "the step {} on {} does not match the version and the options of plan {}",
                         step.name(),
@@ -61,7 +61,7 @@ impl Proposal {
 }
 
 /// Whether the plan's version and policy allow this step on this node.
-fn follows(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
+fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
     let (policy, node) = (&plan.policy, &planned.name);
     let outage = |allowed: &bool| !allowed || policy.accepts(API_OUTAGE);
     let comes_after =

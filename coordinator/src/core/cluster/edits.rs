@@ -58,7 +58,7 @@ impl Edit {
 
     /// The setting with its current value, such as `--bind-address=0.0.0.0`. A removed setting is
     /// shown with the note `(removed)` instead of a value.
-    pub fn now(&self) -> String {
+    pub fn describe_current(&self) -> String {
         if self.value.is_empty() {
             format!("{} (removed)", self.setting)
         } else {

@@ -30,7 +30,7 @@ pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>
 
 /// Returns `steps` with the drain step's `on_blocked` set to `setting`. This field says what the
 /// agent does if the drain is blocked.
-pub fn decided(mut steps: Vec<Step>, setting: OnBlocked) -> Vec<Step> {
+pub fn with_on_blocked(mut steps: Vec<Step>, setting: OnBlocked) -> Vec<Step> {
     for step in &mut steps {
         if let Step::Drain { on_blocked, .. } = step {
             *on_blocked = setting;
@@ -41,7 +41,7 @@ pub fn decided(mut steps: Vec<Step>, setting: OnBlocked) -> Vec<Step> {
 
 /// Returns what the agent does if this node's drain is blocked. The setting comes from the node's
 /// drain step.
-pub fn decided_for(node: &PlannedNode) -> OnBlocked {
+pub fn on_blocked_of(node: &PlannedNode) -> OnBlocked {
     let setting = node.steps.iter().find_map(|step| match step {
         Step::Drain { on_blocked, .. } => Some(*on_blocked),
         _ => None,

@@ -27,7 +27,7 @@ use std::str::FromStr;
 
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::lists::list;
-use liftlock_proto::version::{KubernetesVersion, TypedVersion};
+use liftlock_proto::version::{KubernetesVersion, LenientVersion};
 use serde::{Deserialize, Deserializer};
 use sha2::{Digest, Sha256};
 use toml::Spanned;
@@ -150,7 +150,7 @@ struct Etcd {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 struct Approved {
-    version: Spanned<TypedVersion>,
+    version: Spanned<LenientVersion>,
     #[serde(default)]
     notes: String,
     #[serde(default)]
@@ -160,7 +160,7 @@ struct Approved {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct KnownBad {
-    version: Spanned<TypedVersion>,
+    version: Spanned<LenientVersion>,
     why: Spanned<String>,
 }
 
@@ -174,11 +174,11 @@ impl Catalogue {
     /// reason.
     pub fn parse(text: &str) -> Result<Self, CatalogueError> {
         let file: File = toml::from_str(text)
-            .map_err(|error| flaw(text, error.span().unwrap_or_default(), error.message()))?;
+            .map_err(|error| error_at(text, error.span().unwrap_or_default(), error.message()))?;
         let etcd = file.etcd.into_iter().map(|Etcd { release }| {
             let chosen = *release.get_ref();
             match EtcdMinor::after(chosen) {
-                Some(minor) if minor.wants.is_of_the_minor_of(chosen) && chosen >= minor.wants => Ok(chosen),
+                Some(minor) if minor.wants.has_same_minor(chosen) && chosen >= minor.wants => Ok(chosen),
                 Some(minor) => {
                     let message = format!(
                         "before the upgrade to etcd {}, every member must run {} or a later release of the \
@@ -186,9 +186,9 @@ impl Catalogue {
                         minor.name(),
                         minor.wants
                     );
-                    Err(flaw(text, release.span(), &message))
+                    Err(error_at(text, release.span(), &message))
                 }
-                None => Err(flaw(
+                None => Err(error_at(
                     text,
                     release.span(),
                     "this entry has no effect, because Liftlock cannot upgrade this etcd release to a \
@@ -207,17 +207,17 @@ impl Catalogue {
                     "`why` is empty: write why {} is bad. Liftlock shows this text when it refuses a plan",
                     version.get_ref().0
                 );
-                return Err(flaw(text, why.span(), &message));
+                return Err(error_at(text, why.span(), &message));
             }
             Ok((version, Entry::KnownBad { why: why.into_inner() }))
         });
         let mut entries = BTreeMap::new();
         for entry in approved.chain(known_bad) {
             let (typed, entry) = entry?;
-            let TypedVersion(version) = *typed.get_ref();
+            let LenientVersion(version) = *typed.get_ref();
             if entries.insert(version, entry).is_some() {
                 let message = format!("{version} is listed twice: remove one of the entries");
-                return Err(flaw(text, typed.span(), &message));
+                return Err(error_at(text, typed.span(), &message));
             }
         }
         Ok(Self { entries: (!chooses_etcd_alone).then_some(entries), etcd })
@@ -297,7 +297,7 @@ impl Entry {
 
 /// Creates an error with the line and column at which `place` starts. `place` is a range of bytes
 /// in `text`.
-fn flaw(text: &str, place: Range<usize>, why: &str) -> CatalogueError {
+fn error_at(text: &str, place: Range<usize>, why: &str) -> CatalogueError {
     let before = text.get(..place.start).unwrap_or(text);
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
     CatalogueError { line: before.matches('\n').count() + 1, column, why: why.to_owned() }

@@ -97,7 +97,7 @@ impl EtcdMinor {
 ///
 /// Returns `None` if no member is too old, or if the operator has pinned etcd to an older minor
 /// version.
-pub fn too_early(
+pub fn members_too_old_for(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
 ) -> Option<(&'static EtcdMinor, Vec<&EtcdMember>)> {
@@ -119,7 +119,7 @@ pub fn due(
     catalogue: &Catalogue,
 ) -> Option<EtcdRelease> {
     let incomplete = cluster.findings.etcd_pin.as_ref().ok().and_then(|pin| pin.replaced_by);
-    incomplete.or_else(|| too_early(cluster, target).map(|(minor, _)| catalogue.etcd_before(minor)))
+    incomplete.or_else(|| members_too_old_for(cluster, target).map(|(minor, _)| catalogue.etcd_before(minor)))
 }
 
 /// Returns an error message if kubeadm-config pins an etcd release that is too old for kubeadm at
@@ -180,7 +180,7 @@ mod tests {
     fn each_intermediate_etcd_release_can_be_upgraded_to_the_next_minor_version() {
         for minor in &MINORS {
             assert!(minor.before >= minor.wants && minor.before < minor.first, "{minor:?}");
-            assert!(minor.before.is_of_the_minor_of(minor.wants), "{minor:?}");
+            assert!(minor.before.has_same_minor(minor.wants), "{minor:?}");
             assert_eq!(EtcdMinor::after(minor.before), Some(minor));
         }
     }
@@ -192,7 +192,7 @@ mod tests {
         for minor in &MINORS {
             let etcd = |number| minors().of(number)?.images.etcd.parse::<EtcdRelease>().ok();
             if let Some(brought) = etcd(minor.comes_with) {
-                assert!(brought.is_of_the_minor_of(minor.first), "{minor:?}");
+                assert!(brought.has_same_minor(minor.first), "{minor:?}");
                 assert!(etcd(minor.comes_with - 1).is_some_and(|before| before < minor.first), "{minor:?}");
             }
         }

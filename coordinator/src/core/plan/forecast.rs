@@ -33,7 +33,7 @@ mod simulation;
 mod tests;
 
 pub use machine::Machine;
-use simulation::{Met, Simulation};
+use simulation::{DrainFinding, Simulation};
 
 /// The workloads of the cluster and the rules for evicting them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -160,12 +160,12 @@ pub struct Finding {
     /// The number of affected pods.
     pub pods: u32,
     /// What happens during the drain.
-    pub what: What,
+    pub what: FindingKind,
 }
 
 /// What can happen during a drain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum What {
+pub enum FindingKind {
     /// The drain waits because a `PodDisruptionBudget` does not allow an eviction.
     Blocked {
         /// What the agent does when the drain's time limit is reached.
@@ -186,7 +186,7 @@ pub enum What {
         /// The memory request of one pod, in bytes.
         memory_bytes: u64,
         /// The reason why no node can take the pods.
-        lack: Lack,
+        lack: UnschedulableReason,
         /// Whether the node is uncordoned after its upgrade.
         comes_back: bool,
     },
@@ -217,7 +217,7 @@ pub enum Cause {
 
 /// The reason why no node can take a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lack {
+pub enum UnschedulableReason {
     /// No other node is suitable. A suitable node is schedulable, has the required labels, and has
     /// only taints that the pod tolerates.
     Node,
@@ -236,7 +236,7 @@ pub enum Lack {
     },
 }
 
-impl What {
+impl FindingKind {
     /// Whether the rollout halts because of this finding.
     pub fn halts(&self) -> bool {
         matches!(self, Self::Blocked { on_blocked: OnBlocked::Pause, .. } | Self::Refused(_))
@@ -268,7 +268,7 @@ pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
         for (name, (workload, pods, what)) in met {
             // Report downtime once for each workload, not for each node, because the simulation
             // only guesses on which nodes the pods run.
-            let at = (!matches!(what, What::Downtime(_))).then_some(name);
+            let at = (!matches!(what, FindingKind::Downtime(_))).then_some(name);
             if reported.insert((std::mem::discriminant(&what), workload.clone(), at)) {
                 let (node, to_version) = (name.clone(), plan.to_version);
                 findings.push(Finding { node, to_version, workload, pods, what });
@@ -282,7 +282,7 @@ pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
 }
 
 /// Simulates a plan that upgrades nodes in place.
-fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(&'a NodeName, Met)> {
+fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(&'a NodeName, DrainFinding)> {
     let mut all = Vec::new();
     let mut waiting: BTreeSet<&NodeName> = BTreeSet::new();
     for batch in batches(plan) {
@@ -296,7 +296,7 @@ fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(
         for planned in batch {
             waiting.remove(&planned.name);
         }
-        let drains = batch.iter().map(|planned| (&planned.name, blocked::decided_for(planned)));
+        let drains = batch.iter().map(|planned| (&planned.name, blocked::on_blocked_of(planned)));
         for (name, met) in simulation.drain(drains, &plan.policy) {
             all.extend(met.into_iter().map(|met| (name, met)));
         }

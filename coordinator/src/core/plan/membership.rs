@@ -30,7 +30,7 @@ impl Membership {
     pub fn of(plan: &Plan) -> Option<Self> {
         let parts = plan.nodes.iter().map(|node| (&node.name, node.part()));
         let mut membership = Self::of_parts(parts)?;
-        for node in plan.nodes.iter().flat_map(ended_by) {
+        for node in plan.nodes.iter().flat_map(removed_by) {
             if !membership.leaves.contains(node) {
                 membership.leaves.push(node.clone());
             }
@@ -56,12 +56,12 @@ impl Membership {
     }
 
     /// Whether the plan adds this node to the cluster, moves all pods off it, or removes it.
-    pub fn names(&self, node: &NodeName) -> bool {
-        self.joins.contains(node) || self.goes(node)
+    pub fn includes(&self, node: &NodeName) -> bool {
+        self.joins.contains(node) || self.is_departing(node)
     }
 
     /// Whether the plan moves all pods off this node or removes the node from the cluster.
-    pub fn goes(&self, node: &NodeName) -> bool {
+    pub fn is_departing(&self, node: &NodeName) -> bool {
         self.empties.contains(node) || self.leaves.contains(node)
     }
 }
@@ -89,7 +89,7 @@ impl fmt::Display for Membership {
 
 /// The nodes that this control plane removes from the cluster by deleting their Node objects and
 /// etcd members.
-pub fn ended_by(planned: &PlannedNode) -> impl Iterator<Item = &NodeName> {
+pub fn removed_by(planned: &PlannedNode) -> impl Iterator<Item = &NodeName> {
     let ended = planned.steps.iter().filter_map(|step| match step {
         Step::DeleteNode { node, also } => Some(std::iter::once(node).chain(also)),
         _ => None,

@@ -29,7 +29,7 @@ pub struct Minor {
     pub minor: u16,
     /// The information that minors.toml still lacks about this minor; `None` if the entry is
     /// complete.
-    pub unread: Option<Unread>,
+    pub unread: Option<Incomplete>,
     /// The images that kubeadm uses besides those of Kubernetes itself.
     pub images: Images,
     /// The flags, APIs and other features that were removed in this minor version.
@@ -51,7 +51,7 @@ pub struct Minor {
 /// version was released.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Unread {
+pub struct Incomplete {
     /// The last pre-release that the table covers, such as `v1.38.0-beta.0`.
     pub after: String,
     /// The announced changes in this minor version that are not checked by any gate.

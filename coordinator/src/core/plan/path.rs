@@ -110,8 +110,8 @@ pub fn make_path(
     let (mut seen, mut nothing) = (BTreeSet::new(), Vec::new());
     let replaces = strategy::replaces_workers(policy);
     let anybody = replaces || strategy::replaces_control_planes(policy);
-    for approach in approaches(report, target, policy, catalogue) {
-        if let Some(situation) = approach.beyond(target) {
+    for approach in predicted_stops(report, target, policy, catalogue) {
+        if let Some(situation) = approach.direct_upgrade_situation(target) {
             // Put the refusal from the gate `unknown-minor` first, because it can explain the other
             // refusals. If a minor version does not exist yet, no repository can offer its
             // packages.
@@ -172,7 +172,7 @@ pub fn make_stop(
 ) -> Result<Plan, Vec<Refusal>> {
     let all = catalogue.requires(version) && !strategy::replaces_workers(policy);
     let spared = if all { BTreeSet::new() } else { spared(report, after, policy) };
-    plan_for(&Situation::new(report, version).sparing(&spared).under(catalogue), policy)
+    plan_for(&Situation::new(report, version).sparing(&spared).with_catalogue(catalogue), policy)
 }
 
 /// Makes a plan that upgrades only etcd. This plan runs before the upgrade to the Kubernetes
@@ -195,7 +195,7 @@ pub fn make_etcd_stop(
         (Some(cluster), Some(release)) => {
             let everybody = report.nodes.keys().cloned().collect();
             let situation = Situation::new(report, cluster.kubeadm_config_version).sparing(&everybody);
-            plan_for_etcd(&situation.under(catalogue), release, policy)
+            plan_for_etcd(&situation.with_catalogue(catalogue), release, policy)
         }
         // No control plane has reported its facts, or the required etcd release is unknown.
         // `make_stop` returns refusals that explain the problem.
@@ -220,7 +220,7 @@ pub fn gates_on_the_way(
     catalogue: &Catalogue,
 ) -> Vec<(&'static Gate, Verdict, Vec<String>)> {
     let refusals = make_path(report, target, policy, catalogue).err().unwrap_or_default();
-    let approaches = approaches(report, target, policy, catalogue);
+    let approaches = predicted_stops(report, target, policy, catalogue);
     let situations = approaches.iter().map(|approach| (approach, approach.situation(), Causes::new()));
     let mut situations: Vec<_> = situations.collect();
     let has_impossible_stop = approaches.iter().any(|approach| approach.missing.is_some());
@@ -232,7 +232,7 @@ pub fn gates_on_the_way(
             // `unknown-minor` does not depend on the stops. So it is the only gate that can still
             // be checked for the target version.
             if gate.name == gates::UNKNOWN_MINOR.name
-                && let Some(situation) = approach.beyond(target)
+                && let Some(situation) = approach.direct_upgrade_situation(target)
             {
                 let (verdict, found) = gate.verdict(&situation, policy, causes);
                 worst = worst.max(verdict);
@@ -274,7 +274,7 @@ fn spared(report: &ClusterReport, after: Option<KubernetesVersion>, policy: &Pol
 
 /// One stop of a path, together with the state that the cluster is predicted to have before this
 /// stop.
-struct Approach<'a> {
+struct PredictedStop<'a> {
     report: ClusterReport,
     catalogue: &'a Catalogue,
     spared: BTreeSet<NodeName>,
@@ -293,11 +293,11 @@ struct Approach<'a> {
     of: usize,
 }
 
-impl Approach<'_> {
+impl PredictedStop<'_> {
     fn situation(&self) -> Situation<'_> {
         let situation =
-            Situation::new(&self.report, self.version).sparing(&self.spared).under(self.catalogue);
-        if self.number == 1 { situation } else { situation.ahead() }
+            Situation::new(&self.report, self.version).sparing(&self.spared).with_catalogue(self.catalogue);
+        if self.number == 1 { situation } else { situation.predicted() }
     }
 
     /// If this stop is impossible, returns the [`Situation`] for a direct upgrade to `target`, the
@@ -305,7 +305,7 @@ impl Approach<'_> {
     ///
     /// The result lets the gate `unknown-minor` check `target` even though the path cannot reach
     /// it. The other gates cannot check `target`, because they depend on the stops in between.
-    fn beyond(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
+    fn direct_upgrade_situation(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
         self.missing.as_ref().map(|_| Situation::new(&self.report, target))
     }
 
@@ -327,14 +327,14 @@ impl Approach<'_> {
 
 /// Returns the stops on the way to `target`. If a stop is unreachable, the list ends with that
 /// stop.
-fn approaches<'a>(
+fn predicted_stops<'a>(
     report: &ClusterReport,
     target: KubernetesVersion,
     policy: &Policy,
     catalogue: &'a Catalogue,
-) -> Vec<Approach<'a>> {
+) -> Vec<PredictedStop<'a>> {
     let replaces = strategy::replaces_workers(policy);
-    let halts = halts(report, target, catalogue, replaces);
+    let halts = stop_versions(report, target, catalogue, replaces);
     let mut next = halts.iter().skip(1).map(|halt| halt.minor());
     let mut report = report.clone();
     let mut stops = Vec::new();
@@ -364,7 +364,7 @@ fn approaches<'a>(
         stops.push((before, spared, version, None, None));
     }
     let of = halts.len() + stops.iter().filter(|(.., etcd)| etcd.is_some()).count();
-    let approach = |(number, (report, spared, version, missing, etcd))| Approach {
+    let approach = |(number, (report, spared, version, missing, etcd))| PredictedStop {
         report,
         catalogue,
         spared,
@@ -379,7 +379,7 @@ fn approaches<'a>(
 
 /// A stop of a path, before its exact version is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Halt {
+enum StopVersion {
     /// A stop whose exact version is already known. That version is one of these:
     /// - the target version;
     /// - a version that the catalogue requires;
@@ -390,22 +390,22 @@ enum Halt {
     Within(KubernetesVersion),
 }
 
-fn halts(
+fn stop_versions(
     report: &ClusterReport,
     target: KubernetesVersion,
     catalogue: &Catalogue,
     replaces_workers: bool,
-) -> Vec<Halt> {
+) -> Vec<StopVersion> {
     let mut halts = Vec::new();
     if let Some(cluster) = &report.cluster {
         let present = cluster.kubeadm_config_version;
         for minor in present.minor..=target.minor {
             let required = catalogue.required_between(present, target);
-            let required = required.filter(|version| version.minor == minor).map(Halt::At);
+            let required = required.filter(|version| version.minor == minor).map(StopVersion::At);
             let before = halts.len();
             halts.extend(required);
             if halts.len() == before && present.minor < minor && minor < target.minor {
-                halts.push(Halt::Within(KubernetesVersion::new(target.major, minor, 0)));
+                halts.push(StopVersion::Within(KubernetesVersion::new(target.major, minor, 0)));
             }
         }
         let next = halts.first().map_or(target, |halt| halt.minor());
@@ -417,10 +417,10 @@ fn halts(
         let raised =
             |node: &&NodeReport| !node.is_raised_by_hand() && (!replaces_workers || node.is_control_plane());
         if report.nodes.values().filter(raised).any(behind) {
-            halts.insert(0, Halt::At(present));
+            halts.insert(0, StopVersion::At(present));
         }
     }
-    halts.push(Halt::At(target));
+    halts.push(StopVersion::At(target));
     halts
 }
 
@@ -440,7 +440,7 @@ fn is_behind(node: &NodeReport, present: KubernetesVersion) -> bool {
     control_plane.into_iter().chain(node.kubelet_version()).any(|version| version < present)
 }
 
-impl Halt {
+impl StopVersion {
     /// Whether the catalogue requires this stop.
     fn is_required(self, catalogue: &Catalogue) -> bool {
         matches!(self, Self::At(version) if catalogue.requires(version))
@@ -466,7 +466,7 @@ impl Halt {
             Self::Within(minor) => minor,
         };
         let offers: Vec<Offer<'_>> = offers(report, spared, minor).collect();
-        let for_all = for_all(&offers);
+        let for_all = common_releases(&offers);
         let approved = for_all.iter().rev().find(|version| catalogue.allows(**version)).copied();
         approved.ok_or_else(|| {
             let (rule, why) = if for_all.is_empty() {
@@ -488,7 +488,7 @@ impl Halt {
 type Offer<'a> = (&'a NodeName, BTreeSet<KubernetesVersion>);
 
 /// The releases that are available for all of these nodes.
-fn for_all(offers: &[Offer<'_>]) -> BTreeSet<KubernetesVersion> {
+fn common_releases(offers: &[Offer<'_>]) -> BTreeSet<KubernetesVersion> {
     let offered = offers.iter().map(|(_, offered)| offered.clone());
     offered.reduce(|all, offered| &all & &offered).unwrap_or_default()
 }
@@ -500,7 +500,7 @@ fn offers<'a>(
     spared: &BTreeSet<NodeName>,
     minor: KubernetesVersion,
 ) -> impl Iterator<Item = Offer<'a>> {
-    let nodes = report.nodes.iter().filter(|(name, node)| !spared.contains(*name) && !node.is_fresh());
+    let nodes = report.nodes.iter().filter(|(name, node)| !spared.contains(*name) && !node.is_unjoined());
     nodes.filter_map(move |(name, node)| {
         let offered = node.agent.as_ref()?.offered.iter().copied();
         Some((name, offered.filter(|version| version.minor == minor.minor).collect()))

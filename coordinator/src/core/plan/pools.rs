@@ -65,7 +65,7 @@ impl<'a> Arrangement<'a> {
     /// Puts the cluster's nodes in order and assigns the workers to pools. If a worker matches
     /// several pools, it belongs to the first one.
     pub(super) fn of(situation: &'a Situation<'_>, workers: &Workers) -> Self {
-        let pooled = workers.arranges();
+        let pooled = workers.affects_order_or_concurrency();
         let selectors = Selectors::of(workers);
         let pool_of = |node: &Candidate<'_>| if pooled { selectors.pool_of(node) } else { 0 };
         let zone_of = |node: &'a Candidate<'_>| node.object().and_then(|object| object.zone.as_deref());

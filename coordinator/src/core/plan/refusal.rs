@@ -52,7 +52,7 @@ impl Refusal {
     }
 
     /// Makes the refusal for a cluster whose state is unknown. `why` explains why no control plane
-    /// has reported (see `ClusterReport::unreported`).
+    /// has reported (see `ClusterReport::no_report_message`).
     pub(super) fn no_report(why: String) -> Self {
         Self::of(NO_CONTROL_PLANE, why)
     }

@@ -181,12 +181,12 @@ pub fn leave(role: Role, policy: &Policy) -> Vec<Step> {
 /// The steps that remove a newly joined machine from the cluster during a rollback. No backup is
 /// needed: the machine was backed up before it joined, and the cluster still has all of its earlier
 /// nodes.
-pub fn leave_again(role: Role, policy: &Policy) -> Vec<Step> {
+pub fn roll_back_join(role: Role, policy: &Policy) -> Vec<Step> {
     vec![drain(policy), Step::KubeadmReset { role }]
 }
 
 /// The steps that move a worker's pods to other nodes. The worker stays in the cluster, cordoned.
-pub fn empty(policy: &Policy) -> Vec<Step> {
+pub fn drain_worker(policy: &Policy) -> Vec<Step> {
     vec![Step::BackUpNode { role: Role::Worker }, drain(policy)]
 }
 

@@ -34,7 +34,7 @@ pub struct Candidate<'a> {
 impl<'a> Situation<'a> {
     /// Combines the current state of the cluster with a target version.
     pub fn new(report: &'a ClusterReport, target: KubernetesVersion) -> Self {
-        let nodes = report.nodes.iter().filter(|(_, node)| !node.is_fresh());
+        let nodes = report.nodes.iter().filter(|(_, node)| !node.is_unjoined());
         let nodes = nodes.map(|(name, node)| {
             let spared = node.is_raised_by_hand();
             Candidate { name, spared, excused: false, node }
@@ -64,20 +64,20 @@ impl<'a> Situation<'a> {
 
     /// Sets the catalogue of versions.
     #[must_use]
-    pub fn under(self, catalogue: &'a Catalogue) -> Self {
+    pub fn with_catalogue(self, catalogue: &'a Catalogue) -> Self {
         Self { catalogue, ..self }
     }
 
     /// Marks this situation as a prediction for a later stop of an upgrade path. The situation's
     /// `report` then describes the cluster as it will be after the previous stop.
     #[must_use]
-    pub fn ahead(self) -> Self {
+    pub fn predicted(self) -> Self {
         Self { ahead: true, ..self }
     }
 
     /// Whether this `Situation` is for a later stop of an upgrade path. The cluster state in it is
     /// then only a prediction.
-    pub fn is_ahead(&self) -> bool {
+    pub fn is_predicted(&self) -> bool {
         self.ahead
     }
 
@@ -94,7 +94,7 @@ impl<'a> Situation<'a> {
     /// A message that explains why no control plane has reported the state of the cluster, and what
     /// the operator should do.
     pub fn unreported(&self) -> String {
-        self.report.unreported()
+        self.report.no_report_message()
     }
 
     /// All nodes, ordered by name.

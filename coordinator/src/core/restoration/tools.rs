@@ -67,7 +67,7 @@ impl Tools {
     /// snapshots.
     fn newer_image(&self) -> Option<String> {
         match (self, self.release()) {
-            (Self::Image(image), Some(release)) if !is_whole_image(release) => {
+            (Self::Image(image), Some(release)) if !image_has_restorer(release) => {
                 Some(format!("{}:{WITH_ETCDUTL}", repository(image)))
             }
             _ => None,
@@ -98,7 +98,7 @@ impl Tools {
 
     /// The instructions that make `etcdctl` available on the node. The operator follows them before
     /// any control plane is stopped.
-    pub(super) fn first(&self) -> Vec<Instruction> {
+    pub(super) fn prepare_etcdctl(&self) -> Vec<Instruction> {
         let Self::Missing(etcd) = self else {
             return Vec::new();
         };
@@ -117,9 +117,9 @@ impl Tools {
 
     /// The instructions that prepare the node for restoring a snapshot. The operator follows them
     /// before any control plane is stopped.
-    pub(super) fn first_to_restore(&self) -> Vec<Instruction> {
+    pub(super) fn prepare_restore(&self) -> Vec<Instruction> {
         let Some(newer) = self.newer_image() else {
-            return self.first();
+            return self.prepare_etcdctl();
         };
         vec![
             Instruction::Do(format!(
@@ -150,7 +150,7 @@ fn skips_revisions(release: EtcdRelease) -> bool {
 
 /// Whether the Kubernetes project's image for this etcd release includes the tool that restores
 /// snapshots.
-fn is_whole_image(release: EtcdRelease) -> bool {
+fn image_has_restorer(release: EtcdRelease) -> bool {
     release.minor != 6 || release.patch >= 5
 }
 
@@ -199,12 +199,12 @@ mod tests {
         for tag in ["3.6.0-0", "3.6.4-0", "3.6.4-0@sha256:ab"] {
             let newer = "registry.k8s.io/etcd:3.6.6-0";
             assert!(restores(&image(tag)).ends_with(&format!("{newer} liftlock-etcd etcdutl")));
-            let first = image(tag).first_to_restore();
+            let first = image(tag).prepare_restore();
             assert_eq!(first.last(), Some(&run(&["crictl", "pull", newer])), "{first:?}");
-            assert_eq!(image(tag).first(), [], "the image contains etcdctl");
+            assert_eq!(image(tag).prepare_etcdctl(), [], "the image contains etcdctl");
         }
         for tag in ["3.5.24-0", "3.6.5-0", "3.7.0-0"] {
-            assert_eq!(image(tag).first_to_restore(), [], "{tag}");
+            assert_eq!(image(tag).prepare_restore(), [], "{tag}");
         }
     }
 

@@ -11,7 +11,7 @@ use crate::core::plan::membership::Membership;
 use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 
 /// The maximum number of node names in a message.
-const NAMED: usize = 3;
+const MAX_LISTED_NODES: usize = 3;
 
 impl Rollout {
     /// Explains why the rollout is waiting for disconnected agents. Returns `None` if it is not.
@@ -137,8 +137,8 @@ fn not_connected_message<'a>(
 /// Lists the first few nodes by name, followed by "and N more" if there are others. `None` if
 /// `names` is empty.
 fn named(names: &[&NodeName]) -> Option<String> {
-    let first = listed_if_any(names.iter().take(NAMED))?;
-    match names.len().saturating_sub(NAMED) {
+    let first = listed_if_any(names.iter().take(MAX_LISTED_NODES))?;
+    match names.len().saturating_sub(MAX_LISTED_NODES) {
         0 => Some(first),
         more => Some(format!("{first} and {more} more")),
     }

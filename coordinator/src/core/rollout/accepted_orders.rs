@@ -7,7 +7,7 @@ use super::{Event, Intent, NodeState, Phase, Rollout, TransitionError};
 
 /// The maximum number of failed nodes for which the coordinator checks whether a rollback is
 /// possible. There is a limit because a large failure budget can allow hundreds of failed nodes.
-const NODES: usize = 10;
+const MAX_ROLLBACK_CHECKS: usize = 10;
 
 /// The commands that the rollout would accept from an operator now.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -34,7 +34,7 @@ impl Rollout {
             return AcceptedOrders { pause, abort, ..AcceptedOrders::default() };
         }
         let failed = self.nodes().filter(|(_, state)| matches!(state, NodeState::Failed { .. }));
-        let failed = failed.map(|(planned, _)| &planned.name).take(NODES);
+        let failed = failed.map(|(planned, _)| &planned.name).take(MAX_ROLLBACK_CHECKS);
         AcceptedOrders {
             pause: false,
             resume: self.accepts_resume(),
@@ -92,8 +92,8 @@ impl Rollout {
     }
 
     /// Whether the rollout is both halted and paused. To continue such a rollout, an operator must
-    /// retry the failed node and also run `liftlock resume`. False during a rollback, because a pause
-    /// does not stop a rollback.
+    /// retry the failed node and also run `liftlock resume`. False during a rollback, because a
+    /// pause does not stop a rollback.
     pub fn is_also_paused(&self) -> bool {
         self.intent == Intent::Pause
             && matches!(self.phase(), Phase::Halted { .. })
@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
     use crate::core::fixtures::{
-        after, ended, failed, granted, granted_back, name, plan, planned, ready, rollback, version,
+        after, ended, failed, granted, granted_rollback, name, plan, planned, ready, rollback, version,
     };
     use crate::core::plan::sequence::under_lease;
 
@@ -170,7 +170,7 @@ mod tests {
         let waiting = AcceptedOrders { abort: true, ..AcceptedOrders::default() };
         let offered = AcceptedOrders { rollback: vec![name("w1")], rollback_of_all: true, ..waiting.clone() };
         assert_eq!(halted.accepted_orders(), offered);
-        let back = after(&halted, &[rollback("w1"), granted_back("w1", 3), ended("w1", 3, None)]);
+        let back = after(&halted, &[rollback("w1"), granted_rollback("w1", 3), ended("w1", 3, None)]);
         assert_eq!(back.accepted_orders(), AcceptedOrders { rollback_of_all: true, ..waiting.clone() });
         let paused = after(&start, &[Event::Paused]);
         assert_eq!(paused.accepted_orders(), AcceptedOrders { resume: true, ..waiting });
@@ -194,7 +194,7 @@ mod tests {
             ),
             "{refused}"
         );
-        let back = after(&halted, &[rollback("w1"), granted_back("w1", 3), ended("w1", 3, None)]);
+        let back = after(&halted, &[rollback("w1"), granted_rollback("w1", 3), ended("w1", 3, None)]);
         assert_eq!(back.accepted_orders(), AcceptedOrders { abort: true, ..AcceptedOrders::default() });
     }
 

@@ -11,15 +11,15 @@ use crate::core::plan::gates::alerts::ALERTS_GATE;
 /// The severity of alerts that always fire. Such alerts prove that alerting works. An example is
 /// `Watchdog` of kube-prometheus
 /// (<https://runbooks.prometheus-operator.dev/runbooks/general/watchdog/>).
-const NOBODY: &str = "none";
+const SEVERITY_NONE: &str = "none";
 
 /// The value of the label `component` in alerts about Liftlock itself (deploy/prometheus). These
 /// alerts never delay a rollout. Otherwise an alert about a stuck rollout could keep the rollout
 /// stuck forever.
-const OWN: &str = "liftlock";
+const LIFTLOCK_COMPONENT: &str = "liftlock";
 
 /// The maximum number of alerts that are listed in one message.
-const NAMED: usize = 3;
+const MAX_LISTED_ALERTS: usize = 3;
 
 /// The maximum number of characters to show for one label.
 const SHOWN: usize = 80;
@@ -104,8 +104,8 @@ impl AlertFilter {
     /// Whether this alert delays the rollout.
     fn counts(&self, alert: &Alert) -> bool {
         let label = |name: &str| alert.labels.get(name).map(String::as_str).unwrap_or_default();
-        label("severity") != NOBODY
-            && label("component") != OWN
+        label("severity") != SEVERITY_NONE
+            && label("component") != LIFTLOCK_COMPONENT
             && !self.ignore.iter().any(|name| name == label("alertname"))
             && self.only_matching.iter().all(|(name, values)| values.iter().any(|value| value == label(name)))
     }
@@ -116,7 +116,7 @@ impl AlertFilter {
         match answer {
             Ok(alerts) => {
                 let mut firing = alerts.iter().filter(|alert| self.counts(alert));
-                let named: Vec<Alert> = firing.by_ref().take(NAMED).cloned().collect();
+                let named: Vec<Alert> = firing.by_ref().take(MAX_LISTED_ALERTS).cloned().collect();
                 (!named.is_empty()).then(|| Alarm::Firing { named, more: firing.count() })
             }
             Err(why) => Some(Alarm::Unknown(why.clone())),

@@ -67,7 +67,7 @@ fn span(ms: u64) -> String {
 
 impl NodeState {
     /// Whether the node might be unavailable because of this rollout.
-    fn may_be_away(&self) -> bool {
+    fn may_be_unavailable(&self) -> bool {
         matches!(self, Self::Leased { .. } | Self::Failed { .. } | Self::ToRetry { .. })
     }
 
@@ -75,7 +75,7 @@ impl NodeState {
         matches!(self, Self::Prepared | Self::ToRetry { .. })
     }
 
-    fn is_being_put_back(&self) -> bool {
+    fn holds_rollback_lease(&self) -> bool {
         matches!(self, Self::Leased { purpose: Purpose::RollBack, .. })
     }
 
@@ -103,7 +103,7 @@ impl Rollout {
             // A failed drain leaves a worker partly upgraded. Roll back such a worker even if the
             // rollout is paused or halted.
             Phase::Paused | Phase::Halted { .. }
-                if self.dismissed.is_empty() && self.quarantined_to_put_back().next().is_some() =>
+                if self.dismissed.is_empty() && self.quarantined_pending_rollbacks().next().is_some() =>
             {
                 return Ok(vec![(self.next_to_roll_back()?, Purpose::RollBack)]);
             }
@@ -111,7 +111,7 @@ impl Rollout {
             Phase::Paused => return Err("the rollout is paused".to_owned().into()),
             Phase::BetweenStops => {
                 let next = || "the next stop has not started".to_owned().into();
-                return Err(self.looking_at_new_nodes(now_ms).unwrap_or_else(next));
+                return Err(self.new_nodes_soaking(now_ms).unwrap_or_else(next));
             }
             Phase::Halted { reason } => return Err(format!("the rollout is halted: {reason}").into()),
             Phase::Aborting | Phase::Aborted | Phase::Raised | Phase::RolledBack => {
@@ -120,7 +120,7 @@ impl Rollout {
         }
         // Finish all rollbacks before another node is upgraded. A node that must be rolled back
         // counts against its pool's budget, because its pods have moved to other nodes.
-        if self.waits_to_be_put_back() || self.nodes.iter().any(NodeState::is_being_put_back) {
+        if self.has_pending_rollbacks() || self.nodes.iter().any(NodeState::holds_rollback_lease) {
             return Ok(vec![(self.next_to_roll_back()?, Purpose::RollBack)]);
         }
         if self.nodes.contains(&NodeState::Pending) {
@@ -137,15 +137,15 @@ impl Rollout {
         Ok(due.into_iter().map(|planned| (planned, Purpose::Raise)).collect())
     }
 
-    fn waits_to_be_put_back(&self) -> bool {
+    fn has_pending_rollbacks(&self) -> bool {
         self.nodes.iter().any(|state| matches!(state, NodeState::ToRollBack { .. }))
     }
 
-    fn quarantined_to_put_back(&self) -> impl Iterator<Item = &PlannedNode> {
-        self.to_put_back().filter(|planned| self.quarantined.contains_key(&planned.name))
+    fn quarantined_pending_rollbacks(&self) -> impl Iterator<Item = &PlannedNode> {
+        self.pending_rollbacks().filter(|planned| self.quarantined.contains_key(&planned.name))
     }
 
-    fn to_put_back(&self) -> impl Iterator<Item = &PlannedNode> {
+    fn pending_rollbacks(&self) -> impl Iterator<Item = &PlannedNode> {
         let waiting = self.nodes().filter(|(_, state)| matches!(state, NodeState::ToRollBack { .. }));
         waiting.map(|(planned, _)| planned)
     }
@@ -160,10 +160,10 @@ impl Rollout {
         // If machines must leave the cluster, one control plane then removes their Node objects and
         // etcd members. The machines must leave first, so that control plane gets the last lease.
         let ends = |planned: &PlannedNode| planned.part() == Part::End;
-        let next = self.quarantined_to_put_back().last();
-        let next = next.or_else(|| self.to_put_back().filter(|planned| !ends(planned)).last());
-        let next = next.or_else(|| self.to_put_back().last());
-        let next = next.or_else(|| self.ender().filter(|_| self.owes_an_end()));
+        let next = self.quarantined_pending_rollbacks().last();
+        let next = next.or_else(|| self.pending_rollbacks().filter(|planned| !ends(planned)).last());
+        let next = next.or_else(|| self.pending_rollbacks().last());
+        let next = next.or_else(|| self.cleanup_control_plane().filter(|_| self.needs_membership_cleanup()));
         Ok(next.ok_or_else(|| "no node is left to roll back".to_owned())?)
     }
 
@@ -183,7 +183,7 @@ impl Rollout {
         }
         let Some(limit) = limit.filter(|_| !alone) else { return Ok(vec![first]) };
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let mut away: BTreeSet<&NodeName> = self.away_of_the_pool(first);
+        let mut away: BTreeSet<&NodeName> = self.unavailable_in_pool(first);
         let mut due = Vec::new();
         for (planned, _) in waiting().filter(|(planned, _)| planned.place == first.place) {
             if away.contains(&planned.name) || away.len() < limit {
@@ -193,10 +193,14 @@ impl Rollout {
         }
         let left = limit.saturating_sub(self.leased().count());
         if due.is_empty() && left > 0 {
-            due.extend(self.away_elsewhere(first));
+            due.extend(self.node_to_retry_first(first));
         }
         due.truncate(left);
-        if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
+        if due.is_empty() {
+            Err(max_unavailable_message(&self.unavailable_in_pool(first), limit))
+        } else {
+            Ok(due)
+        }
     }
 
     /// Finds a node to retry before `planned` is upgraded. This node must be in the same pool as
@@ -206,7 +210,7 @@ impl Rollout {
     /// A node that waits for a retry counts against `maxUnavailable`, so it can block `planned`.
     /// Retrying it first avoids this deadlock. The retry does not reduce availability, because the
     /// node is already unavailable.
-    fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
+    fn node_to_retry_first(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
                 && pool_of(other) == pool_of(planned)
@@ -217,9 +221,9 @@ impl Rollout {
 
     /// The nodes that may be unavailable because of this rollout. Only nodes in the same pool as
     /// `planned` are included.
-    fn away_of_the_pool(&self, planned: &PlannedNode) -> BTreeSet<&NodeName> {
+    fn unavailable_in_pool(&self, planned: &PlannedNode) -> BTreeSet<&NodeName> {
         let is_of_it = |other: &PlannedNode| pool_of(other) == pool_of(planned);
-        let away = self.nodes().filter(|(other, state)| state.may_be_away() && is_of_it(other));
+        let away = self.nodes().filter(|(other, state)| state.may_be_unavailable() && is_of_it(other));
         away.map(|(other, _)| &other.name).collect()
     }
 
@@ -247,7 +251,7 @@ impl Rollout {
     /// Returns the remaining soak time of a pool's canaries. `due` lists the pool's next nodes to
     /// upgrade. Returns `None` if these nodes need not wait.
     fn soaking(&self, due: &[&PlannedNode], now_ms: u64) -> Option<Wait> {
-        let (pool, Canary { soak_seconds, .. }, ended_at_ms) = self.looked_at(due.first()?)?;
+        let (pool, Canary { soak_seconds, .. }, ended_at_ms) = self.canary_soak(due.first()?)?;
         let left_ms = left_ms(ended_at_ms, soak_seconds, now_ms)?;
         Some(Wait::Soaking { pool: pool.name.clone(), left_ms })
     }
@@ -255,7 +259,7 @@ impl Rollout {
     /// Returns three values: the node's pool, the pool's canary settings, and the time at which the
     /// pool's latest canary upgrade ended. Returns `None` if the node is itself a canary, or if the
     /// pool has no upgraded canary.
-    fn looked_at(&self, first: &PlannedNode) -> Option<(&PlannedPool, Canary, u64)> {
+    fn canary_soak(&self, first: &PlannedNode) -> Option<(&PlannedPool, Canary, u64)> {
         let pool = self.pool(first)?;
         let canary = pool.canary?;
         if self.is_canary(first) {
@@ -268,9 +272,9 @@ impl Rollout {
     /// The start of the current soak time, in milliseconds since the Unix epoch. A soak time starts
     /// when the last canary has been upgraded, or when the last pod has moved to the new nodes.
     /// `None` if no node is waiting for a soak time to end.
-    pub fn looked_at_since_ms(&self) -> Option<u64> {
+    pub fn soak_started_at_ms(&self) -> Option<u64> {
         let mut waiting = self.nodes().filter(|(_, state)| state.waits_to_be_raised());
-        let canaries = waiting.next().and_then(|(first, _)| self.looked_at(first));
+        let canaries = waiting.next().and_then(|(first, _)| self.canary_soak(first));
         canaries.map(|(_, _, ended_at_ms)| ended_at_ms).or_else(|| self.new_nodes_since_ms())
     }
 
@@ -283,7 +287,7 @@ impl Rollout {
 
     /// Returns the remaining soak time of the new nodes. The soak time starts when all pods have
     /// moved to the new nodes. During the soak time, everything can still be rolled back.
-    pub fn looking_at_new_nodes(&self, now_ms: u64) -> Option<Wait> {
+    pub fn new_nodes_soaking(&self, now_ms: u64) -> Option<Wait> {
         let soak = self.plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
         let left_ms = left_ms(self.new_nodes_since_ms()?, soak, now_ms)?;
         Some(Wait::LookingAtNewNodes { left_ms })
@@ -303,18 +307,19 @@ impl Rollout {
     /// covers a control plane, a canary, or a node whose certificate was revoked during its lease.
     pub(super) fn beyond_the_failure_budget(&self) -> Option<(&PlannedNode, &str)> {
         let budget = usize::try_from(self.plan.policy.workers.failure_budget).unwrap_or(usize::MAX);
-        let covered = budget > 0 && self.bearable().count() <= budget;
+        let covered = budget > 0 && self.budgeted_failures().count() <= budget;
         let failures = self.nodes().filter_map(|(planned, state)| Some((planned, state, state.failure()?)));
-        let mut beyond = failures.filter(|(planned, state, _)| !(covered && self.bears(planned, state)));
+        let mut beyond =
+            failures.filter(|(planned, state, _)| !(covered && self.is_budgeted_failure(planned, state)));
         beyond.next().map(|(planned, _, failure)| (planned, failure))
     }
 
-    fn bearable(&self) -> impl Iterator<Item = (&PlannedNode, &str)> {
-        let bearable = self.nodes().filter(|(planned, state)| self.bears(planned, state));
+    fn budgeted_failures(&self) -> impl Iterator<Item = (&PlannedNode, &str)> {
+        let bearable = self.nodes().filter(|(planned, state)| self.is_budgeted_failure(planned, state));
         bearable.filter_map(|(planned, state)| Some((planned, state.failure()?)))
     }
 
-    fn bears(&self, planned: &PlannedNode, state: &NodeState) -> bool {
+    fn is_budgeted_failure(&self, planned: &PlannedNode, state: &NodeState) -> bool {
         matches!(state, NodeState::Failed { purpose: Purpose::Raise, .. })
             && !planned.role.is_control_plane()
             && !self.is_canary(planned)
@@ -326,9 +331,11 @@ impl Rollout {
     ///
     /// Only the failures that count against the failure budget are considered.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
-        let mut failures: Vec<String> =
-            self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();
-        let goes_on = self.leased().next().is_some() || self.waits_to_be_put_back();
+        let mut failures: Vec<String> = self
+            .budgeted_failures()
+            .map(|(planned, failure)| format!("{}: {failure}", planned.name))
+            .collect();
+        let goes_on = self.leased().next().is_some() || self.has_pending_rollbacks();
         if failures.is_empty() || goes_on || self.nodes.contains(&NodeState::Pending) {
             return None;
         }
@@ -357,7 +364,7 @@ impl Rollout {
         let pool = self.pool(planned).filter(|pool| pool.pause_after)?;
         let of_the_pool = |other: &PlannedNode| pool_of(other) == Some(&pool.name);
         let ended = |(other, state): (&PlannedNode, &NodeState)| {
-            state.is_raised() || self.bears(other, state) || self.is_passed_over(other, state)
+            state.is_raised() || self.is_budgeted_failure(other, state) || self.is_passed_over(other, state)
         };
         let done = self.nodes().filter(|(other, _)| of_the_pool(other)).all(ended);
         let others_wait =
@@ -368,19 +375,24 @@ impl Rollout {
 
     /// The workers that may be unavailable because of this rollout. The gates ignore the state of
     /// these workers.
-    pub fn taken_away(&self) -> BTreeSet<NodeName> {
-        let away = self.nodes().filter(|(planned, state)| planned.place.is_some() && state.may_be_away());
+    pub fn unavailable_workers(&self) -> BTreeSet<NodeName> {
+        let away =
+            self.nodes().filter(|(planned, state)| planned.place.is_some() && state.may_be_unavailable());
         away.map(|(planned, _)| planned.name.clone()).collect()
     }
 
     /// Checks whether the upgrade of this worker would exceed the pool's `maxUnavailable`. If so,
     /// returns a message that explains why the worker must wait. Every cordoned or unready worker
     /// of the pool counts as unavailable, even if the rollout has not touched it.
-    pub fn crowded(&self, planned: &PlannedNode, situation: &Situation<'_>) -> Option<String> {
+    pub fn exceeds_max_unavailable(
+        &self,
+        planned: &PlannedNode,
+        situation: &Situation<'_>,
+    ) -> Option<String> {
         let pool = self.pool(planned)?;
         let limit = usize::try_from(pool.max_unavailable?).unwrap_or(usize::MAX);
         let selectors = Selectors::of(&self.plan.policy.workers);
-        let mut away: BTreeSet<&NodeName> = self.away_of_the_pool(planned);
+        let mut away: BTreeSet<&NodeName> = self.unavailable_in_pool(planned);
         let lost = situation.nodes().filter(|node| {
             let away = node.object().is_some_and(|object| !object.ready || object.unschedulable);
             away && !node.control_plane() && selectors.pool_named(node) == pool.name
@@ -389,12 +401,12 @@ impl Rollout {
         let with_it = away.len() + usize::from(!away.contains(&planned.name));
         (with_it > limit).then(|| {
             away.remove(&planned.name);
-            format!("{} is not upgraded yet: {}", planned.name, no_more(&away, limit))
+            format!("{} is not upgraded yet: {}", planned.name, max_unavailable_message(&away, limit))
         })
     }
 }
 
-fn no_more(away: &BTreeSet<&NodeName>, limit: usize) -> String {
+fn max_unavailable_message(away: &BTreeSet<&NodeName>, limit: usize) -> String {
     let are = if away.len() == 1 { "is" } else { "are" };
     format!(
         "{} {are} unavailable, and at most {limit} may be unavailable in this pool (maxUnavailable)",

@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
     use crate::core::fixtures::{lease, name, plan, planned, pool, pooled, version};
-    use crate::core::plan::sequence::{empty, end_memberships, join, keep_a_snapshot, leave};
+    use crate::core::plan::sequence::{drain_worker, end_memberships, join, keep_a_snapshot, leave};
     use crate::core::rollout::Timings;
 
     /// Returns a rollout with one upgraded node for each entry of `lease_ms`. The entry is the
@@ -188,7 +188,7 @@ mod tests {
         let moves_pods = of(vec![
             ("cp1", Role::ControlPlane, keep_a_snapshot()),
             ("n1", Role::Worker, join(Role::Worker, version(31), &policy)),
-            ("w1", Role::Worker, empty(&policy)),
+            ("w1", Role::Worker, drain_worker(&policy)),
         ]);
         let leaves = of(vec![
             ("w1", Role::Worker, leave(Role::Worker, &policy)),

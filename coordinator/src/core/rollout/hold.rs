@@ -28,13 +28,13 @@ use crate::core::rollout::Rollout;
 use crate::core::rollout::alerts::Alarm;
 use crate::core::rollout::conduct::Conduct;
 use crate::core::rollout::duration::Expected;
-use crate::core::rollout::window::{Shut, minutes, next_begin, openings, shut};
+use crate::core::rollout::window::{WindowWait, minutes, next_begin, openings, window_wait};
 
 /// Why the next node is not upgraded yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hold {
     /// No window is open, or the open window closes too soon for the upgrade of the node.
-    Window(Shut),
+    Window(WindowWait),
     /// At least one alert is firing, or the alerts could not be queried.
     Alerts(Alarm),
     /// A gate was checked again before a node's upgrade, and it is now closed.
@@ -82,7 +82,7 @@ impl Hold {
     /// Checks whether a lease can start now and end within the open maintenance window. If not,
     /// returns the reason to wait. `lease_ms` is the expected duration of the lease.
     pub fn by_windows(conduct: &Conduct, now: Timestamp, lease_ms: u64) -> Option<Self> {
-        shut(&conduct.windows, now, duration(lease_ms)).map(Self::Window)
+        window_wait(&conduct.windows, now, duration(lease_ms)).map(Self::Window)
     }
 
     /// Checks the gates before the upgrade of a node with this role. Returns `None` if the gates
@@ -221,7 +221,7 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
             |opening| {
                 format!(
                     "the longest window opens {} and lasts {}",
-                    opening.zone.say(opening.opens),
+                    opening.zone.format_time(opening.opens),
                     minutes(opening.lasts())
                 )
             },
@@ -239,7 +239,12 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
 /// Estimates when an upgrade path would start and end. Assumes that the nodes are upgraded one
 /// after the other, and only within the maintenance windows. Returns `None` if there are no
 /// windows, or if no window is long enough for a node's upgrade.
-pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Option<String> {
+pub fn estimate_schedule(
+    path: &Path,
+    conduct: &Conduct,
+    now: Timestamp,
+    expected: &Expected,
+) -> Option<String> {
     let (mut at, mut first, mut used) = (now, None, Vec::new());
     for planned in path.plans().flat_map(|plan| &plan.nodes) {
         let takes = duration(expected.lease_ms(planned.role));
@@ -249,15 +254,15 @@ pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) 
         if used.last() != Some(&opening.closes) {
             used.push(opening.closes);
         }
-        if used.len() > MANY {
-            return Some(format!("the upgrades of all nodes take more than {MANY} windows"));
+        if used.len() > MAX_ESTIMATED_WINDOWS {
+            return Some(format!("the upgrades of all nodes take more than {MAX_ESTIMATED_WINDOWS} windows"));
         }
     }
     let (zone, begins) = (&conduct.windows.first()?.time_zone, first?);
     let begins = if begins == now {
         "the upgrade of the first node can start now".to_owned()
     } else {
-        format!("the upgrade of the first node starts on {} or later", zone.say(begins))
+        format!("the upgrade of the first node starts on {} or later", zone.format_time(begins))
     };
     let windows = if used.len() == 1 {
         "fit into one window".to_owned()
@@ -266,12 +271,13 @@ pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) 
     };
     Some(format!(
         "{begins}, and the upgrades of all nodes {windows}: the last upgrade would end around {}",
-        zone.say(at)
+        zone.format_time(at)
     ))
 }
 
-/// [`fit`] estimates an end time only if the upgrade needs at most this many maintenance windows.
-const MANY: usize = 52;
+/// [`estimate_schedule`] estimates an end time only if the upgrade needs at most this many
+/// maintenance windows.
+const MAX_ESTIMATED_WINDOWS: usize = 52;
 
 fn duration(ms: u64) -> SignedDuration {
     SignedDuration::from_millis(i64::try_from(ms).unwrap_or(i64::MAX))

@@ -412,7 +412,7 @@ impl Rollout {
     /// An operator may add a hook during a rollout. This method marks such a hook as done for each
     /// [`Moment`] that has already passed, so the hook runs only at later moments. `before` is the
     /// rollout without the operator's change.
-    pub(super) fn settle_what_was_passed(&mut self, before: &Self) {
+    pub(super) fn skip_hooks_added_late(&mut self, before: &Self) {
         let started = before.nodes().filter(|(_, state)| state.is_started());
         let mut passed: Vec<Moment> = started.flat_map(|(planned, _)| started_moments(planned)).collect();
         passed.extend(before.ended_moments());

@@ -25,7 +25,7 @@ impl Rollout {
     /// `earlier` is the rollout of the previous stop, if any. An edit made during that rollout
     /// still counts as new, because no plan has shown it to the operator.
     #[must_use]
-    pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
+    pub fn with_file_baseline(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {
             if !matches!(planned.part(), Part::Raise | Part::UpgradeEtcd) {
                 return None;
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn rollout_reports_a_newly_added_setting_if_the_upgrade_would_overwrite_it() {
         let mut report = cluster();
-        let rollout = ready(upgrade(31)).knowing_files(&report, None);
+        let rollout = ready(upgrade(31)).with_file_baseline(&report, None);
         assert_eq!(late(&rollout, &report, "cp3"), [""; 0], "the operator knows this setting");
         edited(&mut report, "cp3", MANIFEST, "b", &["--controllers=*"]);
         assert_eq!(late(&rollout, &report, "cp3"), [""; 0], "the upgrade keeps the other settings");
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn unchanged_file_is_not_reported_as_edited_after_the_cluster_configuration_changes() {
         let mut report = cluster();
-        let rollout = ready(upgrade(31)).knowing_files(&report, None);
+        let rollout = ready(upgrade(31)).with_file_baseline(&report, None);
         edited(&mut report, "w1", KUBELET, "a", &["maxPods=110"]);
         assert_eq!(late(&rollout, &report, "w1"), [""; 0], "the file is the same");
         edited(&mut report, "w1", KUBELET, "b", &["maxPods=250"]);
@@ -152,7 +152,7 @@ mod tests {
     fn editing_kube_proxy_mid_rollout_blocks_only_nodes_that_would_overwrite_the_edit() {
         for (minor, blocked) in [(27, ["cp1"].as_slice()), (31, &["cp1", "cp3"])] {
             let mut report = cluster();
-            let rollout = ready(upgrade(minor)).knowing_files(&report, None);
+            let rollout = ready(upgrade(minor)).with_file_baseline(&report, None);
             for node in ["cp1", "cp3", "w1"] {
                 edited(&mut report, node, KUBE_PROXY, "", &["env[HTTPS_PROXY]=http://proxy:3128"]);
             }
@@ -165,10 +165,10 @@ mod tests {
     #[test]
     fn edited_file_is_still_reported_in_the_upgrade_to_the_next_minor_version() {
         let mut report = cluster();
-        let first = ready(upgrade(31)).knowing_files(&report, None);
+        let first = ready(upgrade(31)).with_file_baseline(&report, None);
         edited(&mut report, "cp3", MANIFEST, "b", &["--controllers=*", "--v=4"]);
         edited(&mut report, "w1", KUBELET, "a", &["maxPods=110"]);
-        let second = ready(upgrade(32)).knowing_files(&report, Some(&first));
+        let second = ready(upgrade(32)).with_file_baseline(&report, Some(&first));
         assert_eq!(late(&second, &report, "cp3"), [format!("--v=4 in {MANIFEST}")]);
         assert_eq!(late(&second, &report, "w1"), [""; 0], "nobody has changed the file");
     }
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn file_is_not_reported_as_edited_if_its_initial_state_is_unknown() {
         let mut report = cluster_at(30);
-        let rollout = ready(upgrade(31)).knowing_files(&report, None);
+        let rollout = ready(upgrade(31)).with_file_baseline(&report, None);
         edited(&mut report, "cp3", MANIFEST, "a", &["--v=4"]);
         assert_eq!(late(&rollout, &report, "cp3"), [""; 0]);
     }

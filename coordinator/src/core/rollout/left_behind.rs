@@ -9,12 +9,12 @@ use liftlock_proto::strategy::Part;
 
 use crate::core::etcdctl::etcdctl;
 use crate::core::lists::{listed, listed_if_any};
-use crate::core::plan::membership::ended_by;
+use crate::core::plan::membership::removed_by;
 use crate::core::rollout::{Intent, NodeState, Rollout};
 
 /// The kinds of unfinished work that an abort can leave on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Half {
+enum UnfinishedWork {
     Emptied,
     NotDrained,
     GoingBack,
@@ -37,25 +37,33 @@ impl Rollout {
         };
         let mut left: Vec<String> = self.half_done().collect();
         left.extend(self.nodes().filter_map(of_node));
-        left.extend(self.without_an_end(certificates));
+        left.extend(self.leftover_memberships(certificates));
         left
     }
 
     /// Describes the nodes on which an abort has left work unfinished. Groups these nodes by their
-    /// state ([`Half`]), and returns one text for each group.
+    /// state ([`UnfinishedWork`]), and returns one text for each group.
     fn half_done(&self) -> impl Iterator<Item = String> {
         let target = self.plan.to_version;
-        [Half::Emptied, Half::NotDrained, Half::GoingBack, Half::PartlyUpgraded].into_iter().filter_map(move |half| {
-            let of_this = self.nodes().filter(|(planned, state)| self.half(planned, state) == Some(half));
+        [
+            UnfinishedWork::Emptied,
+            UnfinishedWork::NotDrained,
+            UnfinishedWork::GoingBack,
+            UnfinishedWork::PartlyUpgraded,
+        ]
+        .into_iter()
+        .filter_map(move |half| {
+            let of_this =
+                self.nodes().filter(|(planned, state)| self.unfinished_work(planned, state) == Some(half));
             let names: Vec<&str> = of_this.map(|(planned, _)| planned.name.as_str()).collect();
             let (were, they) = if names.len() == 1 { ("was", "it") } else { ("were", "they") };
             let why = match half {
-                Half::Emptied => format!("{were} being drained"),
-                Half::NotDrained => format!("could not be drained and {were} not rolled back yet"),
-                Half::GoingBack => format!("{were} not rolled back, or only partly"),
-                Half::PartlyUpgraded => format!("{were} only partly upgraded"),
+                UnfinishedWork::Emptied => format!("{were} being drained"),
+                UnfinishedWork::NotDrained => format!("could not be drained and {were} not rolled back yet"),
+                UnfinishedWork::GoingBack => format!("{were} not rolled back, or only partly"),
+                UnfinishedWork::PartlyUpgraded => format!("{were} only partly upgraded"),
             };
-            let goes_on = if half == Half::Emptied {
+            let goes_on = if half == UnfinishedWork::Emptied {
                 String::new()
             } else {
                 format!(
@@ -71,17 +79,21 @@ impl Rollout {
 
     /// Classifies the work that an abort has left unfinished on this node. `None` if the work on
     /// the node is complete, or if the node is unchanged.
-    fn half(&self, planned: &PlannedNode, state: &NodeState) -> Option<Half> {
+    fn unfinished_work(&self, planned: &PlannedNode, state: &NodeState) -> Option<UnfinishedWork> {
         match (planned.part(), state) {
-            (Part::Empty, _) => (state.may_be_changed() && state.lease().is_none()).then_some(Half::Emptied),
+            (Part::Empty, _) => {
+                (state.may_be_changed() && state.lease().is_none()).then_some(UnfinishedWork::Emptied)
+            }
             (Part::Raise, NodeState::ToRollBack { .. }) if self.quarantined.contains_key(&planned.name) => {
-                Some(Half::NotDrained)
+                Some(UnfinishedWork::NotDrained)
             }
             (
                 Part::Raise,
                 NodeState::ToRollBack { .. } | NodeState::Failed { purpose: Purpose::RollBack, .. },
-            ) => Some(Half::GoingBack),
-            (Part::Raise, NodeState::Failed { .. } | NodeState::ToRetry { .. }) => Some(Half::PartlyUpgraded),
+            ) => Some(UnfinishedWork::GoingBack),
+            (Part::Raise, NodeState::Failed { .. } | NodeState::ToRetry { .. }) => {
+                Some(UnfinishedWork::PartlyUpgraded)
+            }
             _ => None,
         }
     }
@@ -148,12 +160,12 @@ impl Rollout {
 
     /// Describes the machines that have left the cluster but whose Node objects and etcd members
     /// may still exist.
-    fn without_an_end(&self, certificates: &str) -> Option<String> {
+    fn leftover_memberships(&self, certificates: &str) -> Option<String> {
         let (ender, _) = self.nodes().find(|(planned, state)| {
             planned.part() == Part::End && !state.is_raised() && !state.is_rolled_back()
         })?;
         let has_left = |(planned, state): &(&PlannedNode, &NodeState)| match planned.part() {
-            Part::Leave => state.is_raised() && ended_by(ender).any(|node| *node == planned.name),
+            Part::Leave => state.is_raised() && removed_by(ender).any(|node| *node == planned.name),
             Part::Join => state.is_rolled_back(),
             Part::Raise | Part::Empty | Part::End | Part::UpgradeEtcd => false,
         };
@@ -188,7 +200,7 @@ impl Rollout {
     /// name as the node.
     fn remove_member(&self, name: &NodeName, certificates: &str) -> String {
         let another = |planned: &&PlannedNode| planned.role.is_control_plane() && planned.name != *name;
-        let on = self.ender().or_else(|| self.plan.nodes.iter().find(another));
+        let on = self.cleanup_control_plane().or_else(|| self.plan.nodes.iter().find(another));
         let on = on.map_or("CONTROL-PLANE", |planned| planned.name.as_str());
         format!(
             "`{} member list`; if {name} is in the list, run the same command with `member remove ID` in \

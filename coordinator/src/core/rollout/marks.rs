@@ -49,8 +49,9 @@ fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName>
     if matches!(rollout.phase(), Phase::Raised | Phase::Aborted | Phase::RollingBack | Phase::RolledBack) {
         return BTreeSet::new();
     }
-    let here =
-        rollout.nodes().filter(|(planned, state)| membership.goes(&planned.name) && !state.is_raised());
+    let here = rollout
+        .nodes()
+        .filter(|(planned, state)| membership.is_departing(&planned.name) && !state.is_raised());
     let later = rollout.path.onward.iter().filter_map(Stop::membership);
     let later = later.flat_map(|membership| [membership.empties, membership.leaves].concat());
     let nodes: BTreeSet<NodeName> = here.map(|(planned, _)| planned.name.clone()).chain(later).collect();
@@ -62,7 +63,7 @@ fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::fixtures::{after, ended, granted, granted_back, pool, pooled};
+    use crate::core::fixtures::{after, ended, granted, granted_rollback, pool, pooled};
     use crate::core::rollout::Event;
 
     fn prepared() -> Rollout {
@@ -106,8 +107,8 @@ mod tests {
         assert_eq!(marked(&failed), ["w1", "w2"], "an operator can retry w1");
         let back = after(&failed, &[Event::RollbackOrdered { node: None }]);
         assert_eq!(marked(&back), [""; 0]);
-        let back = after(&back, &[granted_back("w1", 3), ended("w1", 3, None)]);
-        let back = after(&back, &[granted_back("cp1", 4), ended("cp1", 4, None)]);
+        let back = after(&back, &[granted_rollback("w1", 3), ended("w1", 3, None)]);
+        let back = after(&back, &[granted_rollback("cp1", 4), ended("cp1", 4, None)]);
         assert_eq!(back.phase(), Phase::RolledBack);
         assert_eq!(marked(&back), [""; 0]);
     }

@@ -19,18 +19,18 @@ use super::rollback::not_to_roll_back;
 use super::{NodeState, Phase, Rollout, TransitionError};
 use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::{Membership, is_final};
-use crate::core::plan::sequence::{end_memberships, leave_again};
+use crate::core::plan::sequence::{end_memberships, roll_back_join};
 
 /// The first irreversible step that was started on this node, if any.
-fn final_step<'a>(planned: &'a PlannedNode, state: &NodeState) -> Option<&'a Step> {
+fn started_irreversible_step<'a>(planned: &'a PlannedNode, state: &NodeState) -> Option<&'a Step> {
     state.started_steps(planned).find(|step| is_final(step))
 }
 
 /// Returns the steps to run for a rollback of this node. Returns `None` if the agent only has to
 /// undo the steps in its journal.
-pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
+pub fn rollback_steps(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
     match planned.part() {
-        Part::Join => Some(leave_again(planned.role, &plan.policy)),
+        Part::Join => Some(roll_back_join(planned.role, &plan.policy)),
         Part::End => {
             let joined = plan.nodes.iter().filter(|node| node.part() == Part::Join);
             let role = joined.clone().map(|node| node.role).next().unwrap_or(Role::Worker);
@@ -47,7 +47,7 @@ pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
 /// new steps that the agent must run. These steps are sent with `Purpose::Raise`, because
 /// `Purpose::RollBack` would make the agent undo them.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
-    match steps_back(plan, planned).filter(|_| purpose == Purpose::RollBack) {
+    match rollback_steps(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
         None => (planned.steps.clone(), purpose),
     }
@@ -56,7 +56,7 @@ pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec
 impl Rollout {
     /// Whether a control plane must still clean up after a rollback. A rollback resets the newly
     /// joined machines. A control plane must then delete their Nodes and their etcd members.
-    pub(super) fn owes_an_end(&self) -> bool {
+    pub(super) fn needs_membership_cleanup(&self) -> bool {
         let parts = || self.nodes().map(|(planned, state)| (planned.part(), state.is_rolled_back()));
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
     }
@@ -65,9 +65,10 @@ impl Rollout {
     /// - The node is waiting for a retry.
     /// - The plan moves the node's pods to new machines.
     /// - The node has not started an irreversible step.
-    pub fn goes_on_again(&self, node: &NodeName) -> bool {
+    pub fn is_retrying_drain(&self, node: &NodeName) -> bool {
         let Some((planned, state @ NodeState::ToRetry { .. })) = self.node(node) else { return false };
-        matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()
+        matches!(planned.part(), Part::Empty | Part::Leave)
+            && started_irreversible_step(planned, state).is_none()
     }
 
     /// Lists the drained nodes that the next plan will remove from the cluster. Returns `None` if
@@ -83,7 +84,7 @@ impl Rollout {
 
     /// The control plane that cleans up after nodes have left the cluster. It removes their Node
     /// objects and etcd members.
-    pub(super) fn ender(&self) -> Option<&PlannedNode> {
+    pub(super) fn cleanup_control_plane(&self) -> Option<&PlannedNode> {
         self.plan.nodes.iter().find(|planned| planned.part() == Part::End)
     }
 
@@ -103,13 +104,18 @@ impl Rollout {
 
     /// The first node that has started an irreversible step, together with that step.
     fn beyond_return(&self) -> Option<(&PlannedNode, &Step)> {
-        self.nodes().find_map(|(planned, state)| final_step(planned, state).map(|step| (planned, step)))
+        self.nodes().find_map(|(planned, state)| {
+            started_irreversible_step(planned, state).map(|step| (planned, step))
+        })
     }
 
     /// Starts the rollback of a plan that replaces nodes. Machines that have joined will leave
     /// again, and drained nodes will be uncordoned. If `node` is given, only that node is
     /// uncordoned.
-    pub(super) fn order_way_back(&mut self, node: Option<&NodeName>) -> Result<(), TransitionError> {
+    pub(super) fn order_replacement_rollback(
+        &mut self,
+        node: Option<&NodeName>,
+    ) -> Result<(), TransitionError> {
         let refused = |why: String| Err(not_to_roll_back(node, why));
         if let Some((planned, step)) = self.beyond_return() {
             let about = match step {

@@ -49,13 +49,13 @@ pub struct Stop {
     /// The version that the cluster runs after the plan.
     pub to_version: KubernetesVersion,
     /// The plan's nodes, in the order in which they get their leases.
-    pub nodes: Vec<Passing>,
+    pub nodes: Vec<NodeSummary>,
 }
 
 /// Summarises what a later stop's plan will do to one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Passing {
+pub struct NodeSummary {
     /// The Kubernetes Node's name.
     pub name: NodeName,
     /// The role that the node will have in a later plan of the upgrade path.
@@ -137,7 +137,7 @@ impl Stop {
             hash: plan.hash.clone(),
             from_version: plan.from_version,
             to_version: plan.to_version,
-            nodes: plan.nodes.iter().map(Passing::of).collect(),
+            nodes: plan.nodes.iter().map(NodeSummary::of).collect(),
         }
     }
 
@@ -155,7 +155,7 @@ impl Stop {
     /// Describes how a new plan for this stop differs from the original plan. `None` if they are
     /// the same. The nodes in `gone` have left the cluster and are ignored.
     pub fn difference(&self, now: &Plan, gone: &BTreeSet<NodeName>) -> Option<String> {
-        if self.hash == now.hash || self.is_but_for(gone, now) {
+        if self.hash == now.hash || self.matches_ignoring(gone, now) {
             return None;
         }
         let then: BTreeSet<&NodeName> = self.nodes.iter().map(|node| &node.name).collect();
@@ -176,16 +176,16 @@ impl Stop {
     /// Whether the new plan `now` equals the plan that was made in advance for this stop. The
     /// comparison ignores the nodes in `gone`, which were removed from the cluster. It does not
     /// compare the policies, because all plans of a path have the same policy.
-    fn is_but_for(&self, gone: &BTreeSet<NodeName>, now: &Plan) -> bool {
+    fn matches_ignoring(&self, gone: &BTreeSet<NodeName>, now: &Plan) -> bool {
         let left = self.nodes.iter().filter(|node| !gone.contains(&node.name));
         self.from_version == now.from_version
             && self.to_version == now.to_version
             && self.nodes.iter().all(|node| !node.seal.is_empty())
-            && left.eq(&now.nodes.iter().map(Passing::of).collect::<Vec<_>>())
+            && left.eq(&now.nodes.iter().map(NodeSummary::of).collect::<Vec<_>>())
     }
 }
 
-impl Passing {
+impl NodeSummary {
     fn of(node: &PlannedNode) -> Self {
         let json = serde_json::to_vec(node).unwrap_or_default();
         let mut seal = format!("{:x}", Sha256::digest(json));

@@ -51,7 +51,10 @@ impl Rollout {
             return self.phase_at_the_stop();
         }
         let rolled_back = self.not_quarantined().any(NodeState::is_rolled_back);
-        if rolled_back && !self.owes_an_end() && !self.nodes.iter().any(NodeState::may_be_changed) {
+        if rolled_back
+            && !self.needs_membership_cleanup()
+            && !self.nodes.iter().any(NodeState::may_be_changed)
+        {
             return Phase::RolledBack;
         }
         if self.is_rolling_back() {
@@ -86,7 +89,7 @@ impl Rollout {
     /// for an operator's decision.
     pub(super) fn is_rolling_back(&self) -> bool {
         self.intent != Intent::Abort
-            && (self.owes_an_end() || self.not_quarantined().any(NodeState::is_rolling_back))
+            && (self.needs_membership_cleanup() || self.not_quarantined().any(NodeState::is_rolling_back))
     }
 
     /// Whether every node that is still in the cluster runs the plan's target version.

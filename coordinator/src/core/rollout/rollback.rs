@@ -13,7 +13,7 @@ use crate::core::plan::sequence::is_for_external_etcd;
 /// The limits of the message that explains an automatic rollback: its maximum length in characters,
 /// and the maximum number of nodes that it names. The limits are needed because hundreds of nodes
 /// may have failed. The history keeps every failure in full.
-const ANSWERED: (usize, usize) = (2000, 3);
+const FAILURE_SUMMARY_LIMITS: (usize, usize) = (2000, 3);
 
 /// The error message if an operator requests a rollback that is already in progress.
 const ORDERED: &str =
@@ -83,7 +83,7 @@ impl Rollout {
             return refused(ORDERED.to_owned());
         }
         if changes_members {
-            return self.order_way_back(node);
+            return self.order_replacement_rollback(node);
         }
         if let Some(node) = node {
             let (planned, _) = self.node(node).ok_or_else(|| self.unknown(node))?;
@@ -170,7 +170,7 @@ impl Rollout {
     /// - A node's certificate was revoked during its lease.
     ///
     /// In the last two cases an operator must decide.
-    pub(super) fn answer(&mut self) {
+    pub(super) fn apply_failure_policy(&mut self) {
         if self.intent == Intent::Abort || self.leased().next().is_some() || !self.dismissed.is_empty() {
             return;
         }
@@ -210,7 +210,7 @@ pub(super) fn not_to_roll_back(node: Option<&NodeName>, why: String) -> Transiti
 /// Joins the messages of the first few failures into one text. The text ends by saying how many
 /// more nodes failed, if any. Each message is shortened to the same maximum length.
 pub(super) fn in_short(failures: &[String]) -> String {
-    let (room, most) = ANSWERED;
+    let (room, most) = FAILURE_SUMMARY_LIMITS;
     let share = room / failures.len().clamp(1, most);
     let mut shown: Vec<String> =
         failures.iter().take(most).map(|failure| failure.chars().take(share).collect()).collect();

@@ -336,7 +336,7 @@ impl Rollout {
 
     /// Sets the rollout's place in its upgrade path: the current stop and the remaining stops.
     #[must_use]
-    pub fn on(self, path: PathProgress) -> Self {
+    pub fn with_path(self, path: PathProgress) -> Self {
         Self { path, ..self }
     }
 
@@ -348,7 +348,7 @@ impl Rollout {
 
     /// Sets the name of the `UpgradePlan` document that started the rollout.
     #[must_use]
-    pub fn wanted_by(self, document: Option<String>) -> Self {
+    pub fn with_document(self, document: Option<String>) -> Self {
         Self { document, ..self }
     }
 

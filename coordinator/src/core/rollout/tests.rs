@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::core::fixtures::{
-    self, after, blocked, ended, granted, granted_back, lease, name, planned, prepared, retry, rollback,
+    self, after, blocked, ended, granted, granted_rollback, lease, name, planned, prepared, retry, rollback,
     version,
 };
 use crate::core::plan::sequence::under_lease;
@@ -166,7 +166,7 @@ fn failed_node_is_rolled_back_and_can_be_retried() {
     assert_eq!(ordered.phase(), Phase::RollingBack);
     assert_eq!(orders(&ordered), [grant("n1", Purpose::RollBack)]);
     assert!(ordered.after(&granted("n1", 3)).is_err(), "the node is due for a rollback, not an upgrade");
-    let back = after(&ordered, &[granted_back("n1", 3), ended("n1", 3, None)]);
+    let back = after(&ordered, &[granted_rollback("n1", 3), ended("n1", 3, None)]);
     let reason = "n1 was rolled back, but other nodes run v1.20.2".to_owned();
     assert_eq!(back.phase(), Phase::Halted { reason });
     assert!(orders(&back).is_empty(), "an operator must decide first");
@@ -181,7 +181,7 @@ fn cluster_is_rolled_back_from_the_last_node_to_the_first() {
     for (node, token) in [("n1", 3), ("n0", 4)] {
         assert_eq!(orders(&back), [grant(node, Purpose::RollBack)]);
         assert!(!back.is_final());
-        back = after(&back, &[granted_back(node, token), ended(node, token, None)]);
+        back = after(&back, &[granted_rollback(node, token), ended(node, token, None)]);
     }
     assert_eq!(back.phase(), Phase::RolledBack);
     assert_eq!(back.ended_at_ms, Some(9));
@@ -204,7 +204,7 @@ fn rollout_halts_after_one_node_is_rolled_back_automatically() {
     let failed = failed_under(OnFailure::RollBackNode, "drain");
     assert_eq!(failed.phase(), Phase::RollingBack);
     assert_eq!(orders(&failed), [grant("n1", Purpose::RollBack)]);
-    let back = after(&failed, &[granted_back("n1", 3), ended("n1", 3, None)]);
+    let back = after(&failed, &[granted_rollback("n1", 3), ended("n1", 3, None)]);
     let reason = "n1 was rolled back (n1: no disk), but other nodes run v1.20.2".to_owned();
     assert_eq!(back.phase(), Phase::Halted { reason });
 }
@@ -212,7 +212,8 @@ fn rollout_halts_after_one_node_is_rolled_back_automatically() {
 #[test]
 fn whole_cluster_is_rolled_back_after_a_node_fails_if_the_policy_requires_it() {
     let failed = failed_under(OnFailure::RollBackCluster, "drain");
-    let events = [granted_back("n1", 3), ended("n1", 3, None), granted_back("n0", 4), ended("n0", 4, None)];
+    let events =
+        [granted_rollback("n1", 3), ended("n1", 3, None), granted_rollback("n0", 4), ended("n0", 4, None)];
     let back = after(&failed, &events);
     assert_eq!((back.phase(), back.answered.as_deref()), (Phase::RolledBack, Some("n1: no disk")));
 }
@@ -221,7 +222,7 @@ fn whole_cluster_is_rolled_back_after_a_node_fails_if_the_policy_requires_it() {
 #[test]
 fn failed_automatic_rollback_is_not_repeated() {
     let failed = failed_under(OnFailure::RollBackNode, "drain");
-    let twice = after(&failed, &[granted_back("n1", 3), ended("n1", 3, Some("no files"))]);
+    let twice = after(&failed, &[granted_rollback("n1", 3), ended("n1", 3, Some("no files"))]);
     assert_eq!(twice.phase(), Phase::Halted { reason: "n1: no files".to_owned() });
 }
 
@@ -269,7 +270,7 @@ fn node_is_not_rolled_back_after_its_operating_system_was_replaced() {
         Phase::RollingBack,
         "only the agent knows whether the command replaced the system"
     );
-    let refused = [granted_back("n0", 2), ended("n0", 2, Some("the system was replaced")), retry("n0")];
+    let refused = [granted_rollback("n0", 2), ended("n0", 2, Some("the system was replaced")), retry("n0")];
     assert_eq!(orders(&after(&before, &refused)), [grant("n0", Purpose::Raise)], "no rollback can succeed");
 }
 
@@ -277,7 +278,7 @@ fn node_is_not_rolled_back_after_its_operating_system_was_replaced() {
 #[test]
 fn rollback_cannot_be_paused_or_aborted_while_it_can_make_progress() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
-    let leased = after(&ordered, &[granted_back("n1", 3)]);
+    let leased = after(&ordered, &[granted_rollback("n1", 3)]);
     let half_way = after(&leased, &[ended("n1", 3, None)]);
     for rollout in [&ordered, &leased, &half_way] {
         for event in [Event::Paused, Event::Aborted { at_ms: 9 }] {
@@ -299,7 +300,7 @@ fn rollback_can_be_aborted_if_the_next_node_is_unreachable() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let lost = |rollout: &Rollout, lost: &str| rollout.rollback_is_stuck(|node| node.as_str() == lost);
     assert!(lost(&ordered, "n1") && !lost(&ordered, "n0"), "n1 is next");
-    assert!(!lost(&after(&ordered, &[granted_back("n1", 3)]), "n1"), "it holds a lease");
+    assert!(!lost(&after(&ordered, &[granted_rollback("n1", 3)]), "n1"), "it holds a lease");
     assert!(!lost(&failed_in_the_middle(), "n1"), "nothing is rolled back");
     let given_up = after(&ordered, &[Event::RollbackGivenUp { at_ms: 9 }]);
     assert_eq!((given_up.phase(), given_up.ended_at_ms), (Phase::Aborted, Some(9)));
@@ -308,31 +309,32 @@ fn rollback_can_be_aborted_if_the_next_node_is_unreachable() {
 #[test]
 fn rollback_of_the_cluster_includes_a_node_that_waits_for_a_retry() {
     let paused = after(&failed_in_the_middle(), &[Event::Paused, retry("n1")]);
-    let back = after(&paused, &[ROLL_BACK_ALL, granted_back("n1", 3), ended("n1", 3, None)]);
+    let back = after(&paused, &[ROLL_BACK_ALL, granted_rollback("n1", 3), ended("n1", 3, None)]);
     assert!(!back.is_final(), "the first node is still upgraded");
-    let back = after(&back, &[granted_back("n0", 4), ended("n0", 4, None)]);
+    let back = after(&back, &[granted_rollback("n0", 4), ended("n0", 4, None)]);
     assert_eq!(back.phase(), Phase::RolledBack);
 }
 
 #[test]
 fn rollback_is_not_complete_while_a_node_waits_for_a_retry() {
     let changed = after(&failed_in_the_middle(), &[ROLL_BACK_ALL, found("n2", 3)]);
-    let events = [granted_back("n1", 4), ended("n1", 4, None), granted_back("n0", 5), ended("n0", 5, None)];
+    let events =
+        [granted_rollback("n1", 4), ended("n1", 4, None), granted_rollback("n0", 5), ended("n0", 5, None)];
     let back = after(&changed, &events);
     assert!(matches!(back.phase(), Phase::Halted { .. }), "{:?}", back.phase());
-    let again = after(&back, &[ROLL_BACK_ALL, granted_back("n2", 6), ended("n2", 6, None)]);
+    let again = after(&back, &[ROLL_BACK_ALL, granted_rollback("n2", 6), ended("n2", 6, None)]);
     assert_eq!(again.phase(), Phase::RolledBack);
 }
 
 // Invariant: BACK-1
 #[test]
 fn failed_rollback_is_retried_before_other_nodes_are_rolled_back() {
-    let leased = after(&failed_in_the_middle(), &[ROLL_BACK_ALL, granted_back("n1", 3)]);
+    let leased = after(&failed_in_the_middle(), &[ROLL_BACK_ALL, granted_rollback("n1", 3)]);
     let revoked = Event::HolderDismissed { node: name("n1"), token: FencingToken(3), at_ms: 9 };
     for failure in [ended("n1", 3, Some("no files")), revoked] {
         let retried = after(&leased, &[failure, retry("n1")]);
         assert_eq!(orders(&retried), [grant("n1", Purpose::RollBack)]);
-        let back = after(&retried, &[granted_back("n1", 4), ended("n1", 4, None)]);
+        let back = after(&retried, &[granted_rollback("n1", 4), ended("n1", 4, None)]);
         assert_eq!(orders(&back), [grant("n0", Purpose::RollBack)]);
     }
 }
@@ -340,14 +342,14 @@ fn failed_rollback_is_retried_before_other_nodes_are_rolled_back() {
 #[test]
 fn rolled_back_node_cannot_be_retried_during_a_cluster_rollback() {
     let failed = failed_under(OnFailure::RollBackCluster, "drain");
-    let waits = after(&failed, &[granted_back("n1", 3), ended("n1", 3, None)]);
-    let leased = after(&waits, &[granted_back("n0", 4)]);
+    let waits = after(&failed, &[granted_rollback("n1", 3), ended("n1", 3, None)]);
+    let leased = after(&waits, &[granted_rollback("n0", 4)]);
     let halted = after(&leased, &[ended("n0", 4, Some("no files"))]);
     for rollout in [&waits, &leased, &halted] {
         let refused = rollout.after(&retry("n1")).unwrap_err().to_string();
         assert!(refused.contains("the rollback has not ended yet"), "{refused}");
     }
-    let back = after(&halted, &[retry("n0"), granted_back("n0", 5), ended("n0", 5, None)]);
+    let back = after(&halted, &[retry("n0"), granted_rollback("n0", 5), ended("n0", 5, None)]);
     assert_eq!((back.phase(), back.answered.as_deref()), (Phase::RolledBack, Some("n1: no disk")));
 }
 
@@ -368,7 +370,7 @@ fn finished_rollout_refuses_a_rollback_and_suggests_another_command() {
 fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
     let failed = after(
         &failed_in_the_middle(),
-        &[ROLL_BACK_ALL, granted_back("n1", 3), ended("n1", 3, Some("no files"))],
+        &[ROLL_BACK_ALL, granted_rollback("n1", 3), ended("n1", 3, Some("no files"))],
     );
     assert_eq!(failed.phase(), Phase::Halted { reason: "n1: no files".to_owned() });
     assert!(orders(&failed).is_empty());
@@ -412,7 +414,7 @@ fn rollback_error_does_not_suggest_pausing_an_already_paused_rollout() {
 #[test]
 fn second_rollback_of_the_same_node_is_refused() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
-    let back = after(&ordered, &[granted_back("n1", 3), ended("n1", 3, None)]);
+    let back = after(&ordered, &[granted_rollback("n1", 3), ended("n1", 3, None)]);
     for (rollout, event, expected) in [
         (&ordered, rollback("n0"), "node n0 cannot be rolled back: its rollback was ordered already"),
         (&ordered, ROLL_BACK_ALL, "the cluster cannot be rolled back: its rollback was ordered already"),
@@ -449,7 +451,7 @@ fn node_counts_as_changed_if_its_agent_reports_an_unknown_lease() {
 
 /// Returns a rollout whose path has two stops. The rollout is on its way to the first stop.
 fn on_the_way(nodes: usize) -> Rollout {
-    ready(nodes).on(PathProgress::first(&[plan(nodes)]))
+    ready(nodes).with_path(PathProgress::first(&[plan(nodes)]))
 }
 
 /// A rollout that has upgraded every node to the first of two stops.
@@ -496,7 +498,7 @@ fn rollback_is_refused_once_every_node_runs_the_version_of_the_current_stop() {
     let refused = at_the_stop().after(&ROLL_BACK_ALL).unwrap_err().to_string();
     assert!(refused.contains("only an incomplete upgrade can be rolled back"), "{refused}");
     let failed = after(&on_the_way(1), &[granted("n0", 1), ended("n0", 1, Some("no disk"))]);
-    let back = after(&failed, &[ROLL_BACK_ALL, granted_back("n0", 2), ended("n0", 2, None)]);
+    let back = after(&failed, &[ROLL_BACK_ALL, granted_rollback("n0", 2), ended("n0", 2, None)]);
     assert_eq!(back.phase(), Phase::RolledBack, "the current stop is rolled back, and the path ends");
 }
 
@@ -523,7 +525,7 @@ fn any_event() -> impl Strategy<Value = Event> {
         1 => Just(Event::Aborted { at_ms: 1 }),
         2 => node.clone().prop_map(retry),
         1 => prop::option::of(node.clone()).prop_map(|node| Event::RollbackOrdered { node: node.map(name) }),
-        3 => (node, 0..9u64).prop_map(|(node, token)| granted_back(node, token)),
+        3 => (node, 0..9u64).prop_map(|(node, token)| granted_rollback(node, token)),
         1 => Just(Event::NextStopStarted { at_ms: 2 }),
         1 => Just(Event::NextStopRefused { why: "another plan".to_owned() }),
     ]
@@ -538,7 +540,7 @@ proptest! {
         events in proptest::collection::vec(any_event(), 0..60), last_stop in any::<bool>(),
     ) {
         let start = Rollout::start(plan(3), "alice".to_owned(), 0);
-        let mut rollout = if last_stop { start } else { start.on(PathProgress::first(&[plan(3)])) };
+        let mut rollout = if last_stop { start } else { start.with_path(PathProgress::first(&[plan(3)])) };
         for event in events {
             let was_final = rollout.is_final();
             let before = rollout.phase();

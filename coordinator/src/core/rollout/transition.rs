@@ -9,7 +9,7 @@ use super::path_progress::Next;
 use super::{Event, Intent, NodeState, Phase, Progress, Rollout, Timings, TransitionError};
 
 /// How many characters of the reason for a blocked drain are stored.
-const REASON: usize = 500;
+const MAX_REASON_CHARS: usize = 500;
 
 impl Rollout {
     /// Applies the event and returns the new state of the rollout, or the reason why the event is
@@ -128,7 +128,7 @@ impl Rollout {
                     next.refuse_final()?;
                 }
                 next.conduct = conduct.clone();
-                next.settle_what_was_passed(self);
+                next.skip_hooks_added_late(self);
             }
             Event::HookBegan { moment, target, at_ms } => next.begin_hook(moment, target, *at_ms)?,
             Event::HookEnded { moment, target, failure, at_ms } => {
@@ -191,7 +191,7 @@ impl Rollout {
             _ => return Err(stale(node, token, state)),
         };
         if raising {
-            self.answer();
+            self.apply_failure_policy();
         }
         if raising || self.quarantined.contains_key(node) {
             self.pause_after_the_pool_of(node);
@@ -230,7 +230,7 @@ impl Rollout {
             && lease.token == token
         {
             *state = NodeState::ToRollBack { lease: *lease, progress: *progress.max(earlier) };
-            self.quarantined.insert(node.clone(), failure.chars().take(REASON).collect());
+            self.quarantined.insert(node.clone(), failure.chars().take(MAX_REASON_CHARS).collect());
             return Ok(());
         }
         self.end_lease(node, token, Some(failure), timings, at_ms)

@@ -83,7 +83,7 @@ pub struct Opening {
 
 /// Describes why the maintenance windows do not allow a node's upgrade to start now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shut {
+pub struct WindowWait {
     /// How long the upgrade of the next node is expected to take.
     pub takes: SignedDuration,
     /// The maintenance window that is open now but closes too early for the next node's upgrade.
@@ -185,7 +185,7 @@ impl Zone {
     }
 
     /// Formats `moment` in this time zone: `Sat 2026-11-28 22:00 Europe/Berlin`.
-    pub fn say(&self, moment: Timestamp) -> String {
+    pub fn format_time(&self, moment: Timestamp) -> String {
         format!("{} {}", moment.to_zoned(self.0.clone()).strftime("%a %Y-%m-%d %H:%M"), self.name())
     }
 }
@@ -260,29 +260,29 @@ pub fn next_begin(
     windows: &[Window],
     now: Timestamp,
     takes: SignedDuration,
-) -> Result<(Timestamp, Option<Opening>), Shut> {
+) -> Result<(Timestamp, Option<Opening>), WindowWait> {
     if windows.is_empty() {
         return Ok((now, None));
     }
     let openings = openings(windows, now);
     let fits = |opening: &Opening| Some((opening.begins(now, takes)?, Some(opening.clone())));
-    openings.iter().find_map(fits).ok_or(Shut { takes, ending: None, next: None })
+    openings.iter().find_map(fits).ok_or(WindowWait { takes, ending: None, next: None })
 }
 
 /// Returns the reason why the upgrade of a node may not start now, or `None` if it may start.
 /// `takes` is the expected duration of the upgrade.
-pub fn shut(windows: &[Window], now: Timestamp, takes: SignedDuration) -> Option<Shut> {
+pub fn window_wait(windows: &[Window], now: Timestamp, takes: SignedDuration) -> Option<WindowWait> {
     match next_begin(windows, now, takes) {
         Ok((begins, _)) if begins == now => None,
         Ok((_, next)) => {
             let ending = openings(windows, now).into_iter().find(|opening| opening.opens <= now);
-            Some(Shut { takes, ending, next })
+            Some(WindowWait { takes, ending, next })
         }
         Err(shut) => Some(shut),
     }
 }
 
-impl fmt::Display for Shut {
+impl fmt::Display for WindowWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let takes = minutes(self.takes);
         match (&self.ending, &self.next) {
@@ -292,14 +292,14 @@ impl fmt::Display for Shut {
                  window in spec.windows longer"
             ),
             (None, Some(next)) => {
-                write!(f, "waits for the window that opens {}", next.zone.say(next.opens))
+                write!(f, "waits for the window that opens {}", next.zone.format_time(next.opens))
             }
             (Some(ending), Some(next)) => write!(
                 f,
                 "waits for the next window: the upgrade of the next node is expected to take {takes}, and \
                  the current window closes {}; the next window opens {}",
-                ending.zone.say(ending.closes),
-                next.zone.say(next.opens)
+                ending.zone.format_time(ending.closes),
+                next.zone.format_time(next.opens)
             ),
         }
     }

@@ -10,7 +10,7 @@ use crate::core::fixtures::{blocked, ended_at};
 
 /// A random event in a rollout. Nodes are identified by their position in the plan.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Happens {
+pub(super) enum RandomEvent {
     /// The preparation of a node ends. The fields are the node's index in the plan, and whether the
     /// preparation failed.
     Prepared(usize, bool),
@@ -45,16 +45,16 @@ pub(super) struct World {
 impl World {
     /// Applies the event to the rollout and returns the event. Returns `None` if the event is not
     /// possible in the rollout's current state.
-    pub(super) fn takes(&mut self, happens: Happens) -> Option<Event> {
+    pub(super) fn apply(&mut self, happens: RandomEvent) -> Option<Event> {
         self.now_ms += 1;
         let event = self.event(happens)?;
         let next = self.rollout.after(&event);
-        assert!(next.is_ok() || !matches!(happens, Happens::Granted), "a due lease can be granted");
+        assert!(next.is_ok() || !matches!(happens, RandomEvent::Granted), "a due lease can be granted");
         self.rollout = next.ok()?;
         Some(event)
     }
 
-    fn event(&mut self, happens: Happens) -> Option<Event> {
+    fn event(&mut self, happens: RandomEvent) -> Option<Event> {
         let at_ms = self.now_ms;
         let name = |index: usize| self.rollout.plan.nodes[index].name.clone();
         let token =
@@ -65,28 +65,28 @@ impl World {
             Event::LeaseGranted { node, lease, purpose, soak_time_ms: at_ms, files }
         };
         Some(match happens {
-            Happens::Prepared(index, fails) => {
+            RandomEvent::Prepared(index, fails) => {
                 Event::PrepareReported { node: name(index), failure: fails.then(|| "no space".to_owned()) }
             }
-            Happens::Granted => {
+            RandomEvent::Granted => {
                 let due = self.rollout.due(at_ms).ok()?;
                 due.first().map(|(planned, purpose)| grant(planned.name.clone(), *purpose))?
             }
-            Happens::Tried(index, purpose) => grant(name(index), purpose),
-            Happens::Ended(index, fails) => {
+            RandomEvent::Tried(index, purpose) => grant(name(index), purpose),
+            RandomEvent::Ended(index, fails) => {
                 ended_at(name(index).as_str(), token(index).0, fails.then_some("it broke"), at_ms)
             }
-            Happens::Blocked(index) => blocked(name(index).as_str(), token(index).0),
-            Happens::Dismissed(index) => {
+            RandomEvent::Blocked(index) => blocked(name(index).as_str(), token(index).0),
+            RandomEvent::Dismissed(index) => {
                 Event::HolderDismissed { node: name(index), token: token(index), at_ms }
             }
-            Happens::Found(index) => Event::LeaseFound { node: name(index), lease },
-            Happens::Paused => Event::Paused,
-            Happens::Resumed => Event::Resumed,
-            Happens::Aborted => Event::Aborted { at_ms },
-            Happens::Retried(index) => Event::Retried { node: name(index) },
-            Happens::RollBack(index) => Event::RollbackOrdered { node: index.map(name) },
-            Happens::Later(ms) => {
+            RandomEvent::Found(index) => Event::LeaseFound { node: name(index), lease },
+            RandomEvent::Paused => Event::Paused,
+            RandomEvent::Resumed => Event::Resumed,
+            RandomEvent::Aborted => Event::Aborted { at_ms },
+            RandomEvent::Retried(index) => Event::Retried { node: name(index) },
+            RandomEvent::RollBack(index) => Event::RollbackOrdered { node: index.map(name) },
+            RandomEvent::Later(ms) => {
                 self.now_ms += ms;
                 return None;
             }

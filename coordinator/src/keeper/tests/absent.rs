@@ -165,7 +165,7 @@ fn delete(coordinator: &Coordinator, agents: &[Agent], gone: &str) {
     agents[0].reports(coordinator, |facts| {
         facts.cluster.as_mut().unwrap().nodes.retain(|node| node.name != gone);
     });
-    coordinator.keeper.look_again();
+    coordinator.keeper.recheck_rollout();
 }
 
 // Invariant: WORKER-5
@@ -176,7 +176,7 @@ fn rollout_continues_without_a_deleted_worker() {
     coordinator.apply();
     prepare_all(&coordinator, &agents[..3]);
     agents.pop().unwrap().leaves(&coordinator);
-    coordinator.keeper.look_again();
+    coordinator.keeper.recheck_rollout();
     assert_eq!(coordinator.node("w1").phase(), v1::NodePhase::Pending, "its Node exists, so it may return");
     delete(&coordinator, &agents, "w1");
     assert_eq!(coordinator.node("w1").phase(), v1::NodePhase::Gone);
@@ -195,12 +195,12 @@ fn deleted_worker_that_returns_during_the_rollout_is_upgraded_too() {
     delete(&coordinator, &agents, "w1");
     is_w1(v1::NodePhase::Gone);
     let w1 = coordinator.connect("w1");
-    coordinator.keeper.look_again();
+    coordinator.keeper.recheck_rollout();
     // w1 still counts as gone: its agent has connected, but its kubelet has not registered the Node
     // yet.
     is_w1(v1::NodePhase::Gone);
     agents[0].reports(&coordinator, |_| {});
-    coordinator.keeper.look_again();
+    coordinator.keeper.recheck_rollout();
     is_w1(v1::NodePhase::Pending);
     w1.prepared(&coordinator);
     is_w1(v1::NodePhase::Prepared);

@@ -45,7 +45,7 @@ pub(super) fn two_at_a_time() -> Workers {
 // Invariant: WORKER-1
 #[test]
 fn already_unavailable_workers_count_towards_the_max_unavailable_limit() {
-    let coordinator = Coordinator::new().with(Keeper::asking_between_nodes);
+    let coordinator = Coordinator::new().with(Keeper::with_gate_recheck);
     let mut agents = workers_are_due(&coordinator, two_at_a_time());
     report(&agents, &coordinator, |_| {});
     assert_eq!(agents[3].grants().len(), 1);
@@ -95,10 +95,10 @@ fn restarted_coordinator_resends_existing_leases_and_grants_no_new_ones() {
 
 #[test]
 fn coordinator_identifies_the_node_it_runs_on_by_machine_id_or_by_configured_name() {
-    let marked = Some(Whereabouts::Marked("0123".to_owned()));
-    let named = Some(Whereabouts::Node("cp2".parse().unwrap()));
+    let marked = Some(CoordinatorHost::Marked("0123".to_owned()));
+    let named = Some(CoordinatorHost::Node("cp2".parse().unwrap()));
     for (on, first) in [(marked, "cp2"), (named, "cp1"), (None, "cp1")] {
-        let coordinator = Coordinator::new().with(|keeper| keeper.on(on.clone()));
+        let coordinator = Coordinator::new().with(|keeper| keeper.with_host(on.clone()));
         let agents = coordinator.connect_all();
         agents[0].reports(&coordinator, |facts| facts.machine = "0123".to_owned());
         let nodes = coordinator.plan().first.nodes;

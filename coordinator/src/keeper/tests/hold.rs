@@ -30,7 +30,7 @@ pub(super) fn in_windows(time: &str) -> (Coordinator, Vec<Agent>) {
 #[test]
 fn node_upgrades_start_only_while_a_maintenance_window_is_open() {
     let (coordinator, mut agents) = in_windows("2026-11-28T12:00:00Z");
-    coordinator.keeper.look_again();
+    coordinator.keeper.recheck_rollout();
     assert_eq!(agents[0].grants(), []);
     let rollout = coordinator.rollout();
     assert_eq!(rollout.phase(), v1::RolloutPhase::Running, "nodes can prepare at any time");
@@ -109,8 +109,8 @@ fn plan_is_refused_if_every_maintenance_window_is_too_short() {
 #[test]
 fn gates_are_checked_again_when_a_maintenance_window_opens() {
     let (coordinator, mut agents) = in_windows("2026-11-28T12:00:00Z");
-    let coordinator = coordinator.with(Keeper::asking_between_nodes);
-    coordinator.keeper.look_again();
+    let coordinator = coordinator.with(Keeper::with_gate_recheck);
+    coordinator.keeper.recheck_rollout();
     drop(agents[0].received());
     coordinator.look_at("2026-11-28T21:00:00Z");
     let asked = agents[0].received();
@@ -139,16 +139,16 @@ pub(super) fn alarmed(conduct: &Conduct, policy: &Policy) -> (Coordinator, Vec<A
 fn next_node_waits_while_an_alert_fires() {
     let (coordinator, mut agents) = alarmed(&Conduct::default(), &Policy::default());
     assert!(coordinator.keeper.wants_alerts());
-    coordinator.keeper.alerts_are(Ok(vec![alert("NodeNotReady")]));
+    coordinator.keeper.set_alerts(Ok(vec![alert("NodeNotReady")]));
     assert_eq!(agents[0].grants(), []);
     assert_has(&coordinator.reason(), &["while an alert fires: NodeNotReady"]);
     coordinator.clock.pass(16_000);
-    coordinator.keeper.look_again();
+    coordinator.keeper.recheck_rollout();
     assert!(coordinator.keeper.wants_alerts(), "an old answer is asked for again");
-    coordinator.keeper.alerts_are(Err("it does not answer".to_owned()));
+    coordinator.keeper.set_alerts(Err("it does not answer".to_owned()));
     assert_eq!(agents[0].grants(), []);
     assert_has(&coordinator.reason(), &["until the coordinator can check for alerts"]);
-    coordinator.keeper.alerts_are(Ok(Vec::new()));
+    coordinator.keeper.set_alerts(Ok(Vec::new()));
     assert_eq!(agents[0].grants().len(), 1);
     assert_eq!(coordinator.reason(), "");
 
@@ -157,7 +157,7 @@ fn next_node_waits_while_an_alert_fires() {
     agents[0].ends(&coordinator, 1, "");
     assert_eq!(agents[1].grants(), []);
     assert!(coordinator.keeper.wants_alerts());
-    coordinator.keeper.alerts_are(Ok(Vec::new()));
+    coordinator.keeper.set_alerts(Ok(Vec::new()));
     assert_eq!(agents[1].grants().len(), 1);
 }
 
@@ -170,7 +170,7 @@ fn ignored_alert_does_not_block_the_rollout() {
     let alerts = AlertFilter { ignore, ..AlertFilter::default() };
     let ignoring = Conduct { alerts, ..Conduct::default() };
     let (coordinator, mut agents) = alarmed(&ignoring, &Policy::default());
-    coordinator.keeper.alerts_are(Ok(vec![alert("NodeNotReady")]));
+    coordinator.keeper.set_alerts(Ok(vec![alert("NodeNotReady")]));
     assert_eq!(agents[0].grants().len(), 1);
 
     let accepting = Policy { accepted: vec!["alerts-firing".to_owned()], ..Policy::default() };

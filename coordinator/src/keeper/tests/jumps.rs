@@ -29,10 +29,10 @@ fn changing_the_system_clock_does_not_change_the_soak_time() {
         assert!(agents[4].grants().is_empty(), "{time}");
         assert_eq!(coordinator.reason(), "pool others: the soak time of the canaries ends in 50 s", "{time}");
         coordinator.clock.pass(49_000);
-        coordinator.keeper.look_again();
+        coordinator.keeper.recheck_rollout();
         assert!(agents[4].grants().is_empty(), "{time}");
         coordinator.clock.pass(1000);
-        coordinator.keeper.look_again();
+        coordinator.keeper.recheck_rollout();
         assert_eq!((agents[4].grants().len(), agents[5].grants().len()), (1, 1), "{time}");
     }
 }
@@ -46,10 +46,10 @@ fn coordinator_downtime_counts_towards_the_soak_time() {
         let coordinator = coordinator.restarted();
         let mut agents = ["cp1", "cp2", "cp3", "w1", "w2", "w3"].map(|node| coordinator.connect(node));
         coordinator.clock.pass(left_ms - 1000);
-        coordinator.keeper.look_again();
+        coordinator.keeper.recheck_rollout();
         assert_eq!(coordinator.reason(), "pool others: the soak time of the canaries ends in 1 s", "{back}");
         coordinator.clock.pass(1000);
-        coordinator.keeper.look_again();
+        coordinator.keeper.recheck_rollout();
         assert_eq!(agents[4].grants().len(), 1, "{back}");
     }
 }
@@ -58,11 +58,11 @@ fn coordinator_downtime_counts_towards_the_soak_time() {
 #[test]
 fn cached_answer_from_prometheus_expires_even_if_the_clock_was_set_back() {
     let (coordinator, _agents) = alarmed(&Conduct::default(), &Policy::default());
-    coordinator.keeper.alerts_are(Ok(vec![alert("A")]));
+    coordinator.keeper.set_alerts(Ok(vec![alert("A")]));
     coordinator.clock.set("2026-11-28T11:00:00Z");
     coordinator.clock.pass(16_000);
     assert!(!coordinator.keeper.wants_alerts());
-    coordinator.keeper.look_again();
+    coordinator.keeper.recheck_rollout();
     assert!(coordinator.keeper.wants_alerts());
 }
 

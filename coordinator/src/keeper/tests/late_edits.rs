@@ -18,7 +18,7 @@ fn report_file(coordinator: &Coordinator, agents: &[Agent], lost: &[&str]) {
 /// that [`FILE`] is unchanged.
 fn reporting() -> (Coordinator, Vec<Agent>) {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
-    let coordinator = coordinator.with(Keeper::asking_between_nodes);
+    let coordinator = coordinator.with(Keeper::with_gate_recheck);
     let agents = coordinator.connect_all();
     report_file(&coordinator, &agents, &[]);
     coordinator.apply();
@@ -55,7 +55,7 @@ fn node_waits_if_its_upgrade_would_overwrite_a_recent_manual_edit() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
-    let coordinator = coordinator.restarted().with(Keeper::asking_between_nodes);
+    let coordinator = coordinator.restarted().with(Keeper::with_gate_recheck);
     let mut agents = coordinator.connect_all();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -98,7 +98,7 @@ fn coordinator_waits_at_most_a_minute_for_new_facts_from_a_worker() {
     report_file(&coordinator, &agents[..3], &[]);
     assert_eq!(agents[3].grants(), []);
     coordinator.clock.pass(60_000);
-    coordinator.keeper.look_again();
+    coordinator.keeper.recheck_rollout();
     let grants = agents[3].grants();
     assert_eq!(grants[0].known[0].path, FILE);
 }
@@ -154,7 +154,7 @@ fn node_with_an_unreadable_file_waits_until_the_file_is_repaired() {
 #[test]
 fn coordinator_keeps_asking_a_worker_for_facts_while_the_worker_cannot_read_a_file() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
-    let coordinator = coordinator.with(Keeper::asking_between_nodes);
+    let coordinator = coordinator.with(Keeper::with_gate_recheck);
     let mut agents = coordinator.connect_all();
     coordinator.apply();
     prepare_all(&coordinator, &agents);
@@ -188,6 +188,6 @@ fn lease_is_resent_unchanged_after_a_coordinator_restart() {
     report_file(&coordinator, &agents, &[]);
     let grants = agents[0].grants();
     assert_eq!(grants[0].known[0].path, FILE);
-    let restarted = coordinator.restarted().with(Keeper::asking_between_nodes);
+    let restarted = coordinator.restarted().with(Keeper::with_gate_recheck);
     assert_eq!(restarted.reconnect("cp1", held(1)).grants(), grants);
 }

@@ -23,7 +23,7 @@ impl Agent {
 }
 
 fn marking(coordinator: Coordinator) -> Coordinator {
-    coordinator.with(|keeper| keeper.marking_nodes(true))
+    coordinator.with(|keeper| keeper.with_taints(true))
 }
 
 /// Starts a rollout that puts a taint on each node that still needs its upgrade. Advances the
@@ -78,12 +78,12 @@ fn failed_taint_update_is_retried_without_blocking_the_rollout() {
 fn rollout_continues_if_a_taint_update_times_out() {
     let (coordinator, mut agents) = running_with_marks();
     agents[0].ends(&coordinator, 1, "");
-    coordinator.keeper.look_again();
+    coordinator.keeper.recheck_rollout();
     assert!(agents[1].grants().is_empty());
     // Repeat until the coordinator stops waiting for the taint update. Each read of the test's
     // clock advances the clock by one second.
     for _ in 0..40 {
-        coordinator.keeper.look_again();
+        coordinator.keeper.recheck_rollout();
     }
     assert_eq!(agents[1].grants().len(), 1);
     let last = agents[0].marks().pop().unwrap();
@@ -125,7 +125,7 @@ fn taint_is_removed_after_the_rollout_even_if_the_coordinator_restarts() {
 
 #[test]
 fn all_nodes_are_untainted_if_the_operator_disables_tainting() {
-    let coordinator = Coordinator::new().with(|keeper| keeper.marking_nodes(false));
+    let coordinator = Coordinator::new().with(|keeper| keeper.with_taints(false));
     let mut agents = coordinator.connect_all();
     for agent in &mut agents[..3] {
         assert_eq!(agent.marked(&coordinator, ""), (vec![], 0), "{}", agent.node);

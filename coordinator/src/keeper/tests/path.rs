@@ -153,7 +153,7 @@ impl Journey {
     /// check.
     pub(super) fn time_passes(&mut self, looks: usize) {
         for _ in 0..looks {
-            self.coordinator.keeper.look_again();
+            self.coordinator.keeper.recheck_rollout();
             self.goes_on();
         }
     }

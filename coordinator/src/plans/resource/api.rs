@@ -34,7 +34,7 @@ const REQUEST: Duration = Duration::from_secs(15);
 
 /// The maximum time that the coordinator waits when the API server sends `Retry-After`. The wait is
 /// limited because the coordinator cannot see changes to `UpgradePlan` objects meanwhile.
-const LEFT_ALONE: Duration = Duration::from_mins(1);
+const MAX_RETRY_AFTER: Duration = Duration::from_mins(1);
 
 /// The maximum size of an answer from the API server, in bytes. This is plenty: even in a large
 /// cluster, the status of an object has only a few thousand bytes.
@@ -66,7 +66,7 @@ pub(super) enum ApiError {
 impl ApiError {
     /// Returns whether the error may go away by itself. For example, an API server may be
     /// unreachable or not ready during its upgrade.
-    pub(super) fn may_pass(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Kubeconfig(_) | Self::Key { .. } => false,
             Self::Refused { code, .. } => *code >= 500 || *code == StatusCode::TOO_MANY_REQUESTS,
@@ -85,7 +85,7 @@ impl ApiError {
 
     /// Returns whether the request failed because the object was changed or deleted. The
     /// coordinator will see this change when it next lists the objects.
-    pub(super) fn is_of_another_object(&self) -> bool {
+    pub(super) fn is_stale_object(&self) -> bool {
         matches!(self, Self::Refused { code, .. } if *code == StatusCode::CONFLICT || *code == StatusCode::NOT_FOUND)
     }
 }
@@ -249,5 +249,5 @@ impl Api {
 /// Reads the header `Retry-After`, which Kubernetes sets to a number of seconds.
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let seconds: u64 = headers.get(RETRY_AFTER)?.to_str().ok()?.trim().parse().ok()?;
-    Some(Duration::from_secs(seconds).min(LEFT_ALONE))
+    Some(Duration::from_secs(seconds).min(MAX_RETRY_AFTER))
 }

@@ -120,7 +120,8 @@ impl Kubeconfig {
 
 fn parse(text: &str) -> Result<Kubeconfig, String> {
     let options = serde_saphyr::options! { with_snippet: false };
-    let file: File = serde_saphyr::from_str_with_options(text, options).map_err(|error| what(&error))?;
+    let file: File =
+        serde_saphyr::from_str_with_options(text, options).map_err(|error| redacted_parse_error(&error))?;
     let File { current_context: current, clusters, contexts, users } = file;
     let Some(NamedContext { context, .. }) = contexts.into_iter().find(|named| named.name == current) else {
         return Err(format!("the current context is {current}, but `contexts` has no entry with this name"));
@@ -166,7 +167,7 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
 
 /// Describes a parse error without revealing secrets. Most errors quote the invalid value, which
 /// can be a secret. For such errors, only the position is reported.
-fn what(error: &Error) -> String {
+fn redacted_parse_error(error: &Error) -> String {
     let error = error.without_snippet();
     match error {
         Error::SerdeUnknownField { field, expected, .. } => {

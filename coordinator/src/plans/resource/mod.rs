@@ -23,7 +23,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::LOOK;
+use super::POLL_INTERVAL;
 use super::attempt::{self, Attempts, NotStarted};
 use crate::blocking::blocking;
 use crate::clock::Clock;
@@ -49,7 +49,7 @@ use status::{Acceptance, Status};
 
 /// How long the API server must be unreachable before the coordinator tells operators. An upgrade
 /// of the API server causes a shorter outage, which is not reported.
-const PATIENCE: Duration = Duration::from_mins(2);
+const OUTAGE_GRACE_PERIOD: Duration = Duration::from_mins(2);
 
 /// If the API server refuses an object's status, or another program changes the status, the
 /// coordinator waits this long before it writes the status again. Without this pause, two
@@ -101,21 +101,21 @@ impl ResourceFollower {
     /// Checks the `UpgradePlan` objects regularly, and reports problems to operators.
     pub async fn follow(mut self) {
         loop {
-            self.messages = self.look().await;
+            self.messages = self.poll_once().await;
             self.keeper.report_plans(self.messages.clone());
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Checks all objects once. Returns messages for operators.
-    async fn look(&mut self) -> Vec<String> {
-        if self.is_left_alone() {
+    async fn poll_once(&mut self) -> Vec<String> {
+        if self.is_backing_off() {
             return self.messages.clone();
         }
         let listed = match self.list().await {
             Ok(listed) => listed,
             Err(error) => {
-                self.leave_alone(&error);
+                self.back_off(&error);
                 return self.unlisted(&error);
             }
         };
@@ -167,11 +167,11 @@ impl ResourceFollower {
     }
 
     /// Returns the messages for operators after a failed attempt to list the `UpgradePlan` objects.
-    /// An error that may be temporary is reported only after [`PATIENCE`]. Until then, this
-    /// function returns the previous messages.
+    /// An error that may be temporary is reported only after [`OUTAGE_GRACE_PERIOD`]. Until then,
+    /// this function returns the previous messages.
     fn unlisted(&mut self, error: &ApiError) -> Vec<String> {
         let since = *self.away.get_or_insert_with(Instant::now);
-        if error.may_pass() && since.elapsed() < PATIENCE {
+        if error.is_transient() && since.elapsed() < OUTAGE_GRACE_PERIOD {
             tracing::debug!(%error, "could not list the UpgradePlans, trying again");
             return self.messages.clone();
         }
@@ -240,7 +240,7 @@ impl ResourceFollower {
     /// Writes an object's status if the status has changed. Returns a message for operators if
     /// there is a problem.
     async fn write_status(&mut self, object: &Object, acceptance: &Acceptance) -> Option<String> {
-        if self.unwritten.is_some() || self.is_left_alone() {
+        if self.unwritten.is_some() || self.is_backing_off() {
             return None;
         }
         let elsewhere = *acceptance == Acceptance::StartedElsewhere;
@@ -277,9 +277,9 @@ impl ResourceFollower {
                 }
                 self.written.insert(object.uid.clone(), (status, Instant::now()));
             }
-            Err(error) if error.may_pass() || error.is_of_another_object() => {
+            Err(error) if error.is_transient() || error.is_stale_object() => {
                 tracing::debug!(%error, name = object.name, "could not write the status of this UpgradePlan, trying again");
-                self.leave_alone(&error);
+                self.back_off(&error);
             }
             Err(error) => {
                 let message = format!(
@@ -293,11 +293,11 @@ impl ResourceFollower {
     }
 
     /// Records when requests may resume, if the error has a `Retry-After` delay.
-    fn leave_alone(&mut self, error: &ApiError) {
+    fn back_off(&mut self, error: &ApiError) {
         self.left_alone_until = error.retry_after().map(|wanted| Instant::now() + wanted);
     }
 
-    fn is_left_alone(&self) -> bool {
+    fn is_backing_off(&self) -> bool {
         self.left_alone_until.is_some_and(|until| Instant::now() < until)
     }
 }

@@ -18,7 +18,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::*;
-use crate::serve::connections::STRANGER_CALLS;
+use crate::serve::connections::MAX_UNAUTHENTICATED_CALLS;
 use crate::testing::assert_fails;
 
 pub(super) struct Served {
@@ -527,7 +527,7 @@ async fn only_unauthenticated_clients_have_a_request_limit() {
     let served = Served::start().await;
     let mut stranger = AgentServiceClient::new(served.dial_without_certificate().await);
     let mut operator = served.operator(&served.local()).await;
-    for _ in 0..STRANGER_CALLS {
+    for _ in 0..MAX_UNAUTHENTICATED_CALLS {
         assert_code(
             Code::Unauthenticated,
             [stranger.enroll(v1::EnrollRequest::default()).await.unwrap_err()],

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use liftlock_proto::approval::{Position, Share};
+use liftlock_proto::approval::{NodeAuthorization, Position};
 use liftlock_proto::encryption::SecretKey;
 use liftlock_proto::plan::{Purpose, Role};
 use liftlock_proto::step::Step;
@@ -47,7 +47,7 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
     let mut w1 = impostor.victim("w1").await.unwrap();
     let own = share(&ca, "w1", vec![drain()]);
     let good = signed(&own, ALICE);
-    let worse = Share { steps: vec![drain(), reset()], ..own.clone() };
+    let worse = NodeAuthorization { steps: vec![drain(), reset()], ..own.clone() };
     let rewritten =
         v1::Approval { share: serde_json::to_vec(&worse).unwrap(), ..good.approval.clone().unwrap() };
     let expired = approval(&own, ALICE, &[Purpose::Raise], 1);
@@ -82,7 +82,7 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
     let (mut fleet, mut impostor, ca) = taken(1).await;
     let mut w1 = impostor.victim("w1").await.unwrap();
     let older = share(&ca, "w1", vec![drain()]);
-    let newer = Share {
+    let newer = NodeAuthorization {
         plan: "cd".repeat(32),
         position: Position { proposed_at_ms: 2000, stop: 0 },
         ..older.clone()
@@ -134,8 +134,10 @@ async fn rollback_of_an_upgraded_node_needs_a_signature_even_after_an_agent_cras
 async fn join_credentials_work_only_for_the_machine_in_the_signed_plan() {
     let (fleet, mut impostor, ca) = taken(1).await;
     let (mut cp1, mut n1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("n1").await.unwrap());
-    let joining =
-        Share { invitation_key: Some(n1.hello.invitation_key.clone()), ..share(&ca, "n1", vec![join()]) };
+    let joining = NodeAuthorization {
+        invitation_key: Some(n1.hello.invitation_key.clone()),
+        ..share(&ca, "n1", vec![join()])
+    };
     let lease = signed(&joining, ALICE);
     let attacker = SecretKey::generate();
     let good = v1::Invite {
@@ -183,7 +185,7 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
     let (fleet, mut impostor, ca) = taken(0).await;
     let mut w1 = impostor.victim("w1").await.unwrap();
     runs(&mut w1, &signed(&share(&ca, "w1", vec![drain(), reset()]), &[])).await;
-    let again = Share { plan: "cd".repeat(32), ..share(&ca, "w1", vec![join()]) };
+    let again = NodeAuthorization { plan: "cd".repeat(32), ..share(&ca, "w1", vec![join()]) };
     let refused = w1.grant(&signed(&again, &[]), Some(&foreign)).await.unwrap();
     refused.unwrap_err().must_contain(&["may only join the cluster with the CA"]);
     assert!(!is_member(&fleet, "w1"));

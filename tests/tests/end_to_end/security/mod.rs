@@ -12,7 +12,7 @@ use std::fs;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock::clock::{Clock as _, SystemClock};
-use liftlock_proto::approval::{NAMESPACE, Position, Share, Signature, Tree, statement};
+use liftlock_proto::approval::{NAMESPACE, NodeAuthorization, Position, Signature, Tree, statement};
 use liftlock_proto::enrollment::Identity;
 use liftlock_proto::plan::{Purpose, Role};
 use liftlock_proto::step::Step;
@@ -84,10 +84,11 @@ fn join() -> Step {
     Step::KubeadmJoin { version: FROM, role: Role::Worker, ignore_preflight_errors: Vec::new() }
 }
 
-/// Returns a `Share` for `node` in a made-up plan, with `steps` as the node's only steps. A `Share`
-/// is the part of a plan that concerns one node. Operators sign these parts.
-fn share(cluster_ca: &[String], node: &str, steps: Vec<Step>) -> Share {
-    Share {
+/// Returns a `NodeAuthorization` for `node` in a made-up plan, with `steps` as the node's only
+/// steps. A `NodeAuthorization` is the part of a plan that concerns one node. Operators sign these
+/// parts.
+fn share(cluster_ca: &[String], node: &str, steps: Vec<Step>) -> NodeAuthorization {
+    NodeAuthorization {
         plan: "ab".repeat(32),
         position: Position { proposed_at_ms: 1000, stop: 0 },
         node: node.parse().unwrap(),
@@ -103,7 +104,12 @@ fn share(cluster_ca: &[String], node: &str, steps: Vec<Step>) -> Share {
 
 /// Signs `share`, which is one node's part of a plan. Each operator in `operators` signs once for
 /// each purpose in `purposes`. The signatures expire at `expires_at_ms`.
-fn approval(share: &Share, operators: &[&str], purposes: &[Purpose], expires_at_ms: u64) -> v1::Approval {
+fn approval(
+    share: &NodeAuthorization,
+    operators: &[&str],
+    purposes: &[Purpose],
+    expires_at_ms: u64,
+) -> v1::Approval {
     let share = serde_json::to_vec(share).unwrap();
     let tree = Tree::of([share.clone(), b"the share of another node".to_vec()].into_iter());
     let sign = |operator: &str, purpose| {
@@ -123,7 +129,7 @@ fn in_an_hour() -> u64 {
 
 /// Returns a lease that runs the steps in `share`, which is one node's part of a plan. The lease
 /// carries a signature from each operator in `operators`.
-fn signed(share: &Share, operators: &[&str]) -> Forged {
+fn signed(share: &NodeAuthorization, operators: &[&str]) -> Forged {
     let approval = Some(approval(share, operators, &[Purpose::Raise], in_an_hour()));
     Forged { plan: share.plan.clone(), purpose: Purpose::Raise, steps: share.steps.clone(), approval }
 }

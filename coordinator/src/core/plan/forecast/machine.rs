@@ -21,7 +21,7 @@ const MAX_PODS: u32 = 110;
 
 /// The ID of an imaginary taint that no pod tolerates. The forecast uses it if a node will
 /// certainly have a taint, but the exact taint is unknown.
-const UNBORNE: u32 = u32::MAX;
+const UNTOLERATED_TAINT: u32 = u32::MAX;
 
 /// The resources of a machine, as its agent reports them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,13 +54,13 @@ impl Machine {
     ) -> Room {
         let (mut unmoved, mut taints) = (Requests::default(), BTreeSet::new());
         for goer in goers {
-            unmoved = unmoved.most(goer.unmoved);
+            unmoved = unmoved.max_per_resource(goer.unmoved);
             if role.is_control_plane() {
                 taints.clone_from(&goer.taints);
             }
         }
         if role.is_control_plane() && taints.is_empty() {
-            taints.insert(UNBORNE);
+            taints.insert(UNTOLERATED_TAINT);
         }
         Room {
             cpu_m: self.cpus.saturating_mul(1000).saturating_sub(unmoved.cpu_m),
@@ -102,7 +102,7 @@ impl Machine {
 }
 
 impl Requests {
-    fn most(self, other: Self) -> Self {
+    fn max_per_resource(self, other: Self) -> Self {
         Self {
             cpu_m: self.cpu_m.max(other.cpu_m),
             memory_bytes: self.memory_bytes.max(other.memory_bytes),

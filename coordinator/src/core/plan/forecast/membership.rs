@@ -12,9 +12,9 @@ use liftlock_proto::plan::{Plan, PlannedNode};
 use liftlock_proto::strategy::Part;
 
 use super::Workloads;
-use super::simulation::{Met, Simulation};
+use super::simulation::{DrainFinding, Simulation};
 use crate::core::plan::blocked;
-use crate::core::plan::membership::{Membership, ended_by};
+use crate::core::plan::membership::{Membership, removed_by};
 use crate::core::plan::path::Path;
 
 /// Returns the machines that join the cluster during `path` and whose capacity is unknown.
@@ -32,29 +32,30 @@ pub(super) fn replaced<'a>(
     number: usize,
     plan: &'a Plan,
     workloads: &'a Workloads,
-) -> Vec<(&'a NodeName, Met)> {
-    let mut going: BTreeSet<&NodeName> = path.plans().skip(number).flat_map(goers).collect();
+) -> Vec<(&'a NodeName, DrainFinding)> {
+    let mut going: BTreeSet<&NodeName> = path.plans().skip(number).flat_map(departing_nodes).collect();
     let mut all = Vec::new();
-    let mut record = |node: &'a NodeName, met: Vec<Met>| all.extend(met.into_iter().map(|met| (node, met)));
+    let mut record =
+        |node: &'a NodeName, met: Vec<DrainFinding>| all.extend(met.into_iter().map(|met| (node, met)));
     for planned in &plan.nodes {
         let name = &planned.name;
         match planned.part() {
             Part::Join => {
                 if let Some(machine) = workloads.machines.get(name) {
-                    let goers = goers(plan).filter_map(|goer| workloads.nodes.get(goer));
+                    let goers = departing_nodes(plan).filter_map(|goer| workloads.nodes.get(goer));
                     simulation.join(name, machine.room(name, planned.role, plan.to_version, goers));
                 }
             }
             Part::Empty | Part::Leave => {
                 simulation.avoid(&going);
-                let on_blocked = blocked::decided_for(planned);
-                record(name, simulation.empty_for_good(name, on_blocked, &plan.policy));
+                let on_blocked = blocked::on_blocked_of(planned);
+                record(name, simulation.drain_permanently(name, on_blocked, &plan.policy));
                 if planned.part() == Part::Leave {
                     record(name, simulation.remove(name));
                 }
                 going.remove(name);
             }
-            Part::End => ended_by(planned).for_each(|node| record(node, simulation.remove(node))),
+            Part::End => removed_by(planned).for_each(|node| record(node, simulation.remove(node))),
             Part::Raise | Part::UpgradeEtcd => {}
         }
     }
@@ -62,10 +63,10 @@ pub(super) fn replaced<'a>(
 }
 
 /// The nodes that this plan drains permanently or removes from the cluster.
-fn goers(plan: &Plan) -> impl Iterator<Item = &NodeName> {
+fn departing_nodes(plan: &Plan) -> impl Iterator<Item = &NodeName> {
     plan.nodes.iter().flat_map(|planned: &PlannedNode| {
         let goes = matches!(planned.part(), Part::Empty | Part::Leave).then_some(&planned.name);
-        goes.into_iter().chain(ended_by(planned))
+        goes.into_iter().chain(removed_by(planned))
     })
 }
 

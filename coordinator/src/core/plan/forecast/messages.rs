@@ -4,7 +4,7 @@ use std::fmt::{self, Display, Formatter};
 
 use liftlock_proto::blocked::OnBlocked;
 
-use super::{Budget, Cause, Finding, Forbidden, Lack, What};
+use super::{Budget, Cause, Finding, FindingKind, Forbidden, UnschedulableReason};
 use crate::core::lists::counted;
 
 impl Display for Finding {
@@ -12,7 +12,7 @@ impl Display for Finding {
         let Self { node, workload, pods, what, .. } = self;
         let of_them = counted(pods, "pod");
         match what {
-            What::Blocked { on_blocked, budgets } => {
+            FindingKind::Blocked { on_blocked, budgets } => {
                 let names: Vec<&str> = budgets.iter().map(|budget| budget.name.as_str()).collect();
                 let (why, mend) = match budgets.as_slice() {
                     [budget] => (
@@ -48,53 +48,53 @@ impl Display for Finding {
                     }
                 }
             }
-            What::Refused(Forbidden::Unmanaged) => write!(
+            FindingKind::Refused(Forbidden::Unmanaged) => write!(
                 f,
                 "the drain of {node} will refuse to start: {workload} has no controller that would \
                  recreate it (move the pod, or allow its deletion with --delete-unmanaged-pods)"
             ),
-            What::Refused(Forbidden::EmptyDir) => write!(
+            FindingKind::Refused(Forbidden::EmptyDir) => write!(
                 f,
                 "the drain of {node} will refuse to start: {of_them} of {workload} would lose the data in an \
                  emptyDir (allow this with --delete-empty-dir-data)"
             ),
-            What::Downtime(Cause::Interrupted) => write!(
+            FindingKind::Downtime(Cause::Interrupted) => write!(
                 f,
                 "{of_them} of {workload} will be interrupted (this first happens when {node} is drained); \
                  the Job starts new pods until it reaches its backoffLimit"
             ),
-            What::Downtime(Cause::OneReplica) => write!(
+            FindingKind::Downtime(Cause::OneReplica) => write!(
                 f,
                 "{workload} will be down while its only ready pod moves (this first happens when {node} is \
                  drained): run a second pod"
             ),
-            What::Downtime(Cause::AllOnOneNode) => write!(
+            FindingKind::Downtime(Cause::AllOnOneNode) => write!(
                 f,
                 "{workload} will be down when {node} is drained: by then all its {pods} ready pods will \
                  be on this node, and will be evicted together; spread the pods over several nodes, or \
                  create a PodDisruptionBudget"
             ),
-            What::Downtime(Cause::NoController) => {
+            FindingKind::Downtime(Cause::NoController) => {
                 write!(f, "{workload} will end when {node} is drained, and no controller will start it again")
             }
-            What::NoRoom { cpu_m, memory_bytes, lack, comes_back } => {
+            FindingKind::NoRoom { cpu_m, memory_bytes, lack, comes_back } => {
                 let when = if *comes_back { "while" } else { "once" };
                 write!(f, "{of_them} of {workload} will not fit elsewhere {when} {node} is drained: ")?;
                 match lack {
-                    Lack::Node => f.write_str(
+                    UnschedulableReason::Node => f.write_str(
                         "every other node is cordoned or not Ready, lacks a required label, or has a taint \
                          that the pods do not tolerate",
                     ),
-                    Lack::Bound => write!(
+                    UnschedulableReason::Bound => write!(
                         f,
                         "a local volume or a scheduling rule limits the pods to certain nodes, and only \
                          {node} is available among them"
                     ),
-                    Lack::Apart => f.write_str(
+                    UnschedulableReason::Apart => f.write_str(
                         "the pods of this workload must not share a node, and every other suitable node \
                          already runs one of them",
                     ),
-                    Lack::Room { cpu_m: most_cpu_m, memory_bytes: most_bytes } => write!(
+                    UnschedulableReason::Room { cpu_m: most_cpu_m, memory_bytes: most_bytes } => write!(
                         f,
                         "each pod requests {}, but no other suitable node has more than {} free",
                         resources(*cpu_m, *memory_bytes),

@@ -8,14 +8,14 @@ use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 
-use super::{Budget, Cause, Forbidden, Lack, PodGroup, Room, What, Workloads};
+use super::{Budget, Cause, FindingKind, Forbidden, PodGroup, Room, UnschedulableReason, Workloads};
 
 /// One finding of a simulated drain: the name of the workload, the number of its affected pods, and
 /// what happens to them.
-pub(super) type Met = (String, u32, What);
+pub(super) type DrainFinding = (String, u32, FindingKind);
 
 pub(super) struct Simulation<'a> {
-    pub(super) sites: BTreeMap<&'a NodeName, Site<'a>>,
+    pub(super) sites: BTreeMap<&'a NodeName, SimulatedNode<'a>>,
     pub(super) budgets: Vec<Budget>,
     /// For each `PodDisruptionBudget`, the number of pods that were deleted in violation of the
     /// budget. The same number of pods must become ready again before the budget allows another
@@ -28,7 +28,7 @@ pub(super) struct Simulation<'a> {
 
 /// A node and its free resources. The amount of a free resource is negative if the node is
 /// overcommitted.
-pub(super) struct Site<'a> {
+pub(super) struct SimulatedNode<'a> {
     room: Room,
     open: bool,
     /// Whether the scheduler avoids this node and prefers other nodes.
@@ -55,7 +55,7 @@ pub(super) enum Place<'a> {
     Gone,
 }
 
-impl<'a> Site<'a> {
+impl<'a> SimulatedNode<'a> {
     fn of(room: Room) -> Self {
         Self {
             open: room.schedulable,
@@ -95,7 +95,7 @@ impl<'a> Site<'a> {
             && group.node_labels.iter().all(|label| self.room.labels.contains(label))
     }
 
-    fn keeps_apart(&self, group: &PodGroup) -> bool {
+    fn satisfies_anti_affinity(&self, group: &PodGroup) -> bool {
         !group.apart || self.of_workload(group) == 0
     }
 
@@ -115,7 +115,8 @@ impl PodGroup {
 
 impl<'a> Simulation<'a> {
     pub(super) fn of(workloads: &'a Workloads) -> Self {
-        let sites = workloads.nodes.iter().map(|(name, room)| (name, Site::of(room.clone()))).collect();
+        let sites =
+            workloads.nodes.iter().map(|(name, room)| (name, SimulatedNode::of(room.clone()))).collect();
         let budgets = workloads.budgets.clone();
         let owed = vec![0; budgets.len()];
         let mut simulation = Self { sites, budgets, owed, pods: Vec::new(), ready: BTreeMap::new() };
@@ -144,7 +145,7 @@ impl<'a> Simulation<'a> {
         &mut self,
         nodes: impl Iterator<Item = (&'n NodeName, OnBlocked)>,
         policy: &Policy,
-    ) -> Vec<(&'n NodeName, Vec<Met>)> {
+    ) -> Vec<(&'n NodeName, Vec<DrainFinding>)> {
         let cordoned = nodes.filter_map(|(node, on_blocked)| Some((node, on_blocked, self.cordon(node)?)));
         let cordoned: Vec<(&NodeName, OnBlocked, bool)> = cordoned.collect();
         let met = cordoned
@@ -156,7 +157,7 @@ impl<'a> Simulation<'a> {
                 site.open = open;
             }
         }
-        self.start_what_waits();
+        self.schedule_pending();
         met
     }
 
@@ -164,12 +165,12 @@ impl<'a> Simulation<'a> {
     /// ends up empty: if the drain is blocked or cannot start, the simulation assumes that an
     /// operator removes the remaining pods. The simulation then moves these pods to other nodes as
     /// well.
-    pub(super) fn empty_for_good(
+    pub(super) fn drain_permanently(
         &mut self,
         node: &NodeName,
         on_blocked: OnBlocked,
         policy: &Policy,
-    ) -> Vec<Met> {
+    ) -> Vec<DrainFinding> {
         self.cordon(node);
         let mut met = self.empty(node, on_blocked, policy);
         self.vacate(node, &mut met);
@@ -178,7 +179,7 @@ impl<'a> Simulation<'a> {
 
     /// Removes a node and its pods from the simulated cluster, and returns the findings.
     /// Controllers start replacement pods on other nodes.
-    pub(super) fn remove(&mut self, node: &NodeName) -> Vec<Met> {
+    pub(super) fn remove(&mut self, node: &NodeName) -> Vec<DrainFinding> {
         self.cordon(node);
         let mut met = Vec::new();
         self.vacate(node, &mut met);
@@ -194,14 +195,14 @@ impl<'a> Simulation<'a> {
 
     /// Moves the remaining pods of a cordoned node to other nodes, even if this violates their
     /// disruption budgets.
-    fn vacate(&mut self, node: &NodeName, met: &mut Vec<Met>) {
+    fn vacate(&mut self, node: &NodeName, met: &mut Vec<DrainFinding>) {
         let left = self.left_on(node);
         for id in &left {
-            self.overrule(*id);
+            self.force_delete(*id);
         }
-        self.start_all_again(met, left);
+        self.reschedule_all(met, left);
         for (_, _, what) in met {
-            if let What::NoRoom { comes_back, .. } = what {
+            if let FindingKind::NoRoom { comes_back, .. } = what {
                 *comes_back = false;
             }
         }
@@ -210,8 +211,8 @@ impl<'a> Simulation<'a> {
     /// Adds a machine to the simulated cluster, and then starts the pending pods that now fit on a
     /// node.
     pub(super) fn join(&mut self, node: &'a NodeName, room: Room) {
-        self.sites.insert(node, Site::of(room));
-        self.start_what_waits();
+        self.sites.insert(node, SimulatedNode::of(room));
+        self.schedule_pending();
     }
 
     /// Sets the nodes that the scheduler avoids. This replaces the previous set.
@@ -221,10 +222,10 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    fn start_what_waits(&mut self) {
+    fn schedule_pending(&mut self) {
         for id in 0..self.pods.len() {
             if self.pods.get(id).is_some_and(|pod| pod.place == Place::Pending) {
-                self.start_again(id);
+                self.reschedule(id);
             }
         }
     }
@@ -235,12 +236,12 @@ impl<'a> Simulation<'a> {
     }
 
     /// Evicts the pods of a node, and returns the problems that the drain runs into.
-    fn empty(&mut self, node: &NodeName, on_blocked: OnBlocked, policy: &Policy) -> Vec<Met> {
+    fn empty(&mut self, node: &NodeName, on_blocked: OnBlocked, policy: &Policy) -> Vec<DrainFinding> {
         let mut left = self.left_on(node);
         let mut met = Vec::new();
         for group in left.iter().filter_map(|&id| self.group(id)) {
             if let Some(why) = forbidden(group, policy) {
-                record_problem(&mut met, group, What::Refused(why));
+                record_problem(&mut met, group, FindingKind::Refused(why));
             }
         }
         if !met.is_empty() {
@@ -248,34 +249,38 @@ impl<'a> Simulation<'a> {
         }
         while !left.is_empty() {
             let before = self.ready_before(&left);
-            let (going, staying): (Vec<usize>, Vec<usize>) = left.iter().partition(|&&id| self.let_go(id));
+            let (going, staying): (Vec<usize>, Vec<usize>) = left.iter().partition(|&&id| self.try_evict(id));
             left = staying;
             if going.is_empty() {
                 break;
             }
             self.record_downtime(&mut met, &going, &before);
-            self.start_all_again(&mut met, going);
+            self.reschedule_all(&mut met, going);
         }
         for group in left.iter().filter_map(|&id| self.group(id)) {
             let budgets = group.budgets.iter().filter_map(|&at| self.budgets.get(at)).cloned().collect();
-            record_problem(&mut met, group, What::Blocked { on_blocked, budgets });
+            record_problem(&mut met, group, FindingKind::Blocked { on_blocked, budgets });
         }
         if on_blocked == OnBlocked::Force {
             let before = self.ready_before(&left);
             for id in &left {
-                self.overrule(*id);
+                self.force_delete(*id);
             }
             self.record_downtime(&mut met, &left, &before);
-            self.start_all_again(&mut met, left);
+            self.reschedule_all(&mut met, left);
         }
         met
     }
 
-    fn start_all_again(&mut self, met: &mut Vec<Met>, gone: Vec<usize>) {
+    fn reschedule_all(&mut self, met: &mut Vec<DrainFinding>, gone: Vec<usize>) {
         for id in gone {
-            if let Some((group, lack)) = self.start_again(id) {
+            if let Some((group, lack)) = self.reschedule(id) {
                 let (cpu_m, memory_bytes) = (group.cpu_m, group.memory_bytes);
-                record_problem(met, group, What::NoRoom { cpu_m, memory_bytes, lack, comes_back: true });
+                record_problem(
+                    met,
+                    group,
+                    FindingKind::NoRoom { cpu_m, memory_bytes, lack, comes_back: true },
+                );
             }
         }
     }
@@ -296,7 +301,7 @@ impl<'a> Simulation<'a> {
     /// Evicts a pod unless a disruption budget forbids the eviction. Returns whether the pod was
     /// evicted. The simulation follows the rules of the API server
     /// (<https://github.com/kubernetes/kubernetes/blob/v1.30.0/pkg/registry/core/pod/storage/eviction.go>).
-    fn let_go(&mut self, id: usize) -> bool {
+    fn try_evict(&mut self, id: usize) -> bool {
         let Some(Pod { group, .. }) = self.pods.get(id) else { return false };
         let group = *group;
         match group.budgets.as_slice() {
@@ -322,7 +327,7 @@ impl<'a> Simulation<'a> {
     }
 
     /// Deletes a pod although its disruption budgets do not allow an eviction.
-    fn overrule(&mut self, id: usize) {
+    fn force_delete(&mut self, id: usize) {
         let Some(group) = self.group(id) else { return };
         for at in group.budgets.iter().filter(|_| group.ready) {
             if let (Some(budget), Some(owed)) = (self.budgets.get_mut(*at), self.owed.get_mut(*at)) {
@@ -351,14 +356,14 @@ impl<'a> Simulation<'a> {
 
     /// Starts a pending pod on the most suitable node. If no node can take the pod, returns the
     /// pod's `PodGroup` and the reason.
-    fn start_again(&mut self, id: usize) -> Option<(&'a PodGroup, Lack)> {
+    fn reschedule(&mut self, id: usize) -> Option<(&'a PodGroup, UnschedulableReason)> {
         let pod = self.pods.get_mut(id)?;
         let group = pod.group;
         if pod.place == Place::Gone {
             return None;
         }
         let suits = self.sites.iter_mut().filter(|(node, site)| {
-            site.may_take(node, group) && site.keeps_apart(group) && site.has_room(group)
+            site.may_take(node, group) && site.satisfies_anti_affinity(group) && site.has_room(group)
         });
         // Like the default scheduler, prefer the nodes that are not `avoided`. Among them, choose
         // the node with the fewest pods of this workload. On a tie, choose the node with the most
@@ -366,7 +371,7 @@ impl<'a> Simulation<'a> {
         let best =
             suits.min_by_key(|(_, site)| (site.avoided, site.of_workload(group), Reverse(site.memory_bytes)));
         let Some((node, site)) = best else {
-            return Some((group, self.lack(group)));
+            return Some((group, self.unschedulable_reason(group)));
         };
         site.take(group);
         pod.place = Place::On(node);
@@ -383,25 +388,30 @@ impl<'a> Simulation<'a> {
         None
     }
 
-    fn lack(&self, group: &PodGroup) -> Lack {
+    fn unschedulable_reason(&self, group: &PodGroup) -> UnschedulableReason {
         let takers =
             || self.sites.iter().filter(|(node, site)| site.may_take(node, group)).map(|(_, site)| site);
-        let rooms = || takers().filter(|site| site.keeps_apart(group));
-        let most = |free: fn(&Site<'_>) -> i128| {
+        let rooms = || takers().filter(|site| site.satisfies_anti_affinity(group));
+        let most = |free: fn(&SimulatedNode<'_>) -> i128| {
             u64::try_from(rooms().map(free).max().unwrap_or_default()).unwrap_or_default()
         };
         if takers().next().is_none() {
-            let bound =
-                group.only_on.as_ref().is_some_and(|nodes| !nodes.iter().any(|node| self.is_open(node)));
-            if bound { Lack::Bound } else { Lack::Node }
+            let bound = group
+                .only_on
+                .as_ref()
+                .is_some_and(|nodes| !nodes.iter().any(|node| self.is_schedulable(node)));
+            if bound { UnschedulableReason::Bound } else { UnschedulableReason::Node }
         } else if rooms().next().is_none() {
-            Lack::Apart
+            UnschedulableReason::Apart
         } else {
-            Lack::Room { cpu_m: most(|site| site.cpu_m), memory_bytes: most(|site| site.memory_bytes) }
+            UnschedulableReason::Room {
+                cpu_m: most(|site| site.cpu_m),
+                memory_bytes: most(|site| site.memory_bytes),
+            }
         }
     }
 
-    fn is_open(&self, node: &NodeName) -> bool {
+    fn is_schedulable(&self, node: &NodeName) -> bool {
         self.sites.get(node).is_some_and(|site| site.open)
     }
 
@@ -419,17 +429,17 @@ impl<'a> Simulation<'a> {
     /// Reports each workload that has no ready pod left, with the cause. `gone` lists the pods that
     /// were evicted together. `before` holds each workload's number of ready pods before the
     /// eviction (see [`Self::ready_before`]).
-    fn record_downtime(&self, met: &mut Vec<Met>, gone: &[usize], before: &BTreeMap<&str, u32>) {
+    fn record_downtime(&self, met: &mut Vec<DrainFinding>, gone: &[usize], before: &BTreeMap<&str, u32>) {
         for group in gone.iter().filter_map(|&id| self.group(id)) {
             if !group.controlled {
-                record_problem(met, group, What::Downtime(Cause::NoController));
+                record_problem(met, group, FindingKind::Downtime(Cause::NoController));
             } else if group.workload.starts_with("Job ") {
                 // An evicted pod of a Job loses its progress, so every such eviction is reported.
-                record_problem(met, group, What::Downtime(Cause::Interrupted));
+                record_problem(met, group, FindingKind::Downtime(Cause::Interrupted));
             } else if group.ready && self.ready_of(&group.workload) == 0 {
                 let had_one = before.get(group.workload.as_str()) == Some(&1);
                 let cause = if had_one { Cause::OneReplica } else { Cause::AllOnOneNode };
-                record_problem(met, group, What::Downtime(cause));
+                record_problem(met, group, FindingKind::Downtime(cause));
             }
         }
     }
@@ -449,8 +459,8 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
 
 /// Records that the problem `what` affects one more pod of `group`. The list `met` holds one pod
 /// count for each workload and kind of problem.
-fn record_problem(met: &mut Vec<Met>, group: &PodGroup, what: What) {
-    let same = |(workload, _, known): &&mut Met| {
+fn record_problem(met: &mut Vec<DrainFinding>, group: &PodGroup, what: FindingKind) {
+    let same = |(workload, _, known): &&mut DrainFinding| {
         *workload == group.workload && discriminant(known) == discriminant(&what)
     };
     match met.iter_mut().find(same) {

@@ -57,21 +57,21 @@ pub(super) fn workers(count: usize) -> BTreeMap<NodeName, Room> {
     (1..=count).map(|number| (node(&format!("w{number}")), ENDLESS)).collect()
 }
 
-fn no_room(cpu_m: u64, lack: Lack) -> What {
-    What::NoRoom { cpu_m, memory_bytes: 0, lack, comes_back: true }
+fn no_room(cpu_m: u64, lack: UnschedulableReason) -> FindingKind {
+    FindingKind::NoRoom { cpu_m, memory_bytes: 0, lack, comes_back: true }
 }
 
 fn on_two_workers(budgets: Vec<Budget>, pods: Vec<PodGroup>) -> Workloads {
     Workloads { nodes: workers(2), budgets, pods, ..Workloads::default() }
 }
 
-pub(super) fn met(path: &Path, workloads: &Workloads) -> Vec<(NodeName, u32, What)> {
+pub(super) fn met(path: &Path, workloads: &Workloads) -> Vec<(NodeName, u32, FindingKind)> {
     let found = forecast(path, workloads).findings;
     found.into_iter().map(|finding| (finding.node, finding.pods, finding.what)).collect()
 }
 
 /// Returns the forecast's findings for an upgrade of w1 and then w2.
-fn findings(workloads: &Workloads) -> Vec<(NodeName, u32, What)> {
+fn findings(workloads: &Workloads) -> Vec<(NodeName, u32, FindingKind)> {
     met(&path(&["w1", "w2"]), workloads)
 }
 
@@ -79,7 +79,7 @@ fn findings(workloads: &Workloads) -> Vec<(NodeName, u32, What)> {
 fn disruption_budget_that_allows_no_evictions_blocks_every_drain() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(vec![budget(2, 2)], vec![pods]);
-    let blocked = What::Blocked { on_blocked: OnBlocked::Pause, budgets: vec![budget(2, 2)] };
+    let blocked = FindingKind::Blocked { on_blocked: OnBlocked::Pause, budgets: vec![budget(2, 2)] };
     assert_eq!(findings(&workloads), [(node("w1"), 1, blocked.clone()), (node("w2"), 1, blocked)]);
     let message = forecast(&path(&["w2"]), &workloads).findings[0].to_string();
     for part in ["drain of w2", "default/shop", "minAvailable: 2", "0 can be evicted, 2 are healthy"] {
@@ -133,10 +133,10 @@ fn forcibly_deleted_pod_also_needs_room_on_another_node() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 500, ..shop(&["w1"]) };
     let mut workloads = on_two_workers(vec![budget(1, 1)], vec![pods]);
     workloads.nodes.insert(node("w2"), Room { cpu_m: 400, ..ENDLESS });
-    let lack = Lack::Room { cpu_m: 400, memory_bytes: u64::MAX };
+    let lack = UnschedulableReason::Room { cpu_m: 400, memory_bytes: u64::MAX };
     let expected = [
-        What::Blocked { on_blocked: OnBlocked::Force, budgets: vec![budget(1, 1)] },
-        What::Downtime(Cause::OneReplica),
+        FindingKind::Blocked { on_blocked: OnBlocked::Force, budgets: vec![budget(1, 1)] },
+        FindingKind::Downtime(Cause::OneReplica),
         no_room(500, lack),
     ];
     let path = with_drain_step(path(&["w1", "w2"]), OnBlocked::Force);
@@ -154,11 +154,11 @@ fn disruption_budget_blocks_the_drain_if_an_evicted_pod_stays_pending() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 500, ..shop(&["w1", "w1", "w1"]) };
     let mut workloads = on_two_workers(vec![budget(3, 2)], vec![pods]);
     workloads.nodes.insert(node("w2"), Room { cpu_m: 400, ..ENDLESS });
-    let lack = Lack::Room { cpu_m: 400, memory_bytes: u64::MAX };
+    let lack = UnschedulableReason::Room { cpu_m: 400, memory_bytes: u64::MAX };
     let stuck = Budget { allowed: 0, healthy: 2, ..budget(3, 2) };
     let expected = [
         (node("w1"), 1, no_room(500, lack)),
-        (node("w1"), 2, What::Blocked { on_blocked: OnBlocked::Pause, budgets: vec![stuck] }),
+        (node("w1"), 2, FindingKind::Blocked { on_blocked: OnBlocked::Pause, budgets: vec![stuck] }),
     ];
     assert_eq!(findings(&workloads), expected);
 }
@@ -179,7 +179,7 @@ fn pods_cannot_move_between_nodes_that_are_drained_together() {
     workloads.nodes.insert(node("w3"), Room { cpu_m: 1200, ..ENDLESS });
     let one_by_one = path(&["w1", "w2"]);
     assert_eq!(forecast(&one_by_one, &workloads).findings, []);
-    let lack = Lack::Room { cpu_m: 200, memory_bytes: u64::MAX };
+    let lack = UnschedulableReason::Room { cpu_m: 200, memory_bytes: u64::MAX };
     let together = side_by_side(one_by_one);
     assert_eq!(met(&together, &workloads), [(node("w2"), 1, no_room(500, lack))]);
 }
@@ -201,13 +201,13 @@ fn disruption_budget_can_allow_the_eviction_of_an_unready_pod() {
     let met = |budget: Budget| findings(&on_two_workers(vec![budget], vec![unready.clone()]));
     assert_eq!(met(Budget { allowed: 0, healthy: 2, ..budget(0, 2) }), []);
     assert_eq!(met(Budget { unhealthy_may_go: true, ..budget(0, 2) }), []);
-    assert!(matches!(met(budget(1, 2)).as_slice(), [(_, 1, What::Blocked { .. })]));
+    assert!(matches!(met(budget(1, 2)).as_slice(), [(_, 1, FindingKind::Blocked { .. })]));
 }
 
 #[test]
 fn downtime_of_a_workload_is_reported_once() {
     let found = findings(&on_two_workers(Vec::new(), vec![shop(&["w1"])]));
-    assert_eq!(found, [(node("w1"), 1, What::Downtime(Cause::OneReplica))]);
+    assert_eq!(found, [(node("w1"), 1, FindingKind::Downtime(Cause::OneReplica))]);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn forecast_reports_each_drain_that_interrupts_a_job() {
     let job = PodGroup { workload: "Job default/report".to_owned(), ..shop(&["w1", "w2"]) };
     let starting = PodGroup { ready: false, workload: "Job default/backup".to_owned(), ..shop(&["w2"]) };
     let found = findings(&on_two_workers(Vec::new(), vec![job, starting]));
-    let interrupted = || What::Downtime(Cause::Interrupted);
+    let interrupted = || FindingKind::Downtime(Cause::Interrupted);
     assert_eq!(found, [(node("w1"), 1, interrupted()), (node("w2"), 1, interrupted())]);
     let pods = PodGroup { workload: "Job default/report".to_owned(), ..shop(&["w1", "w1"]) };
     let message = forecast(&path(&["w1"]), &on_two_workers(Vec::new(), vec![pods])).findings[0].to_string();
@@ -235,7 +235,7 @@ fn pod_with_a_local_volume_stays_pending_until_its_node_is_back() {
     let path = path(&["w1", "w2", "w3"]);
     // The disruption budget blocks no drain, because each evicted pod is running again before the
     // next pod is evicted.
-    let expected = ["w1", "w2", "w3"].map(|name| (node(name), 1, no_room(0, Lack::Bound)));
+    let expected = ["w1", "w2", "w3"].map(|name| (node(name), 1, no_room(0, UnschedulableReason::Bound)));
     assert_eq!(met(&path, &workloads), expected);
     let message = forecast(&path, &workloads).findings[0].to_string();
     assert!(message.contains("a local volume"), "{message}");
@@ -265,7 +265,7 @@ fn forecast_reads_the_allowed_evictions_from_the_status_of_a_disruption_budget()
     assert_eq!(met("minAvailable: 50%", 2, 2), []);
     for (rule, needed) in [("maxUnavailable: 0", 4), ("minAvailable: 100%", 4)] {
         let found = met(rule, 0, needed);
-        assert!(matches!(found.as_slice(), [(_, 4, What::Blocked { .. })]), "{rule}: {found:?}");
+        assert!(matches!(found.as_slice(), [(_, 4, FindingKind::Blocked { .. })]), "{rule}: {found:?}");
     }
 }
 
@@ -274,7 +274,7 @@ fn unready_pod_blocks_the_drain_if_two_disruption_budgets_select_it() {
     let unready = PodGroup { ready: false, budgets: vec![0, 1], ..shop(&["w1"]) };
     let lenient = || Budget { unhealthy_may_go: true, ..budget(2, 1) };
     let found = findings(&on_two_workers(vec![lenient(), lenient()], vec![unready]));
-    assert!(matches!(found.as_slice(), [(_, 1, What::Blocked { .. })]), "{found:?}");
+    assert!(matches!(found.as_slice(), [(_, 1, FindingKind::Blocked { .. })]), "{found:?}");
 }
 
 #[test]
@@ -283,7 +283,12 @@ fn forecast_reports_an_evicted_pod_that_fits_nowhere_because_of_anti_affinity() 
     let workloads = Workloads { nodes: workers(3), pods: vec![apart], ..Workloads::default() };
     let found = forecast(&path(&["w1", "w2", "w3"]), &workloads).findings;
     assert_eq!(found.len(), 3);
-    assert!(found.iter().all(|one| matches!(one.what, What::NoRoom { lack: Lack::Apart, .. })), "{found:?}");
+    assert!(
+        found
+            .iter()
+            .all(|one| matches!(one.what, FindingKind::NoRoom { lack: UnschedulableReason::Apart, .. })),
+        "{found:?}"
+    );
     let bound = PodGroup { bound_otherwise: true, ..shop(&["w1", "w2"]) };
     let unknown = forecast(&path(&["w1"]), &on_two_workers(Vec::new(), vec![bound]));
     assert_eq!(unknown.bound_otherwise, 2, "pods with ignored rules are counted");
@@ -293,7 +298,7 @@ fn forecast_reports_an_evicted_pod_that_fits_nowhere_because_of_anti_affinity() 
 fn forecast_reports_downtime_if_a_drain_evicts_all_pods_of_a_workload_at_once() {
     let together = || shop(&["w1", "w1"]);
     let found = findings(&on_two_workers(Vec::new(), vec![together()]));
-    assert_eq!(found[0], (node("w1"), 2, What::Downtime(Cause::AllOnOneNode)));
+    assert_eq!(found[0], (node("w1"), 2, FindingKind::Downtime(Cause::AllOnOneNode)));
     let spaced = PodGroup { budgets: vec![0], ..together() };
     assert_eq!(findings(&on_two_workers(vec![budget(2, 1)], vec![spaced])), []);
     let apart = vec![shop(&["w1", "w3"])];
@@ -306,15 +311,16 @@ fn forecast_reports_pods_that_the_drain_is_not_allowed_to_delete() {
     let scratch = PodGroup { empty_dir: true, ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(Vec::new(), vec![lone, scratch]);
     let expected = [
-        (node("w1"), 1, What::Refused(Forbidden::EmptyDir)),
-        (node("w2"), 1, What::Refused(Forbidden::Unmanaged)),
-        (node("w2"), 1, What::Refused(Forbidden::EmptyDir)),
+        (node("w1"), 1, FindingKind::Refused(Forbidden::EmptyDir)),
+        (node("w2"), 1, FindingKind::Refused(Forbidden::Unmanaged)),
+        (node("w2"), 1, FindingKind::Refused(Forbidden::EmptyDir)),
     ];
     assert_eq!(findings(&workloads), expected);
     let policy = Policy { delete_unmanaged_pods: true, delete_empty_dir_data: true, ..Policy::default() };
     let path = Path { first: plan(&["w1", "w2"], TO, &policy), onward: Vec::new() };
     let found = forecast(&path, &workloads).findings;
-    let ends: Vec<_> = found.iter().filter(|one| one.what == What::Downtime(Cause::NoController)).collect();
+    let ends: Vec<_> =
+        found.iter().filter(|one| one.what == FindingKind::Downtime(Cause::NoController)).collect();
     assert_eq!(ends.len(), 1);
     assert_eq!(ends[0].workload, "Pod default/debug");
     assert!(!found.iter().any(|finding| finding.what.halts()), "{found:?}");
@@ -327,24 +333,27 @@ fn forecast_shows_why_evicted_pods_fit_on_no_other_node() {
         workloads.nodes.insert(node("w2"), room);
         let found = forecast(&path(&["w1"]), &workloads).findings;
         found.into_iter().find_map(|finding| match finding.what {
-            What::NoRoom { lack, .. } => Some(lack),
+            FindingKind::NoRoom { lack, .. } => Some(lack),
             _ => None,
         })
     };
     let asking = || PodGroup { cpu_m: 500, memory_bytes: 1 << 30, ..shop(&["w1"]) };
     assert_eq!(lack(ENDLESS, asking()), None);
-    assert_eq!(lack(Room { schedulable: false, ..ENDLESS }, asking()), Some(Lack::Node));
-    assert_eq!(lack(Room { taints: [1].into(), ..ENDLESS }, asking()), Some(Lack::Node));
+    assert_eq!(lack(Room { schedulable: false, ..ENDLESS }, asking()), Some(UnschedulableReason::Node));
+    assert_eq!(lack(Room { taints: [1].into(), ..ENDLESS }, asking()), Some(UnschedulableReason::Node));
     let tolerant = PodGroup { tolerates: [1].into(), ..asking() };
     assert_eq!(lack(Room { taints: [1].into(), ..ENDLESS }, tolerant), None);
     let ssd = || PodGroup { node_labels: vec!["disk=ssd".to_owned()], ..asking() };
-    assert_eq!(lack(ENDLESS, ssd()), Some(Lack::Node));
+    assert_eq!(lack(ENDLESS, ssd()), Some(UnschedulableReason::Node));
     assert_eq!(lack(Room { labels: ["disk=ssd".to_owned()].into(), ..ENDLESS }, ssd()), None);
     let full = Room { memory_bytes: 1 << 20, ..ENDLESS };
-    assert_eq!(lack(full, asking()), Some(Lack::Room { cpu_m: u64::MAX, memory_bytes: 1 << 20 }));
-    assert!(matches!(lack(Room { pods: 0, ..ENDLESS }, asking()), Some(Lack::Room { .. })));
+    assert_eq!(
+        lack(full, asking()),
+        Some(UnschedulableReason::Room { cpu_m: u64::MAX, memory_bytes: 1 << 20 })
+    );
+    assert!(matches!(lack(Room { pods: 0, ..ENDLESS }, asking()), Some(UnschedulableReason::Room { .. })));
     let apart = PodGroup { apart: true, ..shop(&["w1", "w2"]) };
-    assert_eq!(lack(ENDLESS, apart), Some(Lack::Apart));
+    assert_eq!(lack(ENDLESS, apart), Some(UnschedulableReason::Apart));
 }
 
 #[test]
@@ -355,7 +364,7 @@ fn pending_pod_starts_when_the_drained_node_accepts_pods_again() {
     }
     let found = findings(&workloads);
     assert!(
-        matches!(found.as_slice(), [(_, 1, What::NoRoom { .. }), (_, 1, What::NoRoom { .. })]),
+        matches!(found.as_slice(), [(_, 1, FindingKind::NoRoom { .. }), (_, 1, FindingKind::NoRoom { .. })]),
         "{found:?}"
     );
     assert_eq!((&found[0].0, &found[1].0), (&node("w1"), &node("w2")));
@@ -379,7 +388,10 @@ fn forecast_assumes_that_an_already_cordoned_node_stays_cordoned() {
     let found = findings(&workloads);
     assert!(matches!(
         found.as_slice(),
-        [(_, _, What::Downtime(_)), (_, 1, What::NoRoom { lack: Lack::Node, .. })]
+        [
+            (_, _, FindingKind::Downtime(_)),
+            (_, 1, FindingKind::NoRoom { lack: UnschedulableReason::Node, .. })
+        ]
     ));
 }
 
@@ -421,7 +433,7 @@ proptest! {
         let names: Vec<String> = workloads.nodes.keys().map(ToString::to_string).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         for finding in forecast(&path(&names), &workloads).findings {
-            prop_assert!(matches!(finding.what, What::Downtime(_)), "{finding:?}");
+            prop_assert!(matches!(finding.what, FindingKind::Downtime(_)), "{finding:?}");
         }
     }
 
@@ -451,7 +463,7 @@ proptest! {
             for (name, unmet) in simulation.drain(batch.iter().map(|name| (*name, on_blocked)), &policy) {
                 let waits = unmet.iter().any(|(_, _, what)| what.is_always_shown())
                     && on_blocked != OnBlocked::Force
-                    || unmet.iter().any(|(_, _, what)| matches!(what, What::Refused(_)));
+                    || unmet.iter().any(|(_, _, what)| matches!(what, FindingKind::Refused(_)));
                 let left = simulation.pods.iter().filter(|pod| pod.place == Place::On(name)).count();
                 prop_assert!(waits || left == 0 || workloads.nodes[name].schedulable, "{name} is not empty");
             }

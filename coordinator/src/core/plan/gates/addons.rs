@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use liftlock_proto::name::NodeName;
 
-use super::{Acceptable, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::core::cluster::Addons;
 use crate::core::lists::listed;
 use crate::core::plan::addons::{addons, set_of};
@@ -18,7 +18,7 @@ pub(super) static UNREADABLE: Gate = Gate {
     about: "the add-ons for the target version are readable by the agents and writable only by root",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: Look::Machines(|situation| {
+    look: GateCheck::Machines(|situation| {
         if situation.to_raise().all(|node| !node.control_plane()) {
             return Vec::new();
         }
@@ -35,7 +35,7 @@ pub(super) static DIFFER: Gate = Gate {
     about: "every control plane has the same add-ons for the target version",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: Look::Machines(differ),
+    look: GateCheck::Machines(differ),
 };
 
 fn unreadable(node: &Candidate<'_>, name: Option<&str>) -> Option<Finding> {

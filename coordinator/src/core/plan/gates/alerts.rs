@@ -1,7 +1,7 @@
 //! The gate for firing alerts. The coordinator gets the alerts from Prometheus, and the gate is
 //! closed while an alert fires.
 
-use super::{Acceptable, Gate, Look, When};
+use super::{Acceptable, Gate, GateCheck, When};
 
 /// The name that an operator passes to `--accept` to ignore all firing alerts.
 pub(crate) const ALERTS_GATE: &str = "alerts-firing";
@@ -15,5 +15,5 @@ pub(super) static FIRING: Gate = Gate {
         node's upgrade, not for the plan)",
     acceptable: Acceptable::Always,
     when: When::Between,
-    look: Look::Elsewhere,
+    look: GateCheck::Elsewhere,
 };

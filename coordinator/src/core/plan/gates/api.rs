@@ -1,6 +1,6 @@
 //! The gate for the API servers. Each API server is checked directly, not through a load balancer.
 
-use super::{Acceptable, Gate, Look, When};
+use super::{Acceptable, Gate, GateCheck, When};
 
 /// Refuses an upgrade while an API server is not ready. Behind a load balancer, a broken API server
 /// would go unnoticed until the upgrade stopped the healthy ones.
@@ -9,7 +9,7 @@ pub(super) static UNREADY: Gate = Gate {
     about: "the API server of every control plane is ready",
     acceptable: Acceptable::IfUnknown,
     when: When::Between,
-    look: Look::Nodes(|_, node| {
+    look: GateCheck::Nodes(|_, node| {
         let server = &node.agent().filter(|_| node.control_plane())?.findings.api_server;
         node.check("whether the API server is ready", server, |server| {
             (!server.unready.is_empty()).then(|| {

@@ -1,6 +1,6 @@
 //! Gates for the operator's catalogue of versions.
 
-use super::{Acceptable, Finding, Gate, Look, Situation, When};
+use super::{Acceptable, Finding, Gate, GateCheck, Situation, When};
 use crate::core::plan::catalogue::Entry;
 
 /// Refuses a target version that the catalogue lists as bad.
@@ -9,10 +9,10 @@ pub(super) static KNOWN_BAD: Gate = Gate {
     about: "the catalogue does not list the target version as bad",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: Look::Machines(|situation| {
+    look: GateCheck::Machines(|situation| {
         let target = situation.target;
         let found = match situation.catalogue().entry(target) {
-            Some(Entry::KnownBad { why }) if leads_there(situation) => {
+            Some(Entry::KnownBad { why }) if needs_upgrade(situation) => {
                 let why = why.trim().trim_end_matches('.');
                 Some(format!("the catalogue lists {target} as bad: {why}; {}", allowed(situation)))
             }
@@ -28,9 +28,9 @@ pub(super) static OFF_CATALOGUE: Gate = Gate {
     about: "the catalogue, if there is one, approves the target version",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: Look::Machines(|situation| {
+    look: GateCheck::Machines(|situation| {
         let (target, catalogue) = (situation.target, situation.catalogue());
-        let off = !catalogue.is_open() && catalogue.entry(target).is_none() && leads_there(situation);
+        let off = !catalogue.is_open() && catalogue.entry(target).is_none() && needs_upgrade(situation);
         let found = off.then(|| format!("{target} is not in the catalogue: {}", allowed(situation)));
         found.map(Finding::closed).into_iter().collect()
     }),
@@ -43,7 +43,7 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
     about: "the upgrade includes every stop that the catalogue requires",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: Look::Cluster(|situation, cluster| {
+    look: GateCheck::Cluster(|situation, cluster| {
         let (present, target) = (cluster.kubeadm_config_version, situation.target);
         let passed = situation.catalogue().required_between(present, target);
         let found = passed.map(|stop| {
@@ -58,7 +58,7 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
 
 /// Whether anything is left to upgrade. If the whole cluster already runs the target version, the
 /// catalogue's gates do not refuse this version.
-fn leads_there(situation: &Situation<'_>) -> bool {
+fn needs_upgrade(situation: &Situation<'_>) -> bool {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     present != Some(situation.target) || situation.to_raise().next().is_some()
 }

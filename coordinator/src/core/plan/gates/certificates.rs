@@ -3,7 +3,7 @@
 
 use liftlock_proto::name::NodeName;
 
-use super::{Acceptable, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::core::lists::listed_if_any;
 
 /// Refuses an upgrade if a control plane has an expired certificate. Neither kubeadm nor the
@@ -13,7 +13,7 @@ pub(super) static EXPIRED: Gate = Gate {
     about: "no certificate of a control plane has expired",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: Look::Machines(|situation| {
+    look: GateCheck::Machines(|situation| {
         situation.obstacles("certificate-expired", "whether certificates have expired")
     }),
 };
@@ -25,7 +25,7 @@ pub(super) static EXPIRING: Gate = Gate {
     about: "every certificate that the upgrade does not renew is valid for 30 more days",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Nodes(|_, node| {
+    look: GateCheck::Nodes(|_, node| {
         node.check("when the certificates expire", &node.agent()?.findings.expiring, |expiring| {
             let certificates = expiring.iter().map(|one| format!("{} ({}: {})", one.path, one.ends, one.why));
             let list = listed_if_any(certificates)?;

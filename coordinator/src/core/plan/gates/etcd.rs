@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use liftlock_proto::etcd_release::EtcdRelease;
 
-use super::{Acceptable, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::core::cluster::{ControlPlaneReport, Etcd, NOT_REPORTED};
 use crate::core::lists::{listed, listed_if_any};
-use crate::core::plan::etcd_minors::{pin_that_breaks, too_early};
+use crate::core::plan::etcd_minors::{members_too_old_for, pin_that_breaks};
 use crate::core::plan::sequence;
 
 /// The gate `etcd-space` is closed if etcd's database uses more than this percentage of its quota.
@@ -25,7 +25,7 @@ pub(super) static EXTERNAL: Gate = Gate {
     about: "etcd runs on the control planes",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Once(|_, cluster| {
+    look: GateCheck::Once(|_, cluster| {
         has_external_etcd(cluster).then(|| {
             Finding::closed(
                 "etcd does not run on the control planes, so Liftlock takes no snapshot of it and cannot \
@@ -43,8 +43,8 @@ pub(super) static QUORUM: Gate = Gate {
     about: "every etcd member is healthy",
     acceptable: Acceptable::Never,
     when: When::Between,
-    look: Look::Once(|_, cluster| {
-        if let Some(why) = unasked(cluster) {
+    look: GateCheck::Once(|_, cluster| {
+        if let Some(why) = query_error(cluster) {
             return Some(Finding::unknown("whether every etcd member is healthy", why));
         }
         let ControlPlaneReport { etcd_members: members, etcd_healthy_members: healthy, .. } = *cluster;
@@ -70,7 +70,7 @@ pub(super) static LEARNER: Gate = Gate {
     about: "every etcd member has a vote",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: Look::Once(|_, cluster| {
+    look: GateCheck::Once(|_, cluster| {
         check(cluster, "whether every etcd member has a vote", |etcd| {
             let learners = etcd.members.iter().filter(|member| member.learner);
             let learners = listed_if_any(learners.map(|member| &member.name))?;
@@ -91,7 +91,7 @@ pub(super) static ALARM: Gate = Gate {
     about: "etcd has raised no alarm",
     acceptable: Acceptable::IfUnknown,
     when: When::Between,
-    look: Look::Once(|_, cluster| check(cluster, "whether etcd has raised an alarm", etcd_alarm)),
+    look: GateCheck::Once(|_, cluster| check(cluster, "whether etcd has raised an alarm", etcd_alarm)),
 };
 
 /// Describes the alarms that etcd has raised, and what to do; `None` if there are no alarms.
@@ -117,26 +117,29 @@ pub(super) static VERSION: Gate = Gate {
     about: "every etcd member can be upgraded to the etcd of the target Kubernetes version",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: Look::Cluster(|situation, cluster| {
+    look: GateCheck::Cluster(|situation, cluster| {
         let target = situation.target;
         let versions = check(cluster, "which versions etcd's members run", too_many_versions);
         let pin = pin_that_breaks(cluster, target).map(Finding::closed);
         // Skip this check for the later stops of a path. If etcd is too old for one of these stops,
         // the path gets an extra stop that upgrades etcd first.
-        let early = too_early(cluster, target).filter(|_| !situation.is_ahead()).map(|(minor, too_old)| {
-            let too_old = too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
-            Finding::closed(format!(
-                "{} installs etcd {}, but these members are too old for that upgrade: {}. Every member \
+        let early = members_too_old_for(cluster, target).filter(|_| !situation.is_predicted()).map(
+            |(minor, too_old)| {
+                let too_old =
+                    too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
+                Finding::closed(format!(
+                    "{} installs etcd {}, but these members are too old for that upgrade: {}. Every member \
                  must first run {} or later. Otherwise, {}. `liftlock plan {target}` adds a stop that \
                  upgrades etcd to {} first",
-                target.minor_name(),
-                minor.name(),
-                listed(too_old),
-                minor.wants,
-                minor.otherwise,
-                situation.catalogue().etcd_before(minor)
-            ))
-        });
+                    target.minor_name(),
+                    minor.name(),
+                    listed(too_old),
+                    minor.wants,
+                    minor.otherwise,
+                    situation.catalogue().etcd_before(minor)
+                ))
+            },
+        );
         [versions, pin, early].into_iter().flatten().collect()
     }),
 };
@@ -148,7 +151,7 @@ pub(super) static SPACE: Gate = Gate {
     about: "etcd's database uses at most 80 % of its quota",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Once(|_, cluster| {
+    look: GateCheck::Once(|_, cluster| {
         check(cluster, "how full etcd's database is", |etcd| {
             let limit = etcd.quota_bytes / 100 * FULL_PERCENT;
             let full = etcd.members.iter().filter(|member| etcd.quota_bytes > 0 && member.db_bytes > limit);
@@ -174,7 +177,7 @@ pub(super) static API_OUTAGE: Gate = Gate {
     about: "the API stays available while a control plane is upgraded",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Once(|situation, cluster| {
+    look: GateCheck::Once(|situation, cluster| {
         // Skip this check if the plan upgrades no control plane. No etcd member or API server
         // restarts in that case.
         situation.to_raise().find(|node| node.control_plane())?;
@@ -199,14 +202,14 @@ pub(super) static API_OUTAGE: Gate = Gate {
 
 /// The reason why the etcd members on the control planes did not answer. `None` for an external
 /// etcd, because agents do not query it.
-fn unasked(cluster: &ControlPlaneReport) -> Option<&str> {
+fn query_error(cluster: &ControlPlaneReport) -> Option<&str> {
     let unread = cluster.findings.etcd.as_ref().err().filter(|why| *why != NOT_REPORTED);
     unread.filter(|_| cluster.etcd_members == 0).map(String::as_str)
 }
 
 /// Whether the cluster uses an external etcd, which kubeadm does not manage.
 pub(in crate::core::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> bool {
-    cluster.etcd_members == 0 && unasked(cluster).is_none()
+    cluster.etcd_members == 0 && query_error(cluster).is_none()
 }
 
 /// Checks the state of the etcd members. The closure `problem` describes what is wrong, if

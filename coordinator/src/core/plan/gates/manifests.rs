@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use liftlock_proto::name::NodeName;
 
-use super::{Acceptable, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::core::cluster::edits::{Edit, Fate, plain};
 use crate::core::cluster::{Drift, UNREADABLE_FILE as UNREADABLE};
 use crate::core::lists::listed;
@@ -20,7 +20,7 @@ pub(super) static STRAY_MANIFEST: Gate = Gate {
     about: "each control plane component has only one manifest in /etc/kubernetes/manifests",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: Look::Machines(|situation| {
+    look: GateCheck::Machines(|situation| {
         situation.obstacles("stray-manifest", "whether there is a second manifest of a static pod")
     }),
 };
@@ -32,7 +32,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
     about: "the agents can read every file that an upgrade overwrites",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: Look::Machines(|situation| {
+    look: GateCheck::Machines(|situation| {
         let finding = |(name, why): (&NodeName, &str)| Finding {
             fatal: true,
             ..Finding::because(
@@ -52,7 +52,7 @@ pub(super) static DRIFT: Gate = Gate {
     about: "the upgrade keeps all your edits of manifests and of kube-proxy's DaemonSet",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Cluster(|situation, _| {
+    look: GateCheck::Cluster(|situation, _| {
         let agents = || situation.to_raise().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents().filter_map(|(_, agent)| agent.findings.edits.as_ref()?.as_ref().ok());
         let objects: BTreeSet<&Edit> = found.flatten().filter(|edit| !edit.is_in_a_file()).collect();
@@ -95,7 +95,7 @@ pub(super) static DRIFT: Gate = Gate {
 fn lost<'a>(edits: impl IntoIterator<Item = &'a Edit>) -> Option<String> {
     let lost = edits.into_iter().filter(|edit| edit.fate == Fate::Lost).map(|edit| {
         let instead = if edit.instead.is_empty() { "nothing".to_owned() } else { plain(&edit.instead) };
-        format!("{} in {} would become {instead}", edit.now(), edit.file)
+        format!("{} in {} would become {instead}", edit.describe_current(), edit.file)
     });
     Some(lost.collect::<Vec<_>>().join("; ")).filter(|lost| !lost.is_empty())
 }

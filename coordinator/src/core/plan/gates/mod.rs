@@ -56,7 +56,7 @@ pub struct Gate {
     pub acceptable: Acceptable,
     /// The points in a rollout at which the gate is checked.
     pub when: When,
-    look: Look,
+    look: GateCheck,
 }
 
 /// Which findings of a gate an operator can accept.
@@ -97,7 +97,7 @@ impl When {
 }
 
 /// What a gate checks.
-enum Look {
+enum GateCheck {
     /// The gate needs no report about the cluster. The gate checks only what agents report about
     /// their own machines, or what the coordinator knows without asking an agent.
     Machines(fn(&Situation<'_>) -> Vec<Finding>),
@@ -273,12 +273,13 @@ const SIMILAR: f64 = 0.6;
 
 /// A mistyped name with at least this many bytes is not compared with the known names, because the
 /// comparison would take too long.
-const LONG: usize = 100;
+const MAX_COMPARED_NAME_BYTES: usize = 100;
 
 /// Suggests what to write instead of an unknown name: the most similar known name, or a list of all
 /// known names.
 pub fn suggestion(unknown: &str, known: &[&str]) -> String {
-    let unknown = if unknown.len() < LONG { unknown.to_lowercase() } else { String::new() };
+    let unknown =
+        if unknown.len() < MAX_COMPARED_NAME_BYTES { unknown.to_lowercase() } else { String::new() };
     let similar = |name: &str| strsim::normalized_damerau_levenshtein(&unknown, name);
     let nearest = known.iter().max_by(|a, b| similar(a).total_cmp(&similar(b)));
     match nearest.filter(|name| similar(name) >= SIMILAR) {
@@ -291,17 +292,17 @@ impl Gate {
     /// All problems that this gate finds for a plan with this policy.
     pub fn findings(&self, situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
         match (&self.look, situation.cluster()) {
-            (Look::Machines(look), _) => look(situation),
-            (Look::Elsewhere, _) => Vec::new(),
+            (GateCheck::Machines(look), _) => look(situation),
+            (GateCheck::Elsewhere, _) => Vec::new(),
             (_, None) => {
                 vec![Finding::unknown("what state the cluster is in", &situation.unreported())]
             }
-            (Look::Cluster(look), Some(cluster)) => look(situation, cluster),
-            (Look::Once(look), Some(cluster)) => look(situation, cluster).into_iter().collect(),
-            (Look::Nodes(look), Some(_)) => {
+            (GateCheck::Cluster(look), Some(cluster)) => look(situation, cluster),
+            (GateCheck::Once(look), Some(cluster)) => look(situation, cluster).into_iter().collect(),
+            (GateCheck::Nodes(look), Some(_)) => {
                 situation.nodes().filter_map(|node| Some(look(situation, node)?.on(node.name))).collect()
             }
-            (Look::Plan(look), Some(_)) => look(situation, policy),
+            (GateCheck::Plan(look), Some(_)) => look(situation, policy),
         }
     }
 
@@ -366,7 +367,7 @@ impl Gate {
         causes: &mut Causes,
     ) -> Vec<Refusal> {
         match self.look {
-            Look::Machines(_) => self.refusals(situation, policy, causes),
+            GateCheck::Machines(_) => self.refusals(situation, policy, causes),
             _ => Vec::new(),
         }
     }

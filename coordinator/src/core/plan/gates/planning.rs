@@ -2,7 +2,7 @@
 //! if a condition is not met. [`gates_on_the_way`](crate::core::plan::path::gates_on_the_way) turns
 //! each such refusal into a finding of the matching gate.
 
-use super::{Acceptable, Gate, Look, When};
+use super::{Acceptable, Gate, GateCheck, When};
 use crate::core::plan::refusal;
 
 /// Refuses every new plan while a rollout is active. The coordinator's `Keeper` checks this gate.
@@ -28,5 +28,5 @@ pub(crate) static NOTHING_TO_DO: Gate =
     of_plans(refusal::NOTHING_TO_DO, "at least one node does not run the target version yet");
 
 const fn of_plans(name: &'static str, about: &'static str) -> Gate {
-    Gate { name, about, acceptable: Acceptable::Never, when: When::Before, look: Look::Elsewhere }
+    Gate { name, about, acceptable: Acceptable::Never, when: When::Before, look: GateCheck::Elsewhere }
 }

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{Acceptable, Finding, Gate, Look, Situation, When};
+use super::{Acceptable, Finding, Gate, GateCheck, Situation, When};
 use crate::core::cluster::edits::Edit;
 use crate::core::cluster::{ControlPlaneReport, ExtraArgument, Fact, RequestedApi, StoredKind};
 use crate::core::lists::listed_if_any;
-use crate::core::plan::minors::{Removed, Unread, minors};
+use crate::core::plan::minors::{Incomplete, Removed, minors};
 
 /// The file into which kubeadm writes the kubelet's flags. An upgrade removes some old flags from
 /// this file.
@@ -20,14 +20,14 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
     about: "this version of Liftlock knows what changes in the target minor version",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Once(|situation, cluster| {
+    look: GateCheck::Once(|situation, cluster| {
         let target = situation.target.minor;
         if target <= cluster.kubeadm_config_version.minor {
             return None;
         }
         let why = match minors().of(target).map(|row| &row.unread) {
             Some(None) => return None,
-            Some(Some(Unread { after, announced, .. })) => format!(
+            Some(Some(Incomplete { after, announced, .. })) => format!(
                 "this version of Liftlock knows the changes in Kubernetes up to {after}; read about later \
                  changes in CHANGELOG-1.{target}.md. Kubernetes has also announced that {announced}"
             ),
@@ -57,7 +57,7 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
     about: "the target version knows every flag that a kubelet uses",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: Look::Nodes(|situation, node| {
+    look: GateCheck::Nodes(|situation, node| {
         let kubelet = &node.agent().filter(|_| situation.raises(node))?.findings.kubelet;
         let (installed, target) = (node.kubelet_minor(), situation.target.minor);
         node.check("which flags the kubelet uses", kubelet, |kubelet| {
@@ -88,7 +88,7 @@ pub(super) static FEATURE_GATE: Gate = Gate {
     about: "the target version knows every feature gate that is set",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: Look::Cluster(|situation, cluster| {
+    look: GateCheck::Cluster(|situation, cluster| {
         let kubelets = situation.to_raise().filter_map(|node| {
             let kubelet = &node.agent()?.findings.kubelet;
             let (installed, target) = (node.kubelet_minor(), situation.target.minor);
@@ -126,7 +126,7 @@ pub(super) static ARGUMENT: Gate = Gate {
     about: "the target version accepts every argument of the control plane components",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: Look::Once(|situation, cluster| {
+    look: GateCheck::Once(|situation, cluster| {
         let arguments = arguments(situation, cluster);
         Finding::of("which arguments the control plane uses", &arguments, |arguments| {
             let gone = arguments.iter().filter_map(|ExtraArgument { component, flag, .. }| {
@@ -158,7 +158,7 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
     about: "the target version knows every admission plugin that is set",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: Look::Once(|situation, cluster| {
+    look: GateCheck::Once(|situation, cluster| {
         let arguments = arguments(situation, cluster);
         Finding::of("which admission plugins the API server uses", &arguments, |arguments| {
             let flags = ["--enable-admission-plugins", "--disable-admission-plugins"];
@@ -181,7 +181,7 @@ pub(super) static API: Gate = Gate {
     about: "the target version serves every API version that clients request",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Nodes(|situation, node| {
+    look: GateCheck::Nodes(|situation, node| {
         let (from, to) = (situation.cluster()?.kubeadm_config_version.minor, situation.target.minor);
         let server = &node.agent().filter(|_| node.control_plane())?.findings.api_server;
         node.check("which API versions clients request", server, |server| {
@@ -208,7 +208,7 @@ pub(super) static STORED: Gate = Gate {
     about: "the target version can read every stored object",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Once(|situation, cluster| {
+    look: GateCheck::Once(|situation, cluster| {
         Finding::of("which kinds of objects the cluster stores", &cluster.findings.stored, |stored| {
             let stored = stored.iter().filter(|stored| stored.objects > 0);
             let gone = stored.filter_map(|StoredKind { kind, objects }| {

@@ -1,8 +1,8 @@
 //! Gates for the workloads of kube-system.
 
-use liftlock_proto::kube_proxy::FEW_NODES;
+use liftlock_proto::kube_proxy::MAX_NODES_TO_WAIT_FOR;
 
-use super::{Acceptable, Finding, Gate, Look, When};
+use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::core::cluster::{Replicas, Workload};
 use crate::core::lists::listed_if_any;
 
@@ -19,7 +19,7 @@ pub(super) static COREDNS_UNREADY: Gate = Gate {
     about: "at least one CoreDNS pod is ready",
     acceptable: Acceptable::Always,
     when: When::Between,
-    look: Look::Once(|situation, cluster| {
+    look: GateCheck::Once(|situation, cluster| {
         let waits = situation.target.minor <= LAST_TO_WAIT_FOR_COREDNS;
         let consequence = if waits {
             "`kubeadm upgrade apply` would print nothing and wait until a CoreDNS pod is ready"
@@ -40,7 +40,7 @@ pub(super) static COREDNS_DEGRADED: Gate = Gate {
     about: "all CoreDNS pods are ready",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Once(|_, cluster| {
+    look: GateCheck::Once(|_, cluster| {
         // If the state of CoreDNS is unknown, do not report it here. The gate `coredns-unready`
         // already does.
         let dns = cluster.dns.as_ref().ok().copied().flatten()?;
@@ -63,7 +63,7 @@ pub(super) static PODS: Gate = Gate {
     about: "all pods of Deployments and DaemonSets in kube-system are ready and up to date",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: Look::Once(|_, cluster| {
+    look: GateCheck::Once(|_, cluster| {
         let workloads = &cluster.findings.unready_workloads;
         Finding::of("whether the pods of kube-system are ready", workloads, |unready| {
             let describe = |Workload { name, pods: Replicas { wanted, ready } }: &Workload| {
@@ -89,7 +89,7 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
     about: "every node runs the current kube-proxy (checked only if there are at most 10 nodes)",
     acceptable: Acceptable::Always,
     when: When::BeforeWorkers,
-    look: Look::Once(|situation, cluster| {
+    look: GateCheck::Once(|situation, cluster| {
         let workloads = &cluster.findings.unready_workloads;
         Finding::of("whether every node runs the current kube-proxy", workloads, |unready| {
             let proxies = unready.iter().find(|workload| workload.name == "DaemonSet kube-proxy")?;
@@ -98,7 +98,7 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
             // These nodes run neither clients nor backends of Services.
             let away = situation.nodes().filter(|node| node.excused).count();
             let away = u32::try_from(away).unwrap_or(u32::MAX);
-            (wanted <= FEW_NODES && wanted.saturating_sub(ready) > away).then(|| {
+            (wanted <= MAX_NODES_TO_WAIT_FOR && wanted.saturating_sub(ready) > away).then(|| {
                 format!(
                     "{ready} of {wanted} nodes run the current kube-proxy: on the other nodes, Services \
                      may still point to pods that a drain has evicted; to wait until every node runs the \

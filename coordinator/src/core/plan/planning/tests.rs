@@ -251,7 +251,7 @@ fn redeploy_is_refused_if_a_node_has_no_redeploy_command() {
 
 /// For each node, what happens if its drain is blocked.
 fn on_blocked_settings(plan: &Plan) -> Vec<(&str, OnBlocked)> {
-    plan.nodes.iter().map(|node| (node.name.as_str(), blocked::decided_for(node))).collect()
+    plan.nodes.iter().map(|node| (node.name.as_str(), blocked::on_blocked_of(node))).collect()
 }
 
 fn for_node(name: &str, on_blocked: OnBlocked) -> NodePolicy {

@@ -50,7 +50,7 @@ pub fn plan(
 ) -> Result<Plan, Vec<Refusal>> {
     let mut refusals = refuse_unknown_gates(policy);
     let Some(cluster) = &report.cluster else {
-        refusals.push(Refusal::no_report(report.unreported()));
+        refusals.push(Refusal::no_report(report.no_report_message()));
         return Err(refusals);
     };
     refusals.extend(new_node(report, target, with, Some(old), policy));
@@ -62,10 +62,10 @@ pub fn plan(
     // Whether the agent can drain and reset the node.
     let answers = agent.is_some_and(|agent| !agent.not_joined);
     if agent.is_none() {
-        refusals.push(silent(old, node));
+        refusals.push(disconnected_refusal(old, node));
     }
     let leaving = std::slice::from_ref(old);
-    refusals.extend(others(report, cluster, target, leaving));
+    refusals.extend(remaining_node_refusals(report, cluster, target, leaving));
     if node.is_control_plane() {
         refusals.extend(etcd(cluster, old, answers));
     }
@@ -111,7 +111,7 @@ fn refuse_unknown_gates(policy: &Policy) -> Vec<Refusal> {
 }
 
 /// The machines that have not joined any cluster and whose agents are connected.
-pub(super) fn fresh(report: &ClusterReport) -> impl Iterator<Item = (&NodeName, &AgentReport)> {
+pub(super) fn unjoined_machines(report: &ClusterReport) -> impl Iterator<Item = (&NodeName, &AgentReport)> {
     let agents = report.nodes.iter().filter_map(|(name, node)| Some((name, node.agent.as_ref()?)));
     agents.filter(|(_, agent)| agent.connected && agent.not_joined)
 }
@@ -125,8 +125,8 @@ pub(super) fn new_node(
     old: Option<&NodeName>,
     policy: &Policy,
 ) -> Option<Refusal> {
-    let Some((_, agent)) = fresh(report).find(|(name, _)| *name == with) else {
-        let others = listed_or_none(fresh(report).map(|(name, _)| name));
+    let Some((_, agent)) = unjoined_machines(report).find(|(name, _)| *name == with) else {
+        let others = listed_or_none(unjoined_machines(report).map(|(name, _)| name));
         let why = match report.agent(with) {
             None => format!(
                 "{with} has no agent: run `liftlock token create --nodes {with}`, then run the printed \
@@ -162,7 +162,7 @@ pub(super) fn new_node(
 }
 
 /// Explains why the node `old` cannot be replaced while its agent is not connected.
-fn silent(old: &NodeName, node: &NodeReport) -> Refusal {
+fn disconnected_refusal(old: &NodeName, node: &NodeReport) -> Refusal {
     if node.object.as_ref().is_some_and(|object| object.ready) {
         return refusal!(
             "agent-not-connected",
@@ -182,7 +182,7 @@ fn silent(old: &NodeName, node: &NodeReport) -> Refusal {
 
 /// Before a replacement, checks the nodes that will stay in the cluster. Returns refusals if these
 /// nodes have problems, or if the cluster does not run the version `target`.
-pub(super) fn others(
+pub(super) fn remaining_node_refusals(
     report: &ClusterReport,
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -228,7 +228,7 @@ pub(super) fn others(
 }
 
 /// The etcd members that count as unhealthy: those that did not answer, and learners.
-fn unwell(etcd: &Etcd) -> impl Iterator<Item = &str> {
+fn unhealthy_members(etcd: &Etcd) -> impl Iterator<Item = &str> {
     etcd.members
         .iter()
         .filter(|member| member.version.is_empty() || member.learner)
@@ -258,7 +258,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         }
     };
     let mut refusals = Vec::new();
-    for member in unwell(known).filter(|member| answers || *member != old.as_str()) {
+    for member in unhealthy_members(known).filter(|member| answers || *member != old.as_str()) {
         refusals.push(refusal!(
             "quorum",
             "etcd's member {member} is not healthy: every member that stays must be healthy, or etcd could \
@@ -300,14 +300,14 @@ pub fn closed_before(
     let cluster = report.cluster.as_ref()?;
     let unready = report.nodes.iter().find(|(name, node)| {
         // Ignore nodes that are joining or leaving, because their Node objects may not be Ready.
-        !membership.names(name) && node.object.as_ref().is_some_and(|object| !object.ready)
+        !membership.includes(name) && node.object.as_ref().is_some_and(|object| !object.ready)
     });
     if let Some((name, _)) = unready {
         return Some(format!("{name} is not Ready"));
     }
     let closed = etcd_closed(cluster, plan, planned, membership)
         .or_else(|| servers_closed(report, planned, membership))
-        .or_else(|| closed_again(report, planned, membership));
+        .or_else(|| closed_before_retry(report, planned, membership));
     if closed.is_some() {
         return closed;
     }
@@ -351,7 +351,7 @@ fn etcd_closed(
     };
     let leaves = |member: &str| membership.leaves.iter().any(|old| member == old.as_str());
     let may_be_dead = |member: &str| planned.part() != Part::Join && leaves(member);
-    if let Some(member) = unwell(etcd).find(|member| !may_be_dead(member)) {
+    if let Some(member) = unhealthy_members(etcd).find(|member| !may_be_dead(member)) {
         return Some(format!("etcd's member {member} is not healthy"));
     }
     (changes_members && !etcd.alarms.is_empty())
@@ -364,7 +364,8 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
     if !planned.role.is_control_plane() || planned.part() != Part::Leave {
         return None;
     }
-    let mut stay = report.nodes.iter().filter(|(name, node)| !membership.goes(name) && node.object.is_some());
+    let mut stay =
+        report.nodes.iter().filter(|(name, node)| !membership.is_departing(name) && node.object.is_some());
     stay.find_map(|(name, node)| {
         match &node.agent.as_ref().filter(|_| node.is_control_plane())?.findings.api_server {
             Ok(server) if server.unready.is_empty() => None,
@@ -379,7 +380,7 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
 ///
 /// This is the only check that runs before a failed node is retried. The other checks in
 /// [`closed_before`] could report problems that the failed node itself has caused.
-pub fn closed_again(
+pub fn closed_before_retry(
     report: &ClusterReport,
     planned: &PlannedNode,
     membership: &Membership,

@@ -33,9 +33,11 @@ use crate::core::plan::membership::Membership;
 use crate::core::plan::planning::{planned_node, seal};
 use crate::core::plan::pools::Arrangement;
 use crate::core::plan::refusal::Refusal;
-use crate::core::plan::replace::replacement::{actor, etcd, fresh, new_node, others};
+use crate::core::plan::replace::replacement::{
+    actor, etcd, new_node, remaining_node_refusals, unjoined_machines,
+};
 use crate::core::plan::sequence::{
-    empty, end_memberships, join, keep_a_snapshot, leave, prepare_to_join, without_etcd,
+    drain_worker, end_memberships, join, keep_a_snapshot, leave, prepare_to_join, without_etcd,
 };
 use crate::core::plan::situation::{Candidate, Situation};
 
@@ -91,7 +93,7 @@ fn plans(
                 refusals.extend(news);
             }
         }
-        take_places(report, version, &turn);
+        simulate_replacement(report, version, &turn);
     }
     if refusals.is_empty() { Ok(plans) } else { Err(refusals) }
 }
@@ -116,7 +118,7 @@ fn machines(
     old: &[NodeName],
     workers: &Workers,
 ) -> Result<Vec<NodeName>, Vec<Refusal>> {
-    let there: Vec<&NodeName> = fresh(report).map(|(name, _)| name).collect();
+    let there: Vec<&NodeName> = unjoined_machines(report).map(|(name, _)| name).collect();
     let listed_there = listed_or_none(&there);
     let find = |name: &String| there.iter().find(|fresh| fresh.as_str() == name).copied();
     let unknown = workers.with.iter().filter(|name| find(name).is_none());
@@ -197,7 +199,7 @@ pub fn plan(
     policy: &Policy,
 ) -> Result<Plan, Vec<Refusal>> {
     let Some(cluster) = &report.cluster else {
-        return Err(vec![Refusal::no_report(report.unreported())]);
+        return Err(vec![Refusal::no_report(report.no_report_message())]);
     };
     let going: Vec<NodeName> = turn.empties.iter().chain(&turn.leaves).cloned().collect();
     let role = role(report, &going);
@@ -210,7 +212,7 @@ pub fn plan(
     }
     refusals
         .extend(Refusal::joined(going.iter().filter_map(|name| Some((name, cannot_leave(report, name)?)))));
-    refusals.extend(others(report, cluster, version, &going));
+    refusals.extend(remaining_node_refusals(report, cluster, version, &going));
     let coming_and_going: Vec<&NodeName> = turn.joins.iter().chain(&going).collect();
     let Some(actor) = actor(report, &coming_and_going) else {
         refusals.push(Refusal::of(
@@ -254,13 +256,13 @@ fn nodes(
         // If the drain is blocked, pause the rollout instead of skipping the node. The node must
         // leave, because its replacement has already joined the cluster.
         let on_blocked = if on_blocked == OnBlocked::Skip { OnBlocked::Pause } else { on_blocked };
-        planned(name, role, Vec::new(), blocked::decided(steps, on_blocked))
+        planned(name, role, Vec::new(), blocked::with_on_blocked(steps, on_blocked))
     };
     let joins = turn
         .joins
         .iter()
         .map(|name| planned(name, role, prepare_to_join(version), join(role, version, policy)));
-    let empties = turn.empties.iter().map(|name| going(name, empty(policy)));
+    let empties = turn.empties.iter().map(|name| going(name, drain_worker(policy)));
     let leaves = turn.leaves.iter().map(|name| going(name, leave(role, policy)));
     let by_actor = |steps| planned(actor, Role::ControlPlane, Vec::new(), steps);
     let mut nodes: Vec<PlannedNode> = joins.chain(empties).chain(leaves).collect();
@@ -292,7 +294,7 @@ fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
 
 /// Changes `report` to describe the cluster after one round of node replacement: the machines in
 /// `turn.joins` have joined, and the nodes in `turn.leaves` have left.
-fn take_places(report: &mut ClusterReport, version: KubernetesVersion, turn: &Membership) {
+fn simulate_replacement(report: &mut ClusterReport, version: KubernetesVersion, turn: &Membership) {
     let control_plane = role(report, &turn.leaves).is_control_plane();
     let joins = turn.joins.iter().map(|name| (name, true));
     for (name, joins) in joins.chain(turn.leaves.iter().map(|name| (name, false))) {

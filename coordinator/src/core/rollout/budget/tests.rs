@@ -6,12 +6,12 @@ use proptest::prelude::*;
 use super::*;
 use crate::core::cluster::edits::RewrittenFiles;
 use crate::core::fixtures::{
-    after, blocked, due, due_at, ended, ended_at, failed, granted, granted_back, lease, name, pool, pooled,
-    retry, rollback,
+    after, blocked, due, due_at, ended, ended_at, failed, granted, granted_rollback, lease, name, pool,
+    pooled, retry, rollback,
 };
 use crate::core::rollout::Event;
 use crate::core::rollout::decide::{Decision, decide};
-use crate::core::rollout::world::{Happens, World};
+use crate::core::rollout::world::{RandomEvent, World};
 
 /// One control plane and four workers in two zones. Two workers may be unavailable.
 fn two_zones() -> Rollout {
@@ -44,7 +44,7 @@ fn worker_with_a_blocked_drain_is_rolled_back_before_the_next_worker_is_upgraded
     assert_eq!(due(&both), [""; 0], "w2 holds its lease");
     let two = after(&both, &[failed("w2", 2)]);
     assert_eq!((due(&two), two.phase()), (vec!["w1"], Phase::Running));
-    let back = after(&two, &[granted_back("w1", 3)]);
+    let back = after(&two, &[granted_rollback("w1", 3)]);
     assert_eq!(due(&back), [""; 0], "nothing runs beside a rollback");
     let rest = after(&back, &[ended("w1", 3, None)]);
     assert_eq!(due(&rest), ["w3"]);
@@ -58,7 +58,7 @@ fn worker_with_a_blocked_drain_is_rolled_back_before_the_next_worker_is_upgraded
 #[test]
 fn no_worker_is_upgraded_during_a_rollback() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0);
-    let back = after(&start, &[granted("w1", 1), blocked("w1", 1), granted_back("w1", 2)]);
+    let back = after(&start, &[granted("w1", 1), blocked("w1", 1), granted_rollback("w1", 2)]);
     assert_eq!((due(&back), back.phase()), (vec![], Phase::Running));
     assert!(back.after(&granted("w2", 3)).is_err());
     assert_eq!(due(&after(&back, &[ended("w1", 2, None)])), ["w2", "w3"]);
@@ -70,7 +70,7 @@ fn next_worker_becomes_the_canary_if_a_canary_is_skipped() {
     let canary = Some(Canary { nodes: 1, soak_seconds: 60 });
     let start = pooled(&["w1@w", "w2@w", "w3@w", "w4@w"], vec![PlannedPool { canary, ..pool("w", 2) }], 0);
     let back =
-        after(&start, &[granted("w1", 1), blocked("w1", 1), granted_back("w1", 2), ended("w1", 2, None)]);
+        after(&start, &[granted("w1", 1), blocked("w1", 1), granted_rollback("w1", 2), ended("w1", 2, None)]);
     assert_eq!(due(&back), ["w2"]);
     let next = after(&back, &[granted("w2", 3)]);
     assert_eq!(due(&next), [""; 0], "nothing runs beside a canary");
@@ -206,7 +206,7 @@ fn rollout_finishes_pending_rollbacks_before_it_pauses_between_pools() {
     let start = pooled(&["w8@gpu", "w9@gpu", "w1@others"], pools, 0);
     let both = after(&start, &[granted("w8", 1), granted("w9", 2), blocked("w8", 1), ended("w9", 2, None)]);
     assert_eq!((both.phase(), due(&both)), (Phase::Running, vec!["w8"]));
-    let back = after(&both, &[granted_back("w8", 3), ended("w8", 3, None)]);
+    let back = after(&both, &[granted_rollback("w8", 3), ended("w8", 3, None)]);
     assert_eq!((back.phase(), back.paused_after.as_deref()), (Phase::Paused, Some("gpu")));
     assert_eq!(due(&after(&back, &[Event::Resumed])), ["w1"]);
 }
@@ -220,7 +220,7 @@ fn paused_rollout_still_rolls_back_a_node_after_a_blocked_drain() {
     assert_eq!((paused.phase(), due(&paused)), (Phase::Paused, vec!["w1"]));
     let halted = after(&both, &[failed("w2", 2)]);
     assert!(matches!(halted.phase(), Phase::Halted { .. }));
-    let back = after(&halted, &[granted_back("w1", 3), ended("w1", 3, None)]);
+    let back = after(&halted, &[granted_rollback("w1", 3), ended("w1", 3, None)]);
     assert!(
         matches!(back.phase(), Phase::Halted { .. }) && due(&back).is_empty(),
         "an operator must decide about w2"
@@ -249,18 +249,18 @@ fn automatic_rollback_waits_until_every_lease_has_ended() {
     assert_eq!(answered.answered.as_deref(), Some("w1: it broke"));
 }
 
-fn happens() -> impl Strategy<Value = Happens> {
+fn happens() -> impl Strategy<Value = RandomEvent> {
     let node = || 0..8usize;
     prop_oneof![
-        8 => node().prop_map(|node| Happens::Tried(node, Purpose::Raise)),
-        6 => (node(), prop::bool::weighted(0.25)).prop_map(|(node, fails)| Happens::Ended(node, fails)),
-        2 => node().prop_map(Happens::Blocked),
-        2 => node().prop_map(Happens::Retried),
-        1 => prop::option::of(node()).prop_map(Happens::RollBack),
-        2 => node().prop_map(|node| Happens::Tried(node, Purpose::RollBack)),
-        1 => Just(Happens::Paused),
-        2 => Just(Happens::Resumed),
-        2 => (0..50_000u64).prop_map(Happens::Later),
+        8 => node().prop_map(|node| RandomEvent::Tried(node, Purpose::Raise)),
+        6 => (node(), prop::bool::weighted(0.25)).prop_map(|(node, fails)| RandomEvent::Ended(node, fails)),
+        2 => node().prop_map(RandomEvent::Blocked),
+        2 => node().prop_map(RandomEvent::Retried),
+        1 => prop::option::of(node()).prop_map(RandomEvent::RollBack),
+        2 => node().prop_map(|node| RandomEvent::Tried(node, Purpose::RollBack)),
+        1 => Just(RandomEvent::Paused),
+        2 => Just(RandomEvent::Resumed),
+        2 => (0..50_000u64).prop_map(RandomEvent::Later),
     ]
 }
 
@@ -283,7 +283,7 @@ proptest! {
         let mut world = World { rollout: pooled(&NODES, pools, failure_budget), now_ms: 0 };
         for happened in happened {
             let before = world.rollout.clone();
-            let Some(event) = world.takes(happened) else { continue };
+            let Some(event) = world.apply(happened) else { continue };
             let World { rollout, now_ms } = &world;
             let held: Vec<(&PlannedNode, &NodeState)> =
                 rollout.nodes().filter(|(_, state)| state.lease().is_some()).collect();
@@ -300,8 +300,8 @@ proptest! {
             });
             let Some(pool) = rollout.pool(planned) else { continue };
             prop_assert!(!control_planes_left, "{planned:?} before a control plane");
-            let away = rollout.away_of_the_pool(planned).len();
-            let had_been_away = before.away_of_the_pool(planned).contains(node);
+            let away = rollout.unavailable_in_pool(planned).len();
+            let had_been_away = before.unavailable_in_pool(planned).contains(node);
             prop_assert!(had_been_away || away <= pool.max_unavailable.unwrap() as usize, "{away} are unavailable");
             let fresh = matches!(before.node(node), Some((_, NodeState::Prepared)));
             if fresh && !rollout.is_canary(planned) {

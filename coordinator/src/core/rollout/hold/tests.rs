@@ -50,7 +50,7 @@ fn plan_is_refused_if_every_maintenance_window_is_too_short() {
 #[test]
 fn time_estimate_gives_the_number_of_maintenance_windows_and_the_end_time() {
     let path = path();
-    let fit = |conduct: &Conduct| fit(&path, conduct, now(), &expected(&path));
+    let fit = |conduct: &Conduct| estimate_schedule(&path, conduct, now(), &expected(&path));
     assert_eq!(fit(&Conduct::default()), None);
     assert_eq!(fit(&saturdays("22:00", "22:30")), None);
     let estimate = fit(&saturdays("22:00", "00:15")).unwrap();

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::fixtures::{after, ended, granted, granted_back, name, pool, pooled, retry};
+use crate::core::fixtures::{after, ended, granted, granted_rollback, name, pool, pooled, retry};
 use crate::core::rollout::Event;
 use crate::core::rollout::conduct::Conduct;
 
@@ -139,7 +139,7 @@ fn retries_and_rollbacks_do_not_wait_for_hooks() {
     assert!(after(&failed, &[retry("n0")]).after(&granted("n0", 2)).is_ok());
     let back = after(&failed, &[Event::RollbackOrdered { node: None }]);
     assert_eq!((back.hook_after(), back.phase()), (None, Phase::RollingBack));
-    assert!(back.after(&granted_back("n0", 2)).is_ok());
+    assert!(back.after(&granted_rollback("n0", 2)).is_ok());
 }
 
 /// The `afterPlan` hook is called after an abort, but only if the rollout has already granted a

@@ -6,9 +6,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::core::fixtures::{
-    after, ended, granted, granted_back, name, plan, planned, prepared, ready, retry, rollback, version,
+    after, ended, granted, granted_rollback, name, plan, planned, prepared, ready, retry, rollback, version,
 };
-use crate::core::plan::sequence::{empty, join, keep_a_snapshot, leave};
+use crate::core::plan::sequence::{drain_worker, join, keep_a_snapshot, leave};
 use crate::core::rollout::{Event, Phase, Progress};
 
 fn rollout(nodes: &[(&str, Role, Vec<Step>)]) -> Rollout {
@@ -35,7 +35,7 @@ fn surge() -> Rollout {
 /// A blue-green rollout that moves the pods of w1 and w2 to the new machine n1. w1 and w2 are
 /// drained but stay in the cluster.
 fn blue_green() -> Rollout {
-    let empties = || empty(&Policy::default());
+    let empties = || drain_worker(&Policy::default());
     rollout(&[
         ("cp1", Role::ControlPlane, keep_a_snapshot()),
         ("n1", Role::Worker, joins()),
@@ -56,7 +56,7 @@ fn lease(rollout: &Rollout, failure: Option<&str>, index: u32) -> Rollout {
     let token = rollout.nodes.iter().map(token_of).max().unwrap_or(0) + 1;
     let granted = match purpose {
         Purpose::Raise => granted(&node, token),
-        Purpose::RollBack => granted_back(&node, token),
+        Purpose::RollBack => granted_rollback(&node, token),
     };
     let (progress, ended) = (Progress { index, attempt: 1 }, ended(&node, token, failure));
     let reached = Event::StepReported { node: name(&node), token: FencingToken(token), progress };
@@ -168,8 +168,8 @@ fn rollback_uncordons_the_old_nodes_before_the_new_machines_leave() {
     assert_eq!(emptied.phase(), Phase::Raised);
     emptied.path.onward = vec![crate::core::rollout::path_progress::Stop::of(&surge().plan)];
     assert_eq!(emptied.phase(), Phase::BetweenStops);
-    assert!(emptied.looking_at_new_nodes(9).is_some());
-    assert!(emptied.looking_at_new_nodes(9 + 600_000).is_none());
+    assert!(emptied.new_nodes_soaking(9).is_some());
+    assert!(emptied.new_nodes_soaking(9 + 600_000).is_none());
     assert_eq!(way_back(back(&emptied).unwrap()), ["w2", "w1", "n1", "cp1"]);
 }
 

@@ -15,7 +15,7 @@ fn worker_is_rolled_back_and_skipped_if_its_drain_is_blocked() {
     assert_eq!(rollout.phase(), Phase::Running);
     assert_eq!(orders(&rollout), [grant("n1", Purpose::RollBack)]);
     assert_eq!(rollout.after(&blocked("n1", 2)).unwrap(), rollout, "a repeated report changes nothing");
-    let rollout = after(&rollout, &[granted_back("n1", 3)]);
+    let rollout = after(&rollout, &[granted_rollback("n1", 3)]);
     assert_eq!(rollout.phase(), Phase::Running);
     let rollout = after(&rollout, &[ended("n1", 3, None)]);
     assert_eq!(orders(&rollout), [grant("n2", Purpose::Raise)]);
@@ -31,7 +31,7 @@ fn worker_is_rolled_back_and_skipped_if_its_drain_is_blocked() {
 fn operator_can_retry_a_skipped_worker() {
     let done = after(
         &first_worker_blocked(),
-        &[granted_back("n1", 3), ended("n1", 3, None), granted("n2", 4), ended("n2", 4, None)],
+        &[granted_rollback("n1", 3), ended("n1", 3, None), granted("n2", 4), ended("n2", 4, None)],
     );
     let retried = after(&done, &[retry("n1"), granted("n1", 5), ended("n1", 5, None)]);
     assert_eq!((retried.phase(), retried.quarantined.len()), (Phase::Raised, 0));
@@ -57,18 +57,19 @@ fn control_plane_with_a_blocked_drain_is_not_skipped() {
 
 #[test]
 fn rollout_halts_if_the_rollback_after_a_blocked_drain_fails() {
-    let rollout = after(&first_worker_blocked(), &[granted_back("n1", 3), ended("n1", 3, Some("no disk"))]);
+    let rollout =
+        after(&first_worker_blocked(), &[granted_rollback("n1", 3), ended("n1", 3, Some("no disk"))]);
     assert_eq!(rollout.phase(), Phase::Halted { reason: "n1: no disk".to_owned() });
-    let rollout = after(&rollout, &[retry("n1"), granted_back("n1", 4), ended("n1", 4, None)]);
+    let rollout = after(&rollout, &[retry("n1"), granted_rollback("n1", 4), ended("n1", 4, None)]);
     assert_eq!(orders(&rollout), [grant("n2", Purpose::Raise)], "the rollout continues without n1");
 }
 
 #[test]
 fn cluster_rollback_counts_skipped_workers_as_rolled_back() {
     let rollout =
-        after(&first_worker_blocked(), &[granted_back("n1", 3), ended("n1", 3, None), ROLL_BACK_ALL]);
+        after(&first_worker_blocked(), &[granted_rollback("n1", 3), ended("n1", 3, None), ROLL_BACK_ALL]);
     assert_eq!(rollout.phase(), Phase::RollingBack);
-    let rollout = after(&rollout, &[granted_back("n0", 4), ended("n0", 4, None)]);
+    let rollout = after(&rollout, &[granted_rollback("n0", 4), ended("n0", 4, None)]);
     assert_eq!(rollout.phase(), Phase::RolledBack);
 }
 
@@ -78,7 +79,7 @@ fn rollout_continues_if_the_first_worker_is_skipped() {
     workers.nodes.remove(0);
     let rollout = after(
         &fixtures::ready(workers),
-        &[granted("n1", 1), blocked("n1", 1), granted_back("n1", 2), ended("n1", 2, None)],
+        &[granted("n1", 1), blocked("n1", 1), granted_rollback("n1", 2), ended("n1", 2, None)],
     );
     assert_eq!(rollout.phase(), Phase::Running, "the other worker has not started yet");
 }

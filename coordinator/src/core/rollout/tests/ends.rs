@@ -6,31 +6,31 @@ use liftlock_proto::workers::{Canary, PlannedPool};
 use super::*;
 use crate::core::fixtures::{pool, pooled};
 use crate::core::rollout::marks::to_mark;
-use crate::core::rollout::world::{Happens, World};
+use crate::core::rollout::world::{RandomEvent, World};
 
 const NODES: [&str; 6] = ["cp1", "cp2", "g1@gpu/a", "g2@gpu/a", "w1@others/a", "w2@others"];
 
 /// Generates random commands of an operator, such as a pause.
-fn operator_command() -> impl Strategy<Value = Happens> {
+fn operator_command() -> impl Strategy<Value = RandomEvent> {
     let node = || 0..NODES.len();
     prop_oneof![
-        2 => Just(Happens::Paused),
-        4 => Just(Happens::Resumed),
-        1 => Just(Happens::Aborted),
-        4 => node().prop_map(Happens::Retried),
-        3 => prop::option::weighted(0.8, node()).prop_map(Happens::RollBack),
+        2 => Just(RandomEvent::Paused),
+        4 => Just(RandomEvent::Resumed),
+        1 => Just(RandomEvent::Aborted),
+        4 => node().prop_map(RandomEvent::Retried),
+        3 => prop::option::weighted(0.8, node()).prop_map(RandomEvent::RollBack),
     ]
 }
 
-fn happens() -> impl Strategy<Value = Happens> {
+fn happens() -> impl Strategy<Value = RandomEvent> {
     let node = || 0..NODES.len();
     prop_oneof![
-        8 => Just(Happens::Granted),
-        8 => (node(), prop::bool::weighted(0.3)).prop_map(|(node, fails)| Happens::Ended(node, fails)),
-        3 => node().prop_map(Happens::Blocked),
-        1 => node().prop_map(Happens::Dismissed),
-        1 => node().prop_map(|node| Happens::Prepared(node, true)),
-        1 => node().prop_map(Happens::Found),
+        8 => Just(RandomEvent::Granted),
+        8 => (node(), prop::bool::weighted(0.3)).prop_map(|(node, fails)| RandomEvent::Ended(node, fails)),
+        3 => node().prop_map(RandomEvent::Blocked),
+        1 => node().prop_map(RandomEvent::Dismissed),
+        1 => node().prop_map(|node| RandomEvent::Prepared(node, true)),
+        1 => node().prop_map(RandomEvent::Found),
         4 => operator_command(),
     ]
 }
@@ -40,11 +40,11 @@ impl World {
     fn carried_on(mut self) -> Self {
         for _ in 0..200 {
             let before = self.rollout.clone();
-            while self.takes(Happens::Granted).is_some() {}
+            while self.apply(RandomEvent::Granted).is_some() {}
             for index in 0..self.rollout.nodes.len() {
-                self.takes(Happens::Ended(index, false));
+                self.apply(RandomEvent::Ended(index, false));
                 if self.rollout.nodes[index] == NodeState::Pending {
-                    self.takes(Happens::Prepared(index, false));
+                    self.apply(RandomEvent::Prepared(index, false));
                 }
             }
             self.now_ms += 60_000;
@@ -96,20 +96,20 @@ proptest! {
         Arc::make_mut(&mut start.plan).policy.on_failure = policy;
         let mut world = World { rollout: start, now_ms: 1 };
         for happens in happened {
-            world.takes(happens);
+            world.apply(happens);
         }
         let left = world.clone().carried_on();
         came_to_rest(&left)?;
         let mut after_command = world.clone();
-        after_command.takes(last_command);
+        after_command.apply(last_command);
         came_to_rest(&after_command.carried_on())?;
 
         let mut raised = left.clone();
         if !raised.rollout.is_final() {
             for _ in 0..30 {
-                raised.takes(Happens::Resumed);
+                raised.apply(RandomEvent::Resumed);
                 for index in 0..NODES.len() {
-                    raised.takes(Happens::Retried(index));
+                    raised.apply(RandomEvent::Retried(index));
                 }
                 raised = raised.carried_on();
             }
@@ -123,13 +123,13 @@ proptest! {
             );
         }
         let mut aborted = left.clone();
-        if aborted.takes(Happens::Aborted).is_some() {
+        if aborted.apply(RandomEvent::Aborted).is_some() {
             let aborted = aborted.carried_on();
             came_to_rest(&aborted)?;
             prop_assert_eq!(aborted.rollout.phase(), Phase::Aborted);
         }
         let mut back = left;
-        if back.takes(Happens::RollBack(None)).is_some() {
+        if back.apply(RandomEvent::RollBack(None)).is_some() {
             let back = back.carried_on();
             prop_assert_eq!(back.rollout.phase(), Phase::RolledBack, "{:?}", back.rollout.nodes);
         }

@@ -57,7 +57,7 @@ fn adjacent_windows_are_merged() {
 #[test]
 fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
     let nights = [window(&[Day::Sat], "22:00", "04:00", "Europe/Berlin")];
-    let why = |now: &str, takes| shut(&nights, at(now), takes).map(|shut| shut.to_string());
+    let why = |now: &str, takes| window_wait(&nights, at(now), takes).map(|shut| shut.to_string());
     assert_eq!(why("2026-11-28T21:00:00Z", mins(360)), None, "it just fits");
     assert_eq!(why("2026-11-29T02:15:00Z", mins(45)), None);
     let message = why("2026-11-28T20:59:59Z", mins(45)).unwrap();
@@ -69,7 +69,7 @@ fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
     let message = why("2026-11-28T21:00:00Z", mins(361)).unwrap();
     assert!(message.starts_with("no window is long enough") && message.contains("6 h 1 min"), "{message}");
     assert_eq!(
-        shut(&[], at("2026-11-28T21:00:00Z"), mins(9999)),
+        window_wait(&[], at("2026-11-28T21:00:00Z"), mins(9999)),
         None,
         "without windows the upgrade of a node can start at any time"
     );
@@ -171,7 +171,7 @@ proptest! {
         let (now, takes) = (Timestamp::from_second(now).unwrap(), mins(takes));
         if let Ok((begins, _)) = next_begin(&windows, now, takes) {
             prop_assert!(begins >= now);
-            prop_assert_eq!(shut(&windows, begins, takes), None);
+            prop_assert_eq!(window_wait(&windows, begins, takes), None);
             let mut moment = begins;
             while moment < begins + takes {
                 let inside = windows.iter().any(|window| by_the_wall_clock(window, moment));
@@ -189,11 +189,11 @@ proptest! {
         takes in 1_i64..600,
     ) {
         let (now, takes) = (Timestamp::from_second(now).unwrap(), mins(takes));
-        if let Some(Shut { next: Some(next), .. }) = shut(&windows, now, takes) {
+        if let Some(WindowWait { next: Some(next), .. }) = window_wait(&windows, now, takes) {
             prop_assert!(next.opens > now);
-            prop_assert_eq!(shut(&windows, next.opens, takes), None);
+            prop_assert_eq!(window_wait(&windows, next.opens, takes), None);
             let before = next.opens - SignedDuration::from_secs(1);
-            prop_assert!(before < now || shut(&windows, before, takes).is_some());
+            prop_assert!(before < now || window_wait(&windows, before, takes).is_some());
         }
     }
 }

@@ -36,13 +36,13 @@ async fn status_update_is_retried_after_a_conflict() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("409 Conflict", "", "the object has been modified")));
     let mut follower = follower(&server);
-    follower.look().await;
+    follower.poll_once().await;
     assert_eq!(accepted(&server), Value::Null);
     server.state().write("autumn", |object| object["metadata"]["labels"] = json!({"team": "platform"}));
-    follower.look().await;
+    follower.poll_once().await;
     assert_eq!((accepted(&server), server.state().writes()), (json!("NoControlPlane"), 2));
     assert_eq!(server.state().objects[0]["metadata"]["labels"], json!({"team": "platform"}));
-    follower.look().await;
+    follower.poll_once().await;
     assert_eq!(server.state().writes(), 2, "the status was already written");
 }
 
@@ -51,10 +51,10 @@ async fn coordinator_ignores_a_failed_status_update_if_the_object_was_deleted() 
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("404 Not Found", "", "not found")));
     let mut follower = follower(&server);
-    let messages = follower.look().await;
+    let messages = follower.poll_once().await;
     assert!(messages.iter().all(|message| !message.contains("cannot be written")), "{messages:?}");
     server.state().objects.clear();
-    assert!(follower.look().await.is_empty());
+    assert!(follower.poll_once().await.is_empty());
     assert_eq!(server.state().writes(), 1);
 }
 
@@ -65,12 +65,12 @@ async fn coordinator_obeys_the_retry_after_header_of_the_api_server() {
         let server = ApiServer::start(vec![autumn()]).await;
         server.state().faults.push_back((method, refusal(status, "retry-after: 30\r\n", "later")));
         let mut follower = follower(&server);
-        follower.look().await;
+        follower.poll_once().await;
         let asked = server.state().asked.len();
-        follower.look().await;
+        follower.poll_once().await;
         assert_eq!(server.state().asked.len(), asked, "{status}");
         pass(Duration::from_secs(31)).await;
-        follower.look().await;
+        follower.poll_once().await;
         assert_eq!(accepted(&server), "NoControlPlane", "{status}");
     }
     let server = ApiServer::start(vec![autumn()]).await;
@@ -80,7 +80,7 @@ async fn coordinator_obeys_the_retry_after_header_of_the_api_server() {
     }
     let mut follower = follower(&server);
     for _ in 0..=headers.len() {
-        follower.look().await;
+        follower.poll_once().await;
     }
     assert_eq!((accepted(&server), server.state().writes()), (json!("NoControlPlane"), 4));
 }
@@ -90,10 +90,10 @@ async fn coordinator_obeys_the_retry_after_header_of_the_api_server() {
 async fn status_is_written_only_once_even_if_the_api_server_returns_a_stale_list() {
     let server = ApiServer::start(vec![autumn()]).await;
     let mut follower = follower(&server);
-    follower.look().await;
+    follower.poll_once().await;
     server.state().behind = Some(vec![autumn()]);
     for _ in 0..5 {
-        follower.look().await;
+        follower.poll_once().await;
     }
     assert_eq!((accepted(&server), server.state().writes()), (json!("NoControlPlane"), 1));
 }
@@ -104,12 +104,12 @@ async fn coordinator_does_not_keep_overwriting_the_status_written_by_another_coo
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().write("autumn", |object| object["status"] = running());
     let mut stale = follower(&server);
-    stale.look().await;
+    stale.poll_once().await;
     assert_eq!(accepted(&server), "BegunElsewhere", "no other coordinator may know about it");
     for _ in 0..5 {
         // The other coordinator writes its status again.
         server.state().write("autumn", |object| object["status"] = running());
-        let messages = stale.look().await;
+        let messages = stale.poll_once().await;
         assert!(messages.iter().any(|message| message.contains("keeps changing the status")), "{messages:?}");
         pass(WRITE_AGAIN * 2).await;
     }
@@ -120,7 +120,7 @@ async fn coordinator_does_not_keep_overwriting_the_status_written_by_another_coo
     raised.ended_at_ms = NOW_MS;
     let raised = status(&Acceptance::Started, Some(&raised), &Before::default(), NOW_MS);
     server.state().write("autumn", |object| object["status"] = raised);
-    assert!(stale.look().await.is_empty());
+    assert!(stale.poll_once().await.is_empty());
     assert_eq!(server.state().writes(), 1);
 }
 
@@ -129,11 +129,11 @@ async fn coordinator_does_not_keep_overwriting_the_status_written_by_another_coo
 async fn coordinator_restores_an_overwritten_status_at_most_once_a_minute() {
     let server = ApiServer::start(vec![autumn()]).await;
     let mut follower = follower(&server);
-    follower.look().await;
+    follower.poll_once().await;
     for minute in 1..4 {
         for _ in 0..5 {
             server.state().write("autumn", |object| object["status"]["conditions"] = json!([]));
-            let messages = follower.look().await;
+            let messages = follower.poll_once().await;
             assert!(
                 messages.iter().any(|message| message.contains("keeps changing the status")),
                 "{messages:?}"
@@ -141,11 +141,11 @@ async fn coordinator_restores_an_overwritten_status_at_most_once_a_minute() {
         }
         assert_eq!(server.state().writes(), minute);
         pass(WRITE_AGAIN).await;
-        follower.look().await;
+        follower.poll_once().await;
         assert_eq!((accepted(&server), server.state().writes()), (json!("NoControlPlane"), minute + 1));
     }
     // When the object's generation changes, the coordinator writes the status without waiting.
     server.state().write("autumn", |object| object["metadata"]["generation"] = json!(4));
-    follower.look().await;
+    follower.poll_once().await;
     assert_eq!((accepted(&server), server.state().writes()), (json!("NoControlPlane"), 5));
 }

@@ -10,7 +10,7 @@ async fn each_change_of_state_creates_one_kubernetes_event() {
     let server = ApiServer::start(vec![autumn()]).await;
     let mut follower = follower(&server);
     for _ in 0..3 {
-        follower.look().await;
+        follower.poll_once().await;
     }
     let events = server.state().events.clone();
     let [event] = events.as_slice() else { panic!("{events:?}") };
@@ -27,7 +27,7 @@ async fn each_change_of_state_creates_one_kubernetes_event() {
     // After a change of `metadata.generation`, the coordinator writes the status again. It creates
     // no event, because the reason of the `Ready` condition is unchanged.
     server.state().write("autumn", |object| object["metadata"]["generation"] = json!(4));
-    follower.look().await;
+    follower.poll_once().await;
     assert_eq!(server.state().writes(), 2);
     assert_eq!(server.state().events.len(), 1);
 
@@ -36,7 +36,7 @@ async fn each_change_of_state_creates_one_kubernetes_event() {
         object["spec"]["toVersion"] = json!("newest");
     });
     for _ in 0..3 {
-        follower.look().await;
+        follower.poll_once().await;
     }
     let reasons: Vec<_> = server.state().events.iter().map(|event| event["reason"].clone()).collect();
     assert_eq!(reasons, ["NoControlPlane", "Unreadable"]);
@@ -49,9 +49,9 @@ async fn coordinator_ignores_a_failure_to_create_a_kubernetes_event() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("POST", refusal("403 Forbidden", "", "events is forbidden")));
     let mut follower = follower(&server);
-    let messages = follower.look().await;
+    let messages = follower.poll_once().await;
     assert!(messages.iter().all(|message| !message.contains("event")), "{messages:?}");
-    follower.look().await;
+    follower.poll_once().await;
     let state = server.state();
     assert_eq!((state.writes(), state.events.len()), (1, 0));
 }

@@ -13,9 +13,9 @@ use crate::core::fixtures::{name as node, plan, planned};
 use crate::core::plan::forecast::simulation::Place;
 use crate::core::plan::forecast::tests::{ENDLESS, TO, any_pods, budget, met, shop, workers};
 use crate::core::plan::forecast::{
-    Cause, Forbidden, Lack, Machine, PodGroup, Requests, Room, What, forecast,
+    Cause, FindingKind, Forbidden, Machine, PodGroup, Requests, Room, UnschedulableReason, forecast,
 };
-use crate::core::plan::sequence::{empty, end_memberships, join, keep_a_snapshot, leave};
+use crate::core::plan::sequence::{drain_worker, end_memberships, join, keep_a_snapshot, leave};
 
 /// A plan with these nodes and their steps. The nodes get their leases in the order of `parts`.
 fn with_parts(parts: &[(&str, Role, Vec<Step>)], policy: &Policy) -> Plan {
@@ -45,7 +45,7 @@ fn turn(joins: &[&str], leaves: &[&str], policy: &Policy) -> Plan {
 fn blue_green(joins: &[&str], old: &[&str], policy: &Policy) -> Path {
     let snapshot = ("cp1", Role::ControlPlane, keep_a_snapshot());
     let joining = joins.iter().map(|name| (*name, Role::Worker, join(Role::Worker, TO, policy)));
-    let emptied = old.iter().map(|name| (*name, Role::Worker, empty(policy)));
+    let emptied = old.iter().map(|name| (*name, Role::Worker, drain_worker(policy)));
     let first = with_parts(&[snapshot].into_iter().chain(joining).chain(emptied).collect::<Vec<_>>(), policy);
     Path { first, onward: vec![turn(&[], old, policy)] }
 }
@@ -81,8 +81,8 @@ fn places(path: &Path, workloads: &Workloads) -> Vec<String> {
     simulation.pods.iter().map(|pod| place(pod.place)).collect()
 }
 
-fn no_room(cpu_m: u64, lack: Lack) -> What {
-    What::NoRoom { cpu_m, memory_bytes: 0, lack, comes_back: false }
+fn no_room(cpu_m: u64, lack: UnschedulableReason) -> FindingKind {
+    FindingKind::NoRoom { cpu_m, memory_bytes: 0, lack, comes_back: false }
 }
 
 #[test]
@@ -121,8 +121,8 @@ fn forecast_reports_pods_that_do_not_fit_on_a_smaller_replacement_machine() {
     let pods = PodGroup { cpu_m: 1500, ..shop(&["w1", "w1", "w1"]) };
     let workloads = cluster(1, &[("n1", 4)], vec![pods]);
     let path = surge(&[(&["n1"], &["w1"])]);
-    let lack = Lack::Room { cpu_m: 1000, memory_bytes: 8 * GIB - (100 << 20) };
-    let down = What::Downtime(Cause::AllOnOneNode);
+    let lack = UnschedulableReason::Room { cpu_m: 1000, memory_bytes: 8 * GIB - (100 << 20) };
+    let down = FindingKind::Downtime(Cause::AllOnOneNode);
     let expected = [(node("w1"), 3, down), (node("w1"), 1, no_room(1500, lack))];
     assert_eq!(met(&path, &workloads), expected);
     let message = forecast(&path, &workloads).findings[1].to_string();
@@ -141,7 +141,7 @@ fn forecast_assumes_that_a_new_node_has_no_custom_labels() {
         met(&path, &workloads)
     };
     assert_eq!(met_by("kubernetes.io/os=linux"), []);
-    let lacking = [(node("w2"), 2, no_room(0, Lack::Node))];
+    let lacking = [(node("w2"), 2, no_room(0, UnschedulableReason::Node))];
     assert_eq!(met_by("disk=ssd")[1..], lacking, "w1 lost its label with its Node");
 }
 
@@ -154,7 +154,7 @@ fn forecast_shows_a_pod_as_pending_if_its_only_eligible_node_is_removed() {
     let workloads = cluster(2, &[("n1", 4), ("w1", 4)], vec![bound, other]);
     let path = surge(&[(&["n1"], &["w1"]), (&["w1"], &["w2"])]);
     let met = met(&path, &workloads);
-    assert_eq!(met[1], (node("w1"), 1, no_room(0, Lack::Bound)));
+    assert_eq!(met[1], (node("w1"), 1, no_room(0, UnschedulableReason::Bound)));
     assert_eq!(places(&path, &workloads)[0], "w1");
     assert_eq!(places(&surge(&[(&["n1"], &["w1"])]), &workloads)[0], "Pending");
     let message = forecast(&path, &workloads).findings[1].to_string();
@@ -170,13 +170,19 @@ fn forecast_reports_both_a_blocking_disruption_budget_and_a_lack_of_capacity() {
         room.cpu_m = 0;
     }
     let path = surge(&[(&["n1"], &["w1"]), (&["n2"], &["w2"])]);
-    let blocked = |healthy| What::Blocked {
+    let blocked = |healthy| FindingKind::Blocked {
         on_blocked: OnBlocked::Pause,
         budgets: vec![crate::core::plan::forecast::Budget { healthy, ..budget(2, 2) }],
     };
     let met = met(&path, &workloads);
     assert_eq!(met[0], (node("w1"), 1, blocked(2)));
-    assert!(matches!(met[1], (_, 1, What::NoRoom { lack: Lack::Room { cpu_m: 1000, .. }, .. })), "{met:?}");
+    assert!(
+        matches!(
+            met[1],
+            (_, 1, FindingKind::NoRoom { lack: UnschedulableReason::Room { cpu_m: 1000, .. }, .. })
+        ),
+        "{met:?}"
+    );
     assert_eq!(met[2], (node("w2"), 1, blocked(2)), "the pending pod found room on n2");
     assert_eq!(places(&path, &workloads), ["n2", "n2"]);
 }
@@ -186,7 +192,7 @@ fn blue_green_forecast_does_not_move_pods_to_drained_nodes() {
     let pods = PodGroup { cpu_m: 1500, ..shop(&["w1", "w2"]) };
     let workloads = cluster(2, &[("n1", 2)], vec![pods]);
     let path = blue_green(&["n1"], &["w1", "w2"], &Policy::default());
-    let lack = Lack::Room { cpu_m: 500, memory_bytes: 8 * GIB - (100 << 20) };
+    let lack = UnschedulableReason::Room { cpu_m: 500, memory_bytes: 8 * GIB - (100 << 20) };
     assert_eq!(met(&path, &workloads), [(node("w2"), 1, no_room(1500, lack))]);
     assert_eq!(places(&path, &workloads), ["n1", "Pending"]);
 }
@@ -196,7 +202,7 @@ fn forecast_shows_that_an_unmanaged_pod_blocks_the_drain() {
     let lone = PodGroup { workload: "Pod default/debug".to_owned(), controlled: false, ..shop(&["w1"]) };
     let workloads = cluster(1, &[("n1", 4)], vec![lone]);
     let path = surge(&[(&["n1"], &["w1"])]);
-    assert_eq!(met(&path, &workloads), [(node("w1"), 1, What::Refused(Forbidden::Unmanaged))]);
+    assert_eq!(met(&path, &workloads), [(node("w1"), 1, FindingKind::Refused(Forbidden::Unmanaged))]);
     assert_eq!(places(&path, &workloads), ["Gone"]);
 }
 
@@ -209,7 +215,7 @@ fn forecast_reports_a_lack_of_capacity_even_if_a_node_is_removed_without_a_drain
     let joins = ("n1", Role::Worker, join(Role::Worker, TO, &policy));
     let ends = ("cp1", Role::ControlPlane, end_memberships(&names(&["w1"]), Role::Worker, false));
     let path = Path { first: with_parts(&[joins, ends], &policy), onward: Vec::new() };
-    let lack = Lack::Room { cpu_m: 500, memory_bytes: 8 * GIB - (100 << 20) };
+    let lack = UnschedulableReason::Room { cpu_m: 500, memory_bytes: 8 * GIB - (100 << 20) };
     assert_eq!(met(&path, &workloads), [(node("w1"), 1, no_room(1500, lack))]);
 }
 
@@ -263,7 +269,7 @@ proptest! {
         let mut reported_pods = 0;
         for (number, plan) in path.plans().enumerate() {
             for (_, (_, pods, what)) in replaced(&mut simulation, &path, number, plan, &workloads) {
-                reported_pods += if matches!(what, What::NoRoom { .. }) { pods } else { 0 };
+                reported_pods += if matches!(what, FindingKind::NoRoom { .. }) { pods } else { 0 };
             }
             for pod in &simulation.pods {
                 match pod.place {

@@ -20,7 +20,7 @@ use crate::core::cluster::ClusterReport;
 use crate::core::lists::{counted, listed_or_none};
 use crate::core::plan::membership::Membership;
 use crate::core::plan::refusal::Refusal;
-use crate::core::plan::replace::replacement::fresh;
+use crate::core::plan::replace::replacement::unjoined_machines;
 use crate::core::plan::strategy::{RULE, replaces_control_planes};
 
 /// Makes the plans that replace control planes with other machines, and returns them in order.
@@ -48,7 +48,7 @@ pub(in crate::core::plan) fn replacements(
 fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, Vec<Refusal>> {
     let members = report.nodes.iter().filter(|(_, node)| node.object.is_some() && node.is_control_plane());
     let there: Vec<&NodeName> = members.map(|(name, _)| name).collect();
-    let machines: Vec<&NodeName> = fresh(report).map(|(name, _)| name).collect();
+    let machines: Vec<&NodeName> = unjoined_machines(report).map(|(name, _)| name).collect();
     let listed = listed_or_none(&there);
     let is_known = |name: &String| there.iter().chain(&machines).any(|one| one.as_str() == name);
     let unknown = wanted.iter().filter(|name| !is_known(name));

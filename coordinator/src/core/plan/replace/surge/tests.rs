@@ -89,7 +89,7 @@ fn upgrade_path_skips_control_planes_that_are_already_upgraded() {
     assert_eq!(way(&rest), way(&whole)[1..]);
     assert_eq!(rest.first.hash, whole.onward[0].hash, "the plan is the one that was made before the upgrade");
     let all = Membership { leaves: vec![name("w1"), name("w2")], ..Membership::default() };
-    take_places(&mut half, version(31), &all);
+    simulate_replacement(&mut half, version(31), &all);
     let nothing = path(&half, 31, surge()).unwrap_err();
     assert!(nothing.iter().all(Refusal::is_nothing_to_do), "{nothing:?}");
 }
@@ -105,7 +105,7 @@ fn planning_a_replacement_again_later_gives_the_same_plan() {
             let turn = Stop::of(ahead).membership().unwrap();
             let now = plan(&report, version(31), &turn, &policy(workers.clone())).unwrap();
             assert_eq!((&now.hash, Stop::of(ahead).difference(&now, &BTreeSet::new())), (&ahead.hash, None));
-            take_places(&mut report, version(31), &turn);
+            simulate_replacement(&mut report, version(31), &turn);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::*;
 use crate::core::fixtures::{name, owned, version};
 use crate::core::plan::catalogue::OPEN;
 use crate::core::plan::path::{Path, make_path};
-use crate::core::plan::replace::surge::{plan, take_places};
+use crate::core::plan::replace::surge::{plan, simulate_replacement};
 use crate::core::rollout::path_progress::Stop;
 
 fn policy(nodes: &[&str]) -> Policy {
@@ -71,7 +71,7 @@ fn planning_a_replacement_again_later_gives_the_same_plan() {
         let turn = Stop::of(ahead).membership().unwrap();
         let now = plan(&report, version(31), &turn, &policy).unwrap();
         assert_eq!((&now.hash, Stop::of(ahead).difference(&now, &BTreeSet::new())), (&ahead.hash, None));
-        take_places(&mut report, version(31), &turn);
+        simulate_replacement(&mut report, version(31), &turn);
     }
     let nothing = self::path(&report, &policy).unwrap_err();
     assert!(nothing.iter().all(Refusal::is_nothing_to_do), "{nothing:?}");
