@@ -140,8 +140,8 @@ async fn diagnosis(cx: &Context) -> String {
         Err(error) => waits.push(format!("the container runtime ({error})")),
     }
     if waits.is_empty() {
-        return "It is unknown what kubeadm was waiting for: the API, CoreDNS, the control planes and the static pods are \
-                healthy"
+        return "The API, CoreDNS, the control planes and the static pods are healthy, so it is unknown \
+                what kubeadm was waiting for"
             .to_owned();
     }
     format!("kubeadm was probably waiting for: {}", waits.join("; "))

@@ -47,8 +47,8 @@ pub(super) async fn check(
 /// Checks the downloaded packages against `digests`, before any of their programs runs. Does
 /// nothing if `digests` is empty.
 ///
-/// `step` is the step that has just ended; the check runs only after `fetch-packages`. `all` lists
-/// all steps that prepare the node.
+/// `step` is the step that has just ended. The function does nothing unless this step is
+/// `fetch-packages`. `all` lists the node's preparation steps, which show whether kubeadm will run.
 pub(crate) async fn after_preparation(
     host: &Host,
     step: &Step,

@@ -209,7 +209,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn agent_may_stop_the_api_server_once_etcd_has_stopped_for_its_upgrade() {
+    fn agent_may_stop_the_api_server_while_etcd_is_down_for_an_upgrade() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let etcd = container("etcd", "etcd:3.6.6-0");
         assert_eq!(found(true, None, &[old.clone(), etcd.clone()]), None);

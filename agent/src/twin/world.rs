@@ -426,8 +426,8 @@ impl World {
 
     /// Stops a container. A running kubelet restarts it shortly afterwards.
     ///
-    /// Stopping the API server has a second effect. If the kubelet was waiting for the API server's
-    /// answer before starting a new etcd, it now starts etcd.
+    /// A kubelet may wait for the API server's answer before it starts a new etcd. Stopping the API
+    /// server ends this wait, so etcd starts.
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);

@@ -136,8 +136,9 @@ fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
              revision than the running etcd, so the snapshot comes from an earlier etcd cluster."
         ),
         Loss::RestoredSince => format!(
-            "The restore loses everything that was written after the snapshot (revision {revision}, {taken_at}). The amount \
-             is unknown, because etcd was restored since then, and a restore skips revisions."
+            "The restore loses everything that was written after the snapshot (revision {revision}, \
+             {taken_at}). Liftlock cannot count these writes, because an earlier restore has changed the \
+             revision numbers."
         ),
         Loss::Unknown => format!(
             "The restore loses everything that was written after the snapshot (revision {revision}, {taken_at}). The amount \

@@ -48,9 +48,8 @@ pub(super) struct Attempts {
 
 struct Failed {
     hash: String,
-    /// The refusals that the gates returned just before the failed attempt. The coordinator
-    /// evaluates the gates again before each retry. A different result means that the cluster has
-    /// changed. The coordinator then retries without waiting.
+    /// The refusals that the gates returned just before the failed attempt. If the gates later
+    /// return something else, the cluster has changed, and the coordinator retries at once.
     known: Vec<Refusal>,
     why: NotStarted,
     at: Instant,

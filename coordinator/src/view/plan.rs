@@ -785,8 +785,8 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             text
         }
         Step::Redeploy { version, .. } => format!(
-            "stops the containers, saves the protected paths, replaces the whole system, and waits until the new \
-             system has these paths and runs kubeadm and kubelet {version}"
+            "stops the containers, saves the protected paths, replaces the whole system, and waits until \
+             the new system has these paths, as well as kubeadm and kubelet {version}"
         ),
         Step::KubeadmJoin { role, .. } => {
             let also = if role.is_control_plane() { " and a key that decrypts the cluster's certificates" } else { "" };

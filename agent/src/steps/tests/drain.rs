@@ -246,7 +246,7 @@ fn all_evictions_start_at_the_same_time() {
 }
 
 #[test]
-fn draining_the_last_schedulable_node_must_be_accepted() {
+fn last_schedulable_node_is_drained_only_if_the_operator_accepts_this() {
     let mut leased = Leased::new(&Twin::new(shape(1, 1)), "w1", Role::Worker);
     let End::Failed(why) = leased.carry(&with_policy(false, false)) else { panic!() };
     assert!(why.contains("--accept drain-only-node"), "{why}");

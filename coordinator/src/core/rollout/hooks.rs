@@ -9,7 +9,7 @@
 //! hook must tolerate a second call. A hook that succeeded is not called again.
 //!
 //! The next node is upgraded only after all due hooks have succeeded. Rollbacks do not wait for
-//! hooks. A node that has already had a lease does not wait for them either.
+//! hooks. Neither does the retry of a node whose upgrade has already started.
 
 use std::fmt;
 use std::str::FromStr;

@@ -18,7 +18,7 @@ pub(super) static UNREADABLE: Gate = Gate {
     about: "the add-ons for the target version are readable by the agents and writable only by root",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Machines(|situation| {
+    check: GateCheck::Machines(|situation| {
         if situation.to_raise().all(|node| !node.control_plane()) {
             return Vec::new();
         }
@@ -35,7 +35,7 @@ pub(super) static DIFFER: Gate = Gate {
     about: "every control plane has the same add-ons for the target version",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Machines(differ),
+    check: GateCheck::Machines(differ),
 };
 
 fn unreadable(node: &Candidate<'_>, name: Option<&str>) -> Option<Finding> {

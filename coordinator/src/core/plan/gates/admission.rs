@@ -16,7 +16,7 @@ pub(super) static JOB: Gate = Gate {
     about: "the cluster can run the Job that kubeadm creates as a preflight check",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Plan(|situation, policy| {
+    check: GateCheck::Plan(|situation, policy| {
         if argv::ignores(&policy.ignore_preflight_errors, CHECK) {
             return Vec::new();
         }
@@ -52,7 +52,7 @@ pub(super) static LONE_WEBHOOK: Gate = Gate {
     about: "every webhook that must approve its own pods runs on at least two nodes",
     acceptable: Acceptable::Always,
     when: When::Between,
-    look: GateCheck::Cluster(|situation, cluster| {
+    check: GateCheck::Cluster(|situation, cluster| {
         let webhooks = match &cluster.findings.admission {
             None => return Vec::new(),
             Some(Err(why)) => {

@@ -12,7 +12,7 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
     about: "every agent belongs to a Node of the cluster",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Nodes(|_, node| {
+    check: GateCheck::Nodes(|_, node| {
         node.object().is_none().then(|| {
             Finding::closed(format!(
                 "{0} has an agent, but the cluster has no Node named {0}: if this machine's Node has another \
@@ -31,7 +31,7 @@ pub(super) static MISSING: Gate = Gate {
     about: "every Node of the cluster that runs Linux has an agent",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Nodes(|situation, node| {
+    check: GateCheck::Nodes(|situation, node| {
         let is_missing = node.object().is_some() && node.agent().is_none() && !node.raised_by_hand();
         is_missing.then(|| {
             Finding::closed(if situation.is_enrolled(node) {
@@ -59,7 +59,7 @@ pub(super) static NOT_CONNECTED: Gate = Gate {
     about: "every agent is connected",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Nodes(|_, node| {
+    check: GateCheck::Nodes(|_, node| {
         let is_silent = node.object().is_some() && node.agent().is_some_and(|agent| !agent.connected);
         is_silent.then(|| {
             Finding::closed(format!(
@@ -76,7 +76,7 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
     about: "the nodes' package repositories offer the target version",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Nodes(|situation, node| {
+    check: GateCheck::Nodes(|situation, node| {
         let target = situation.target;
         node.object().filter(|_| situation.raises(node))?;
         let agent = node.agent().filter(|agent| agent.connected && !agent.offered.contains(&target))?;

@@ -15,5 +15,5 @@ pub(super) static FIRING: Gate = Gate {
         node's upgrade, not for the plan)",
     acceptable: Acceptable::Always,
     when: When::Between,
-    look: GateCheck::Elsewhere,
+    check: GateCheck::Elsewhere,
 };

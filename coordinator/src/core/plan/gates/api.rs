@@ -9,7 +9,7 @@ pub(super) static UNREADY: Gate = Gate {
     about: "the API server of every control plane is ready",
     acceptable: Acceptable::IfUnknown,
     when: When::Between,
-    look: GateCheck::Nodes(|_, node| {
+    check: GateCheck::Nodes(|_, node| {
         let server = &node.agent().filter(|_| node.control_plane())?.findings.api_server;
         node.check("whether the API server is ready", server, |server| {
             (!server.unready.is_empty()).then(|| {

@@ -9,7 +9,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
     about: "the catalogue does not list the target version as bad",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Machines(|situation| {
+    check: GateCheck::Machines(|situation| {
         let target = situation.target;
         let found = match situation.catalogue().entry(target) {
             Some(Entry::KnownBad { why }) if needs_upgrade(situation) => {
@@ -28,7 +28,7 @@ pub(super) static OFF_CATALOGUE: Gate = Gate {
     about: "the catalogue, if there is one, approves the target version",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Machines(|situation| {
+    check: GateCheck::Machines(|situation| {
         let (target, catalogue) = (situation.target, situation.catalogue());
         let off = !catalogue.is_open() && catalogue.entry(target).is_none() && needs_upgrade(situation);
         let found = off.then(|| format!("{target} is not in the catalogue: {}", allowed(situation)));
@@ -43,7 +43,7 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
     about: "the upgrade includes every stop that the catalogue requires",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Cluster(|situation, cluster| {
+    check: GateCheck::Cluster(|situation, cluster| {
         let (present, target) = (cluster.kubeadm_config_version, situation.target);
         let passed = situation.catalogue().required_between(present, target);
         let found = passed.map(|stop| {

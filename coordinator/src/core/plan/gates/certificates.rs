@@ -13,7 +13,7 @@ pub(super) static EXPIRED: Gate = Gate {
     about: "no certificate of a control plane has expired",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Machines(|situation| {
+    check: GateCheck::Machines(|situation| {
         situation.obstacles("certificate-expired", "whether certificates have expired")
     }),
 };
@@ -25,7 +25,7 @@ pub(super) static EXPIRING: Gate = Gate {
     about: "every certificate that the upgrade does not renew is valid for 30 more days",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Nodes(|_, node| {
+    check: GateCheck::Nodes(|_, node| {
         node.check("when the certificates expire", &node.agent()?.findings.expiring, |expiring| {
             let certificates = expiring.iter().map(|one| format!("{} ({}: {})", one.path, one.ends, one.why));
             let list = listed_if_any(certificates)?;

@@ -25,7 +25,7 @@ pub(super) static EXTERNAL: Gate = Gate {
     about: "etcd runs on the control planes",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Once(|_, cluster| {
+    check: GateCheck::Once(|_, cluster| {
         has_external_etcd(cluster).then(|| {
             Finding::closed(
                 "etcd does not run on the control planes, so Liftlock takes no snapshot of it and cannot \
@@ -43,7 +43,7 @@ pub(super) static QUORUM: Gate = Gate {
     about: "every etcd member is healthy",
     acceptable: Acceptable::Never,
     when: When::Between,
-    look: GateCheck::Once(|_, cluster| {
+    check: GateCheck::Once(|_, cluster| {
         if let Some(why) = query_error(cluster) {
             return Some(Finding::unknown("whether every etcd member is healthy", why));
         }
@@ -70,7 +70,7 @@ pub(super) static LEARNER: Gate = Gate {
     about: "every etcd member has a vote",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Once(|_, cluster| {
+    check: GateCheck::Once(|_, cluster| {
         check(cluster, "whether every etcd member has a vote", |etcd| {
             let learners = etcd.members.iter().filter(|member| member.learner);
             let learners = listed_if_any(learners.map(|member| &member.name))?;
@@ -91,7 +91,7 @@ pub(super) static ALARM: Gate = Gate {
     about: "etcd has raised no alarm",
     acceptable: Acceptable::IfUnknown,
     when: When::Between,
-    look: GateCheck::Once(|_, cluster| check(cluster, "whether etcd has raised an alarm", etcd_alarm)),
+    check: GateCheck::Once(|_, cluster| check(cluster, "whether etcd has raised an alarm", etcd_alarm)),
 };
 
 /// Describes the alarms that etcd has raised, and what to do; `None` if there are no alarms.
@@ -117,7 +117,7 @@ pub(super) static VERSION: Gate = Gate {
     about: "every etcd member can be upgraded to the etcd of the target Kubernetes version",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Cluster(|situation, cluster| {
+    check: GateCheck::Cluster(|situation, cluster| {
         let target = situation.target;
         let versions = check(cluster, "which versions etcd's members run", too_many_versions);
         let pin = pin_that_breaks(cluster, target).map(Finding::closed);
@@ -151,7 +151,7 @@ pub(super) static SPACE: Gate = Gate {
     about: "etcd's database uses at most 80 % of its quota",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Once(|_, cluster| {
+    check: GateCheck::Once(|_, cluster| {
         check(cluster, "how full etcd's database is", |etcd| {
             let limit = etcd.quota_bytes / 100 * FULL_PERCENT;
             let full = etcd.members.iter().filter(|member| etcd.quota_bytes > 0 && member.db_bytes > limit);
@@ -177,7 +177,7 @@ pub(super) static API_OUTAGE: Gate = Gate {
     about: "the API stays available while a control plane is upgraded",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Once(|situation, cluster| {
+    check: GateCheck::Once(|situation, cluster| {
         // Skip this check if the plan upgrades no control plane. No etcd member or API server
         // restarts in that case.
         situation.to_raise().find(|node| node.control_plane())?;

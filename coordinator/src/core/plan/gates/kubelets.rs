@@ -20,7 +20,7 @@ pub(super) static UNKNOWN: Gate = Gate {
     about: "every kubelet reports a released version",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Nodes(|_, node| {
+    check: GateCheck::Nodes(|_, node| {
         let is_unknown = node.object().is_some() && node.kubelet_version().is_none();
         is_unknown.then(|| {
             Finding::closed(format!(
@@ -38,7 +38,7 @@ pub(super) static SKEW: Gate = Gate {
     about: "no kubelet is newer than the target version or too old for it",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Nodes(|situation, node| {
+    check: GateCheck::Nodes(|situation, node| {
         let (name, target, kubelet) = (node.name, situation.target, node.kubelet_version()?);
         if kubelet > target {
             return Some(Finding::closed(format!(
@@ -64,7 +64,7 @@ pub(super) static KUBEADM_SKEW: Gate = Gate {
     about: "every kubelet is new enough for the kubeadm of the target version",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Cluster(|situation, cluster| {
+    check: GateCheck::Cluster(|situation, cluster| {
         let (present, target) = (cluster.kubeadm_config_version, situation.target);
         // This gate applies only if kubeadm would check the kubelets' versions. kubeadm does that
         // only in `kubeadm upgrade apply`, which runs on the first control plane. If the upgrade
@@ -123,7 +123,7 @@ pub(super) static AHEAD: Gate = Gate {
     about: "no upgraded kubelet of a control plane will connect to an API server that is too old",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Cluster(|situation, cluster| {
+    check: GateCheck::Cluster(|situation, cluster| {
         let mut entered = minors().entered(cluster.kubeadm_config_version.minor, situation.target.minor);
         let breaks = |need: &Requirement| matches!(need, Requirement::KubeletBehindOwnApiServer { .. });
         let Some(minor) = entered.find(|minor| minor.requires.iter().any(breaks)).map(|minor| minor.minor)

@@ -20,7 +20,7 @@ pub(super) static CONTAINER_RUNTIME: Gate = Gate {
     about: "every node's container runtime is new enough for the target's kubelet",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Nodes(|situation, node| {
+    check: GateCheck::Nodes(|situation, node| {
         let object = node.object().filter(|_| situation.raises(node))?;
         runtime(node.name, object, situation.target.minor)
     }),
@@ -86,7 +86,7 @@ pub(super) static DISK_SPACE: Gate = Gate {
     about: "every node has enough disk space for the upgrade and its backups",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Machines(|situation| {
+    check: GateCheck::Machines(|situation| {
         let finding = |(name, found): (&NodeName, &str)| {
             let message = format!(
                 "{name} does not have enough disk space: {found}; free some space, for example with \
@@ -106,7 +106,7 @@ pub(super) static CGROUP_V1: Gate = Gate {
     about: "every node has cgroup v2, if the target's kubelet or kubeadm needs it",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Plan(cgroup_v1),
+    check: GateCheck::Plan(cgroup_v1),
 };
 
 /// The name of kubeadm's preflight check that rejects cgroup v1.
@@ -192,7 +192,7 @@ pub(super) static SWAP: Gate = Gate {
     about: "swap is off on every node whose kubelet requires this",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Nodes(|situation, node| {
+    check: GateCheck::Nodes(|situation, node| {
         let findings = &node.agent().filter(|_| situation.raises(node))?.findings;
         node.check("whether there is swap", &findings.swap, |swap| {
             let fails = findings.kubelet.as_ref().map_or(true, |kubelet| kubelet.fails_on_swap);

@@ -20,7 +20,7 @@ pub(super) static STRAY_MANIFEST: Gate = Gate {
     about: "each control plane component has only one manifest in /etc/kubernetes/manifests",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Machines(|situation| {
+    check: GateCheck::Machines(|situation| {
         situation.obstacles("stray-manifest", "whether there is a second manifest of a static pod")
     }),
 };
@@ -32,7 +32,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
     about: "the agents can read every file that an upgrade overwrites",
     acceptable: Acceptable::Never,
     when: When::Before,
-    look: GateCheck::Machines(|situation| {
+    check: GateCheck::Machines(|situation| {
         let finding = |(name, why): (&NodeName, &str)| Finding {
             fatal: true,
             ..Finding::because(
@@ -52,7 +52,7 @@ pub(super) static DRIFT: Gate = Gate {
     about: "the upgrade keeps all your edits of manifests and of kube-proxy's DaemonSet",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Cluster(|situation, _| {
+    check: GateCheck::Cluster(|situation, _| {
         let agents = || situation.to_raise().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents().filter_map(|(_, agent)| agent.findings.edits.as_ref()?.as_ref().ok());
         let objects: BTreeSet<&Edit> = found.flatten().filter(|edit| !edit.is_in_a_file()).collect();

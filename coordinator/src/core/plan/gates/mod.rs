@@ -56,7 +56,7 @@ pub struct Gate {
     pub acceptable: Acceptable,
     /// The points in a rollout at which the gate is checked.
     pub when: When,
-    look: GateCheck,
+    check: GateCheck,
 }
 
 /// Which findings of a gate an operator can accept.
@@ -291,7 +291,7 @@ pub fn suggestion(unknown: &str, known: &[&str]) -> String {
 impl Gate {
     /// All problems that this gate finds for a plan with this policy.
     pub fn findings(&self, situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
-        match (&self.look, situation.cluster()) {
+        match (&self.check, situation.cluster()) {
             (GateCheck::Machines(look), _) => look(situation),
             (GateCheck::Elsewhere, _) => Vec::new(),
             (_, None) => {
@@ -366,7 +366,7 @@ impl Gate {
         policy: &Policy,
         causes: &mut Causes,
     ) -> Vec<Refusal> {
-        match self.look {
+        match self.check {
             GateCheck::Machines(_) => self.refusals(situation, policy, causes),
             _ => Vec::new(),
         }

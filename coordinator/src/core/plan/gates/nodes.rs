@@ -14,7 +14,7 @@ pub(super) static NOT_READY: Gate = Gate {
     about: "every Node is Ready",
     acceptable: Acceptable::Never,
     when: When::Between,
-    look: GateCheck::Nodes(|_, node| {
+    check: GateCheck::Nodes(|_, node| {
         let is_unready = !node.excused && node.object().is_some_and(|object| !object.ready);
         is_unready.then(|| Finding::closed(not_ready(node.name)))
     }),
@@ -33,7 +33,7 @@ pub(super) static ONE_ZONE: Gate = Gate {
     about: "the control planes, if there are several, are not all in one zone",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Once(|situation, _| {
+    check: GateCheck::Once(|situation, _| {
         let zones = situation.control_planes().map(|node| node.object()?.zone.as_deref());
         let zones: Vec<Option<&str>> = zones.collect();
         let (first, others) = zones.split_first()?;
@@ -52,7 +52,7 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
     about: "pods that are evicted from a node can run on another node",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Once(|situation, _| {
+    check: GateCheck::Once(|situation, _| {
         let mut takers = situation.nodes().filter(|node| node.object().is_some_and(NodeObject::takes_pods));
         match (takers.next(), takers.next()) {
             (Some(only), None) if situation.raises(only) => {

@@ -28,5 +28,5 @@ pub(crate) static NOTHING_TO_DO: Gate =
     of_plans(refusal::NOTHING_TO_DO, "at least one node does not run the target version yet");
 
 const fn of_plans(name: &'static str, about: &'static str) -> Gate {
-    Gate { name, about, acceptable: Acceptable::Never, when: When::Before, look: GateCheck::Elsewhere }
+    Gate { name, about, acceptable: Acceptable::Never, when: When::Before, check: GateCheck::Elsewhere }
 }

@@ -17,10 +17,10 @@ const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 /// The other gates in this file could then miss a removed feature.
 pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
     name: "unknown-minor",
-    about: "this version of Liftlock knows what changes in the target minor version",
+    about: "this version of Liftlock knows the changes in the target minor version",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Once(|situation, cluster| {
+    check: GateCheck::Once(|situation, cluster| {
         let target = situation.target.minor;
         if target <= cluster.kubeadm_config_version.minor {
             return None;
@@ -57,7 +57,7 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
     about: "the target version knows every flag that a kubelet uses",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Nodes(|situation, node| {
+    check: GateCheck::Nodes(|situation, node| {
         let kubelet = &node.agent().filter(|_| situation.raises(node))?.findings.kubelet;
         let (installed, target) = (node.kubelet_minor(), situation.target.minor);
         node.check("which flags the kubelet uses", kubelet, |kubelet| {
@@ -88,7 +88,7 @@ pub(super) static FEATURE_GATE: Gate = Gate {
     about: "the target version knows every feature gate that is set",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Cluster(|situation, cluster| {
+    check: GateCheck::Cluster(|situation, cluster| {
         let kubelets = situation.to_raise().filter_map(|node| {
             let kubelet = &node.agent()?.findings.kubelet;
             let (installed, target) = (node.kubelet_minor(), situation.target.minor);
@@ -126,7 +126,7 @@ pub(super) static ARGUMENT: Gate = Gate {
     about: "the target version accepts every argument of the control plane components",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Once(|situation, cluster| {
+    check: GateCheck::Once(|situation, cluster| {
         let arguments = arguments(situation, cluster);
         Finding::of("which arguments the control plane uses", &arguments, |arguments| {
             let gone = arguments.iter().filter_map(|ExtraArgument { component, flag, .. }| {
@@ -158,7 +158,7 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
     about: "the target version knows every admission plugin that is set",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    look: GateCheck::Once(|situation, cluster| {
+    check: GateCheck::Once(|situation, cluster| {
         let arguments = arguments(situation, cluster);
         Finding::of("which admission plugins the API server uses", &arguments, |arguments| {
             let flags = ["--enable-admission-plugins", "--disable-admission-plugins"];
@@ -181,7 +181,7 @@ pub(super) static API: Gate = Gate {
     about: "the target version serves every API version that clients request",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Nodes(|situation, node| {
+    check: GateCheck::Nodes(|situation, node| {
         let (from, to) = (situation.cluster()?.kubeadm_config_version.minor, situation.target.minor);
         let server = &node.agent().filter(|_| node.control_plane())?.findings.api_server;
         node.check("which API versions clients request", server, |server| {
@@ -208,7 +208,7 @@ pub(super) static STORED: Gate = Gate {
     about: "the target version can read every stored object",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Once(|situation, cluster| {
+    check: GateCheck::Once(|situation, cluster| {
         Finding::of("which kinds of objects the cluster stores", &cluster.findings.stored, |stored| {
             let stored = stored.iter().filter(|stored| stored.objects > 0);
             let gone = stored.filter_map(|StoredKind { kind, objects }| {

@@ -19,10 +19,10 @@ pub(super) static COREDNS_UNREADY: Gate = Gate {
     about: "at least one CoreDNS pod is ready",
     acceptable: Acceptable::Always,
     when: When::Between,
-    look: GateCheck::Once(|situation, cluster| {
+    check: GateCheck::Once(|situation, cluster| {
         let waits = situation.target.minor <= LAST_TO_WAIT_FOR_COREDNS;
         let consequence = if waits {
-            "`kubeadm upgrade apply` would print nothing and wait until a CoreDNS pod is ready"
+            "`kubeadm upgrade apply` would hang silently until a CoreDNS pod is ready"
         } else {
             "pods cannot find Services by name, and pods that a drain moves may not start"
         };
@@ -40,7 +40,7 @@ pub(super) static COREDNS_DEGRADED: Gate = Gate {
     about: "all CoreDNS pods are ready",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Once(|_, cluster| {
+    check: GateCheck::Once(|_, cluster| {
         // If the state of CoreDNS is unknown, do not report it here. The gate `coredns-unready`
         // already does.
         let dns = cluster.dns.as_ref().ok().copied().flatten()?;
@@ -63,7 +63,7 @@ pub(super) static PODS: Gate = Gate {
     about: "all pods of Deployments and DaemonSets in kube-system are ready and up to date",
     acceptable: Acceptable::Always,
     when: When::Before,
-    look: GateCheck::Once(|_, cluster| {
+    check: GateCheck::Once(|_, cluster| {
         let workloads = &cluster.findings.unready_workloads;
         Finding::of("whether the pods of kube-system are ready", workloads, |unready| {
             let describe = |Workload { name, pods: Replicas { wanted, ready } }: &Workload| {
@@ -89,7 +89,7 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
     about: "every node runs the current kube-proxy (checked only if there are at most 10 nodes)",
     acceptable: Acceptable::Always,
     when: When::BeforeWorkers,
-    look: GateCheck::Once(|situation, cluster| {
+    check: GateCheck::Once(|situation, cluster| {
         let workloads = &cluster.findings.unready_workloads;
         Finding::of("whether every node runs the current kube-proxy", workloads, |unready| {
             let proxies = unready.iter().find(|workload| workload.name == "DaemonSet kube-proxy")?;
