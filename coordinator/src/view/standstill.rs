@@ -268,6 +268,19 @@ mod tests {
     }
 
     #[test]
+    fn halted_rollout_is_stuck_since_its_halt_and_not_since_the_last_command() {
+        let rollout = v1::Rollout {
+            phase: v1::RolloutPhase::Halted.into(),
+            halted_at_ms: minutes_ago(90),
+            progressed_at_ms: minutes_ago(1),
+            ..v1::Rollout::default()
+        };
+        let at = |ms: u64| Timestamp::from_millisecond(ms.try_into().unwrap()).unwrap();
+        let standstill = RolloutView::from(rollout).standstill(at(NIGHT)).unwrap();
+        assert_eq!(standstill.since, Some(at(minutes_ago(90))));
+    }
+
+    #[test]
     fn failed_rollback_is_reported_in_the_first_line_of_the_status() {
         let failed =
             v1::RolloutNode { purpose: v1::Purpose::RollBack.into(), ..node("w1", NodePhase::Failed) };

@@ -193,3 +193,13 @@ impl NodeSummary {
         Self { name: node.name.clone(), role: node.role, part: node.part(), seal }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn started_stop_keeps_its_stored_name() {
+        assert_eq!(serde_json::from_str::<Next>(r#"{"phase": "begun"}"#).unwrap(), Next::Started);
+    }
+}
