@@ -159,7 +159,8 @@ mod tests {
         run(&ManArgs { verb: Vec::new(), dir: Some(dir.path().to_owned()) }).unwrap();
         for verb in ["liftlock", "liftlock-plan", "liftlock-token-create"] {
             let page = files::read(&dir.path().join(format!("{verb}.1"))).unwrap().unwrap();
-            assert!(page.contains(".SH \"EXIT STATUS\"") && page.contains(Exit::Refused.meaning()), "{page}");
+            let refused = escape(Exit::Refused.meaning());
+            assert!(page.contains(".SH \"EXIT STATUS\"") && page.contains(&refused), "{page}");
         }
     }
 

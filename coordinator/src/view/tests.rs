@@ -199,7 +199,7 @@ fn plan_summary_describes_pools() {
     larger_pool.pools.pop();
     let summary = PlanView::from(larger_pool).summary(Paint::OFF);
     let expected = "Pool gpu: w1, w2 (zone a); up to 3 at a time, within one zone; canary nodes: 1, upgraded \
-                    first and observed for 10 min;";
+                    first and observed for 10 min 0 s;";
     assert!(summary.contains(expected), "{summary}");
     let plan = PlanView::from(plan);
     assert_snapshot!(plan.summary(Paint::OFF));

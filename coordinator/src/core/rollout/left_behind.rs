@@ -284,7 +284,8 @@ mod tests {
         assert_one_message_with(
             &failed,
             &[
-                "etcd may have a member cp4 that counts for the quorum",
+                "cp4 may have joined only partly",
+                "etcd is closer to losing its quorum",
                 "`kubeadm reset --force` on cp4",
                 &list,
                 "`member remove ID`",

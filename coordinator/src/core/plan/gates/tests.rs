@@ -391,7 +391,7 @@ fn operator_can_accept_the_coredns_gate_unless_kubeadm_waits_for_coredns() {
     assert_refused(
         &old,
         "coredns-unready",
-        &["0 of 2 CoreDNS pods", "wait until a CoreDNS pod is ready"],
+        &["0 of 2 CoreDNS pods", "hang silently until a CoreDNS pod is ready"],
         false,
     );
     // Once the operator accepts the gate, unready CoreDNS pods no longer block the `new` cluster.
