@@ -1,6 +1,6 @@
 //! Measures how long the agent takes to read protected paths, and to check them for changes.
-//! Compares both times with the shortest possible times on this machine. Each result is the ratio
-//! of two times from the same run.
+//! Compares each measurement with a baseline, which is the shortest possible time on this machine.
+//! Each result is the ratio of a measurement to its baseline from the same run.
 //!
 //! Run it with `cargo bench -p liftlock-agent --bench protect -- [FILES [MEBIBYTES]]`. The default
 //! is 50,000 files with 1,800 MiB in total. The files are created in the folder for temporary files

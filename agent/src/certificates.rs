@@ -28,12 +28,12 @@ pub fn is_kubeadms(name: &str) -> bool {
 
 /// A certificate on this node.
 pub struct Certificate {
-    /// The certificate's file, or the kubeconfig that contains the certificate. This is the path as
-    /// the node sees it, without the root folder of a simulated node.
+    /// The certificate's file, or the kubeconfig that contains the certificate. On a simulated
+    /// node, the path is not prefixed with the node's root folder.
     pub path: Utf8PathBuf,
     /// The time at which the certificate expires.
     pub ends: ASN1Time,
-    /// The path at which the CA's key is expected but missing. `None` if the key exists.
+    /// The expected path of the CA's key, if that key is missing. `None` if the key exists.
     pub missing_key: Option<Utf8PathBuf>,
 }
 

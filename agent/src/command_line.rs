@@ -124,7 +124,8 @@ pub struct NodeArgs {
     pub settings: Settings,
 }
 
-/// All verbs and options, for manual pages and the reference.
+/// Returns the definition of all subcommands and options. The manual pages and the reference are
+/// generated from it.
 pub fn command() -> clap::Command {
     Cli::command()
 }

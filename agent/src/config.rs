@@ -144,7 +144,7 @@ pub struct ConfigError(String);
 
 impl Config {
     /// Reads the configuration from `file`. If `file` is `None`, reads the default file, which may
-    /// be missing. The settings in `over` override those in the file.
+    /// be missing. The settings in the argument `over` override those in the file.
     pub fn load(disk: &dyn Disk, file: Option<&Utf8Path>, over: Settings) -> Result<Self, ConfigError> {
         let path = file.unwrap_or(Utf8Path::new(DEFAULT_FILE));
         let failed = |error: io::Error| ConfigError(format!("cannot read the configuration {path}: {error}"));
@@ -264,7 +264,7 @@ impl Config {
         }
     }
 
-    /// The settings that only some steps need.
+    /// Returns the settings that are specific to certain steps.
     pub fn resources(&self) -> Resources {
         Resources {
             redeploy: self.redeploy().cloned().map(Arc::new),
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn each_optimization_that_speeds_up_kubeadm_can_be_disabled_in_the_agent_configuration() {
+    fn agent_configuration_can_disable_each_optimization_that_speeds_up_kubeadm() {
         let allowed = |text| {
             let shortcuts = load(text, Settings::default()).unwrap().host("cp1".parse().unwrap()).shortcuts;
             (

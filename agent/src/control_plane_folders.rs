@@ -13,9 +13,9 @@ pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 /// kubeadm's default folder for etcd's data.
 const ETCD_DATA: &str = "/var/lib/etcd";
 
-/// The agent finds kubeadm's certificate folder through these flags. Each entry is (static pod,
-/// flag, certificate file name). Two pods are listed, because one manifest may be missing while
-/// kubeadm replaces it.
+/// The flags of static pods from which the agent reads the path of kubeadm's certificate folder.
+/// Each entry is (static pod, flag, certificate file name). Two pods are listed, because one
+/// manifest may be missing while kubeadm replaces it.
 const CERTIFICATE_FLAGS: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),
@@ -25,8 +25,8 @@ const CERTIFICATE_FLAGS: [(&str, &str, &str); 2] = [
 /// prefixed with the node's root folder.
 ///
 /// On a worker, this is always kubeadm's default folder, even if the kubelet's CA is elsewhere.
-/// Another folder would be unsafe: `kubeadm reset` empties the returned folder, and could then
-/// delete files that must stay.
+/// The reason is that `kubeadm reset` empties the returned folder. Any other folder might contain
+/// files that must not be deleted.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in CERTIFICATE_FLAGS {
         let pod = manifest(files, layout, pod).await?;

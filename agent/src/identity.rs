@@ -34,9 +34,9 @@ const NEXT_KEY: &str = "next-key.pem";
 /// matches the stored certificate.
 const RENEWED_KEY: &str = "renewed-key.pem";
 
-/// How long the agent may use one key, in milliseconds: 12 hours. Without this limit, the agent
-/// would keep its key for half of the certificate's lifetime. Older coordinators issue 30-day
-/// certificates, so the agent would keep the key for 15 days.
+/// How long the agent may use one key, in milliseconds: 12 hours. The agent normally replaces its
+/// key after half of the certificate's lifetime. Older coordinators issue 30-day certificates.
+/// Without this limit, the agent would use the key of such a certificate for 15 days.
 const MAX_KEY_AGE_MS: u64 = 12 * 3600 * 1000;
 
 /// Asks the coordinator for a certificate, on a connection without a client certificate.
@@ -68,7 +68,7 @@ pub struct Enrolled {
     /// The node name in the certificate.
     pub node: NodeName,
     /// The time at which the agent requests a new certificate, in milliseconds since the Unix
-    /// epoch. This is halfway through the validity of the current certificate, or earlier.
+    /// epoch. This time is no later than the middle of the current certificate's lifetime.
     pub renew_at_ms: u64,
     /// The time at which the certificate expires, in milliseconds since the Unix epoch.
     pub ends_at_ms: u64,
@@ -246,10 +246,10 @@ impl IdentityStore {
 
     /// Gets a new certificate after the agent's certificate has expired.
     ///
-    /// The coordinator accepts the request only for the key that it has certified most recently.
-    /// This function tries the current key first. If that key is refused, it tries the new key from
-    /// an unfinished renewal. The coordinator may have certified the new key even though the agent
-    /// never got the answer.
+    /// The request must use the key of the last certificate that the coordinator issued to this
+    /// agent. This function tries the current key first. If that key is refused, the function tries
+    /// the new key from an unfinished renewal. The coordinator may have issued a certificate for
+    /// the new key, even if the agent never received it.
     pub async fn replace_expired(
         &self,
         issuer: &dyn Issuer,

@@ -1,6 +1,6 @@
 //! The data that a machine needs to join the cluster, such as a bootstrap token. The joining
-//! machine asks for this data during its lease. The data is created by a control plane that has no
-//! lease at that moment.
+//! machine asks for this data during its lease. A control plane creates the data. This control
+//! plane must not hold a lease at that time.
 //!
 //! The data is secret and exists only during the join. It passes through the coordinator, encrypted
 //! with the public key of the joining machine. The joining agent keeps the data in a file while
@@ -208,10 +208,10 @@ pub fn own_key(disk: &dyn Disk, state_dir: &Utf8Path) -> io::Result<SecretKey> {
 ///
 /// # Errors
 ///
-/// Fails for a new control plane if etcd still has a member with the same name. The quorum would
-/// otherwise count both the old and the new member.
+/// Fails if the machine joins as a control plane and etcd still has a member with the machine's
+/// name. Otherwise both the old and the new member would count towards etcd's quorum.
 ///
-/// Also fails while the cluster has a Ready Node with the same name, because `kubeadm join` would
+/// Also fails if the cluster has a Ready Node with the machine's name, because `kubeadm join` would
 /// fail. Retry later in that case: the Node stops being Ready 40 s after its kubelet's last report
 /// (`--node-monitor-grace-period`).
 pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Result<Invitation, NotInvited> {

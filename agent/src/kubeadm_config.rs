@@ -1,8 +1,8 @@
 //! kubeadm's `ClusterConfiguration`, from which kubeadm creates the static pods of every control
 //! plane. It is in the `ConfigMap` kubeadm-config.
 //!
-//! The agent reads the arguments of the control plane's components from this `ConfigMap` and not
-//! from the manifests, because an upgrade rewrites the manifests from the `ConfigMap`.
+//! The agent reads the flags of the control plane's components from this `ConfigMap`. It does not
+//! read them from the manifests, because an upgrade regenerates the manifests from the `ConfigMap`.
 //! [`crate::edits`] finds an operator's edits of the manifests.
 //!
 //! An older kubeadm may have written flags such as `--insecure-port=0` into a manifest. The agent
@@ -49,8 +49,8 @@ struct Named {
     name: String,
 }
 
-/// The extra flags of a component. Up to kubeadm's v1beta3 they are a map, and from v1beta4 on a
-/// list of names and values.
+/// The extra flags of a component. In kubeadm's API v1beta3 and earlier, the flags are a map. In
+/// v1beta4 and later, they are a list of names and values.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum ExtraArgs {

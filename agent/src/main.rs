@@ -266,7 +266,7 @@ fn was_used(error: &anyhow::Error) -> bool {
 
 /// Enrols the node with a token from standard input, and starts the agent's service. The service
 /// needs no configuration, because the coordinator's address is stored with the certificate. If the
-/// node has enrolled with this token already, only starts the service.
+/// node has already enrolled with this token, this function only starts the service.
 async fn join(args: JoinArgs) -> Result<()> {
     let JoinArgs { expected, node: args } = args;
     let configured = Config::load(&LocalDisk, args.config.as_deref(), Settings::default())?;

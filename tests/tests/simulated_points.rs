@@ -59,7 +59,7 @@ fn node_replacement_survives_an_agent_crash_after_any_journal_write() {
 /// Repeats the upgrade with one coordinator crash per run. Every commit to the store gets two runs:
 /// one with a crash before the commit, and one with a crash after it.
 #[test]
-fn max_unavailable_is_respected_after_any_coordinator_crash() {
+fn max_unavailable_is_respected_after_a_coordinator_crash_at_any_point() {
     let pool = PoolTerms {
         name: "others".to_owned(),
         max_unavailable: Share::Nodes(2),

@@ -736,7 +736,7 @@ async fn fake_kubelet_starts_the_new_api_server_even_while_etcd_cannot_start() {
 
 // Invariant: TEST-1
 #[tokio::test]
-async fn fake_and_real_api_server_give_a_kubelet_the_same_answers() {
+async fn fake_api_server_answers_a_kubelet_like_the_real_one() {
     // Use a long grace period, so that the evicted pod is still terminating at the second eviction,
     // even on a slow machine.
     let tempo = Tempo { pod_grace: Duration::from_hours(1), ..Tempo::default() };
@@ -790,7 +790,7 @@ async fn fake_api_server_answers_the_coordinator_like_the_real_one() {
 }
 
 #[test]
-fn agent_is_tested_with_the_steps_that_the_coordinator_plans() {
+fn agent_tests_use_the_same_steps_as_the_coordinators_plans() {
     let version = KubernetesVersion::new(1, 31, 2);
     let accepted = [API_OUTAGE, DRAIN_ONLY_NODE].map(str::to_owned).to_vec();
     let policy = Policy { accepted, drain_timeout_seconds: 600, ..Policy::default() };

@@ -10,7 +10,8 @@ use crate::host::{Host, HostResult};
 /// because each Kubernetes version on the upgrade path needs only one set.
 const MAX_SETS: usize = 32;
 
-/// Describes this node's add-on manifests for each Kubernetes version; `None` if the node has none.
+/// Describes this node's add-on manifests for each Kubernetes version. Returns `None` if the node
+/// has no add-on manifests.
 pub async fn facts(host: &Host, addons: &Addons) -> Option<AddonFacts> {
     match sets(host, addons).await {
         Ok(sets) if sets.is_empty() => None,

@@ -1,10 +1,10 @@
 //! Add-ons are manifests on the control planes, with one folder for each version. They are applied
 //! after the last control plane is upgraded (docs/addons.md).
 //!
-//! The coordinator sends only a version and a digest, never a manifest. So the agent uses
-//! admin.conf only for manifests that root has put on the node. A `ConfigMap` in the cluster lists
-//! the applied objects. Any control plane can use this list to find objects that were later removed
-//! from the manifests.
+//! The coordinator sends only a version and a digest, never a manifest. So the agent applies only
+//! manifests that the root user has put on the node. It applies them with admin.conf. A `ConfigMap`
+//! in the cluster lists the applied objects. Any control plane can use this list to find objects
+//! that were later removed from the manifests.
 
 use camino::Utf8PathBuf;
 use serde::de::Error;

@@ -17,9 +17,9 @@ use crate::host::{Host, HostResult};
 
 /// The preview lists at most this many changed fields for each object.
 const MAX_FIELDS: usize = 6;
-/// The largest number of characters in a field's path (`MAX_FIELD_CHARS`) and in a message
-/// (`MAX_MESSAGE_CHARS`). Longer texts are cut, because all changes in the preview must fit into
-/// one gRPC message.
+/// Length limits in characters: `MAX_FIELD_CHARS` limits a field's path, and `MAX_MESSAGE_CHARS`
+/// limits a message. Longer texts are cut, because all changes in the preview must fit into one
+/// gRPC message.
 const MAX_FIELD_CHARS: usize = 120;
 const MAX_MESSAGE_CHARS: usize = 600;
 
@@ -137,7 +137,7 @@ async fn preview_object(
 /// manifests.
 ///
 /// Returns `None` if the object no longer exists or no longer has Liftlock's label. Also returns
-/// `None` if a manifest still contains the object, even with another API version.
+/// `None` if a manifest still contains the object, even if that manifest uses another API version.
 async fn preview_pruned(
     host: &Host,
     set: &Set,

@@ -13,7 +13,7 @@ const NAMESPACE: &str = "kube-system";
 const NAME: &str = "liftlock-addons";
 const KEY: &str = "applied.json";
 
-/// The record of the add-ons that Liftlock has applied most recently.
+/// A record that describes the most recently applied add-on set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Record {

@@ -1,5 +1,6 @@
-//! Reads and writes `addons.json` in the node's backup folder. The file contains all objects that
-//! add-ons may change, as they were before the plan applied its first add-on.
+//! Reads and writes `addons.json` in the node's backup folder. The file contains a copy of each
+//! Kubernetes object that the add-ons may change. The copies are made before the plan applies its
+//! first add-on.
 //!
 //! The objects are not in the journal, because a `CustomResourceDefinition` can be larger than the
 //! largest journal record.
@@ -16,8 +17,8 @@ use crate::engine::context::Context;
 use crate::host::objects::ObjectName;
 use crate::host::{HostError, HostResult};
 
-/// A record of the objects that the add-ons may change. It describes these objects as they were
-/// before the plan applied its first add-on.
+/// Copies of the Kubernetes objects that the add-ons may change. The copies are made before the
+/// plan applies its first add-on.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SavedObjects {
@@ -39,8 +40,8 @@ pub struct SavedObject {
 }
 
 impl SavedObjects {
-    /// Reads `addons.json` from the backup; `None` if it does not exist. In that case the plan has
-    /// not applied any add-on yet.
+    /// Reads `addons.json` from the backup; `None` if the file does not exist. In that case the
+    /// plan has not applied any add-on yet.
     pub async fn read(cx: &Context, backup: &Backup) -> HostResult<Option<Self>> {
         let path = backup.folder.path().join(ADDONS);
         let Some(json) = cx.host.files.read(&path).await? else { return Ok(None) };

@@ -30,8 +30,8 @@ pub struct Set {
     /// The folder's name, such as `v1.20.2`. A name such as `v1.20` covers all patch releases of
     /// that minor version.
     pub name: String,
-    /// The SHA-256 of the add-ons, in lower-case hexadecimal. The hash covers the files' names,
-    /// their contents and the setting `take-over`.
+    /// The SHA-256 of the add-ons, in lower-case hexadecimal. The hash covers the names and
+    /// contents of the manifest files, and the setting `take-over`.
     pub digest: String,
     /// Whether these add-ons may also change fields that other field managers own.
     pub take_over: bool,
@@ -135,8 +135,8 @@ impl Set {
     }
 }
 
-/// The names of the add-on sets on this node. Each set is a folder whose name is a Kubernetes
-/// release or minor version.
+/// The names of the add-on sets on this node. Each set is a folder that is named after a Kubernetes
+/// version, such as `v1.20.2` or `v1.20`.
 pub async fn names(host: &Host, addons: &Addons) -> HostResult<Vec<String>> {
     let mut names = host.files.list(&directory(host, addons)).await?;
     names.retain(|name| is_name(name));
@@ -154,9 +154,9 @@ fn is_name(name: &str) -> bool {
     [version, minor].into_iter().flatten().any(|read| read == name)
 }
 
-/// Reads a manifest file. `room` is the remaining size limit of the add-on set, in bytes. The
-/// function subtracts the file's size from `room`. It refuses the file if the file is larger than
-/// `room`, or if users other than root can write to it.
+/// Reads a manifest file. `room` is the number of bytes that the add-on set may still use. The
+/// function subtracts the file's size from `room`. It refuses a file that is larger than `room`, or
+/// that users other than root can write to.
 async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result<String, String>> {
     if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, path).await? {
         return Ok(Err(why));

@@ -107,9 +107,9 @@ impl Store {
         Ok(())
     }
 
-    /// Reads the revision of the last compaction from an entry of etcd's bucket `meta`. A
-    /// compaction may remove the newest change from the database. This entry is then the only
-    /// record of the database's highest revision.
+    /// Reads the revision of the last compaction from etcd's bucket `meta`. This revision is needed
+    /// because a compaction may remove the newest change from the database. In that case, only
+    /// `meta` still records the database's highest revision.
     fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         if key == b"scheduledCompactRev" || key == b"finishedCompactRev" {
             self.last = self.last.max(u64::from_be_bytes(array(value, 0)?));
@@ -149,7 +149,7 @@ struct Database<'a> {
     file: &'a mut dyn RandomAccess,
     page_size: u64,
     root: u64,
-    /// The number of pages that the database has ever used. Every page number is less than this
+    /// The database's high-water mark, in pages. Every page number is less than this
     /// value.
     end: u64,
     seen: HashSet<u64>,

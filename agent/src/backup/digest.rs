@@ -10,8 +10,8 @@ use crate::host::{ChunkSink, Host, HostError, HostResult, NewFile};
 /// The size of the SHA-256 that etcd appends to a snapshot.
 const TRAILER: usize = 32;
 
-/// An etcd snapshot's size in bytes is a multiple of this number, because bbolt writes whole pages.
-/// This size excludes the SHA-256 that etcd appends.
+/// The size of the database in an etcd snapshot is a multiple of this many bytes, because bbolt
+/// writes whole pages. The SHA-256 that etcd appends does not count towards that size.
 const SECTOR: u64 = 512;
 
 /// The size and SHA-256 of a file.
@@ -38,7 +38,8 @@ impl FileDigest {
         Ok(host.files.stream(path, &mut hasher).await?.then(|| hasher.finish()))
     }
 
-    /// Describes how this digest of a file differs from `listed`, the digest in the backup's index.
+    /// Describes how a file's actual digest (`self`) differs from its digest in the backup's index
+    /// (`listed`).
     pub(super) fn describe_mismatch(&self, listed: &Self) -> String {
         format!(
             "it has {} bytes and SHA-256 {}, but the index lists {} bytes and SHA-256 {}",

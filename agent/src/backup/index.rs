@@ -1,5 +1,5 @@
-//! `index.json` lists the content of a backup. It is written last and contains its own checksum, so
-//! a backup with a valid index is complete.
+//! `index.json` lists the content of a backup. The agent writes this index after the other files,
+//! and includes a checksum of the index. So a backup with a valid index is complete.
 
 use camino::Utf8PathBuf;
 use liftlock_proto::name::{NodeName, PlanId};
@@ -34,18 +34,19 @@ pub struct Index {
     pub taken_at_ms: u64,
     /// The Kubernetes version in kubeadm-config; only on control planes.
     pub cluster_version: Option<KubernetesVersion>,
-    /// The names of the folders in /etc/kubernetes/tmp that hold kubeadm's manifest backups from
-    /// earlier upgrades.
+    /// The names of the folders in which kubeadm backed up manifests during earlier upgrades. These
+    /// folders are in /etc/kubernetes/tmp.
     pub earlier_kubeadm_backups: Vec<String>,
-    /// The size and the SHA-256 of the etcd snapshot. The SHA-256 covers everything except the
-    /// digest that etcd appends. `None` if the node has no local etcd.
+    /// The size and the SHA-256 of the etcd snapshot. The SHA-256 covers the whole snapshot except
+    /// the checksum that etcd appends. `None` if the node has no local etcd.
     pub snapshot: Option<FileDigest>,
     /// Whether this backup was made after the plan had already changed the node. The agent makes
     /// such a late backup if the plan's first backup was lost. A rollback does not use a late
     /// backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub late: bool,
-    /// The backup's files, sorted by path. The etcd snapshot is not in this list but in `snapshot`.
+    /// The backup's files, sorted by path. This list omits the etcd snapshot, which the field
+    /// `snapshot` describes.
     pub entries: Vec<Entry>,
 }
 

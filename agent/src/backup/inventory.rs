@@ -16,12 +16,12 @@ use crate::host::{HALF_REMOVED, Host, HostResult};
 const KUBEADM: [&str; 3] =
     ["kubeadm-backup-etcd-", "kubeadm-backup-manifests-", "kubeadm-upgraded-manifests"];
 
-/// The backups on a node, and the folders that kubeadm left beside them.
+/// The backups on a node, and kubeadm's leftover folders in /etc/kubernetes/tmp.
 #[derive(Debug)]
 pub struct Inventory {
     /// This node's backups, oldest first.
     pub backups: Vec<Stored>,
-    /// The folders that kubeadm left beside the backups, sorted by name.
+    /// kubeadm's leftover folders in /etc/kubernetes/tmp, sorted by name.
     pub leftovers: Vec<v1::KubeadmLeftover>,
     /// The original names of the folders that are only partly removed. The agent renames each
     /// folder before it removes the folder.

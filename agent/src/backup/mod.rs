@@ -19,8 +19,8 @@
 //! ```
 //!
 //! A folder belongs to one node and one plan, even if the plan needs several leases. A lease that
-//! continues or retries the work uses the same folder, because only this folder shows the original
-//! state of the node. The agent changes the node only if the folder has a valid index
+//! continues or retries the work uses the same folder, because only this folder has the node's
+//! state from before the plan. The agent changes the node only if the folder has a valid index
 //! ([`Backup::require`]).
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -63,14 +63,13 @@ pub const PATCHES: &str = "patches";
 
 const CLOSED: &str = "closed";
 
-/// The name of a file in the backup folder. In this file, the agent saves the Kubernetes objects
-/// that the add-ons may change. The agent writes the backup's index first, then writes this file,
-/// and then applies the add-ons.
+/// The name of the backup file with copies of the Kubernetes objects that the add-ons may change.
+/// The agent writes this file after the backup's index, and before it applies the add-ons.
 pub const ADDONS: &str = "addons.json";
 
-/// The name prefix of the folders for modified protected files. Before the agent restores a
-/// protected file, it saves the modified copy in such a folder. The folders are inside the backup.
-/// They are created after the backup's index is written.
+/// The prefix of folder names such as `found-<time>`. If a protected file was modified, the agent
+/// saves the modified file in such a folder before it restores the original. The folders are inside
+/// the backup. They are created after the backup's index is written.
 pub const MODIFIED_FILES_PREFIX: &str = "found-";
 
 /// A backup folder. It may be incomplete.
@@ -109,10 +108,9 @@ impl Folder {
         Ok(names.iter().map(|name| Self { path: backups.join(name) }).collect())
     }
 
-    /// Returns the name of the backup folder for this node and this plan. Reuses the newest such
-    /// folder, but ignores folders that a rollback has marked as closed. If no folder can be
-    /// reused, returns a new name that contains the current time. If that name is taken, increases
-    /// the time in the name until the name is unique.
+    /// Returns the name of the backup folder for this node and this plan. Prefers the newest
+    /// existing folder that was not closed by a rollback. If there is none, returns a new name that
+    /// contains the current time. If the new name is already taken, uses a later time.
     pub async fn choose(cx: &Context) -> HostResult<String> {
         if let Some(folder) = Self::newest(cx).await? {
             return Ok(folder.name().to_owned());
@@ -200,11 +198,12 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// The newest backup for this plan; `None` if it is unfinished or does not exist. Ignores
-    /// backups that contain the marker file `closed`. The agent writes this file after a rollback.
+    /// Returns the newest backup for this plan, or `None` if that backup is unfinished or does not
+    /// exist. Ignores backups that contain the marker file `closed`. The agent writes this file
+    /// after a rollback.
     ///
-    /// A damaged index causes an error. Returning `None` would make the agent back up a node that
-    /// has already changed.
+    /// Returns an error if the backup's index is damaged. `None` would be wrong in this case: the
+    /// agent would make a new backup, although the node has already changed.
     pub async fn find(cx: &Context) -> HostResult<Option<Self>> {
         let Some(folder) = Folder::newest(cx).await? else {
             return Ok(None);
@@ -230,7 +229,7 @@ impl Backup {
     }
 
     /// Returns the backup that was made before the plan changed the node. A rollback restores the
-    /// node from this backup. Fails if there is no such backup, so that a rollback cannot report
+    /// node from this backup. Fails if there is no such backup. Otherwise a rollback could report
     /// success while the node still has the new version.
     pub async fn original(cx: &Context) -> Result<Self, StepFailure> {
         Self::find(cx).await?.filter(|backup| !backup.index.late).ok_or_else(|| {
@@ -262,8 +261,8 @@ impl Backup {
         Ok(())
     }
 
-    /// The copied files whose path on the node starts with `below`. Each item is the absolute path
-    /// on the node and the file's entry in the index.
+    /// Lists the backed-up files whose original path starts with the prefix `below`. Each item
+    /// contains the file's absolute path on the node, and its entry in the index.
     pub fn files<'a>(&'a self, below: &'a str) -> impl Iterator<Item = (String, &'a Entry)> + 'a {
         self.index.entries.iter().filter_map(move |entry| {
             let path = format!("/{}", entry.path.strip_prefix("files").ok()?);

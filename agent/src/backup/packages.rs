@@ -31,9 +31,9 @@ impl PackageState {
         Ok(Self { installed, held })
     }
 
-    /// Reads from the backup which packages were installed, and which were on hold, before the plan
-    /// changed anything. After an interrupted installation, the node's package manager no longer
-    /// has this information.
+    /// Returns the packages that were installed or on hold before the plan changed the node. Reads
+    /// them from the backup, because the package manager no longer has this information after an
+    /// interrupted installation.
     pub async fn before(cx: &Context, backup: &Backup) -> HostResult<Self> {
         let state = backup.folder.read_json(&cx.host, NAME).await?;
         state.ok_or_else(|| malformed(&backup.folder.path().join(NAME), "it is missing".to_owned()))

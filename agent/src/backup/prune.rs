@@ -21,7 +21,7 @@ pub struct PruneOptions {
     pub dry_run: bool,
 }
 
-/// Removes the backups that `wish.retention` does not keep, the oldest first. If
+/// Removes the backups that exceed the limits in `wish.retention`, oldest first. If
 /// `wish.kubeadm_leftovers` is set, also removes the folders that kubeadm left behind. Returns the
 /// removed folders and the number of remaining backups.
 pub async fn prune(
@@ -50,9 +50,9 @@ pub async fn prune(
     Ok((pruned, kept))
 }
 
-/// Returns the backups that exceed a retention limit. `backups` is sorted, the oldest first. The
-/// newest complete backup always stays. If no backup is complete, all backups stay, because each
-/// may be the only copy of the node's original state.
+/// Returns the backups that exceed a retention limit. `backups` is sorted from oldest to newest.
+/// The newest complete backup is always kept. If no backup is complete, all backups are kept,
+/// because each may be the only copy of the node's original state.
 fn surplus(backups: &[Stored], retention: Retention, now_ms: u64) -> Vec<PrunedBackup> {
     let Some(newest_whole) = backups.iter().rposition(|backup| backup.index.is_ok()) else {
         return Vec::new();

@@ -3,10 +3,11 @@
 //! snapshot to a temporary folder (mode 0700) inside the backup. The agent removes this folder
 //! afterwards.
 //!
-//! Not every node has these tools. The running etcd container has them, but it cannot read the
-//! backup. If the node has neither tool, only the module [`bolt`] reads the snapshot. It checks the
-//! database's pages, B+ trees, revisions and number of keys. These checks do not prove that etcd's
-//! own code can restore the snapshot.
+//! Not every node has these tools. The agent cannot use the tools in the running etcd container,
+//! because that container cannot read the backup. If the node has neither tool, the agent tests the
+//! snapshot only with the module [`bolt`]. That module checks the database's pages, B+ trees,
+//! revisions and number of keys. These checks do not prove that etcd's own code can restore the
+//! snapshot.
 //!
 //! The trial restore cannot detect a value that was already damaged on etcd's disk. etcd computes
 //! the snapshot's checksum from the damaged value, so the checksum is valid.
@@ -42,8 +43,8 @@ pub struct Rehearsal {
 
 /// Tests whether the etcd snapshot in a backup folder can be restored.
 ///
-/// - `etcd` is the version of the etcd member that sent the snapshot, if known. The test does not
-///   use an etcdutl or etcdctl from an older minor version.
+/// - `etcd` is the version of the etcd member that sent the snapshot, if known. The test skips an
+///   etcdutl or etcdctl whose minor version is older than the member's.
 /// - `unit` is the name of the systemd unit in which the tool runs.
 /// - `clear` returns the permission ([`Clearance`]) to remove the test's temporary folder.
 pub async fn rehearse<C: Clearance>(
@@ -96,9 +97,10 @@ pub async fn rehearse<C: Clearance>(
     Ok(Rehearsal { contents, with: tool.name() })
 }
 
-/// Looks for a program on this node that can restore snapshots of the etcd version `etcd`. Returns
-/// the program's name and version. Returns `None` if there is no such program. Also returns `None`
-/// if etcdctl is missing, because a real restore needs etcdctl too.
+/// Looks for a program on this node that can restore an etcd snapshot. The argument `etcd` is the
+/// version of etcd that made the snapshot. Returns the program's name and version. Returns `None`
+/// if there is no such program. Also returns `None` if etcdctl is missing, because a real restore
+/// needs etcdctl too.
 pub async fn tool(host: &Host, etcd: Option<&str>) -> Option<String> {
     host.commands.read(&argv::etcd_tool_version("etcdctl"), VERSION_TIMEOUT).await.ok()?;
     Tool::find(host, etcd).await.map(|tool| tool.name())

@@ -9,8 +9,8 @@ use crate::kubeadm_addons::{Addon, KUBE_PROXY};
 /// Deployment and the kube-proxy `DaemonSet`.
 pub const FOLDER: &str = "workloads";
 
-/// The path of the saved copy of an add-on's Deployment or `DaemonSet`, relative to the backup
-/// folder.
+/// The file in which a backup stores an add-on's Deployment or `DaemonSet`. The path is relative to
+/// the backup folder.
 pub fn file(addon: &Addon) -> String {
     format!("{FOLDER}/{}.json", addon.name)
 }

@@ -54,7 +54,8 @@ impl MemoryDisk {
         self.state().room = room;
     }
 
-    /// Lets the next `after` appends succeed. The append that follows them fails with `fault`.
+    /// Makes a later append fail with `fault`. The argument `after` is the number of appends that
+    /// succeed first.
     pub fn fail_append(&self, after: usize, fault: AppendFault) {
         self.state().fault = Some((after, fault));
     }

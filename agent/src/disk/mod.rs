@@ -35,7 +35,7 @@ pub trait Disk: Send + Sync {
 
 /// A file that is only appended to.
 pub trait Appender: Send {
-    /// Appends all bytes. After an error, or after a power cut before the call returns, the file
-    /// may contain any prefix of them.
+    /// Appends all bytes. If the call fails or a power cut interrupts it, the file may contain any
+    /// prefix of `bytes`.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 }

@@ -19,8 +19,8 @@ use crate::steps::missing_space;
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `liftlock doctor` warns if the agent's certificate expires within this time, in milliseconds.
-/// The agent renews a certificate after 12 of its 24 hours. So a certificate gets this close to its
-/// expiry only if several renewals have failed.
+/// A certificate is valid for 24 hours, and the agent renews it after 12 hours. So a certificate
+/// gets this close to its expiry only if several renewals have failed.
 const EXPIRY_WARNING_MS: u64 = 6 * 3600 * 1000;
 
 /// Runs all checks on this machine.

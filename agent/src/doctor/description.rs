@@ -13,8 +13,8 @@ use crate::host::Host;
 /// The time limit for `journalctl`. Reading a large journal from a slow disk takes a long time.
 const JOURNALCTL_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The agent sends at most this many bytes of its log. The limit is needed because a coordinator
-/// from Liftlock's first release accepts at most 1 MiB in a message from an agent.
+/// The agent sends at most this many bytes of its log. The limit is needed because the first
+/// release of the coordinator accepts only messages of up to 1 MiB.
 const MAX_LOG_BYTES: usize = 512 * 1024;
 
 /// Reads the agent's configuration from `file`. Also reads the newest part of the agent's log from

@@ -1,6 +1,5 @@
-//! Finds common manual edits to the `CoreDNS` Deployment: changes to the resources of its pods, and
-//! to the fields that control where the pods are scheduled. kubeadm overwrites the whole Deployment
-//! except for the number of replicas.
+//! Finds common manual edits to the `CoreDNS` Deployment: changed pod resources and changed
+//! scheduling fields. kubeadm overwrites the whole Deployment except for the number of replicas.
 
 use liftlock_proto::v1::EditFate;
 use serde_json::{Value, json};

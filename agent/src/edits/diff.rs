@@ -48,9 +48,9 @@ pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion
 /// version `running`. Returns the differences. The installed kubeadm must have the same minor
 /// version as `running`.
 ///
-/// `kubeadm upgrade diff` leaves out etcd's manifest, so the agent compares that manifest itself.
-/// If kubeadm is older than [`FIRST_WITH_PATCHES`], this function does that comparison. Otherwise
-/// [`super::Edits::find`] does it.
+/// `kubeadm upgrade diff` skips etcd's manifest. If kubeadm is older than [`FIRST_WITH_PATCHES`],
+/// this function also compares etcd's manifest. For all later versions, [`super::Edits::find`]
+/// compares etcd's manifest.
 pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Difference>> {
     let mut found = match host.commands.read(&argv::kubeadm_upgrade_diff(running), LIMIT).await {
         Err(HostError::Command { output, .. }) if output.contains(CRI_SOCKET) => {

@@ -1,6 +1,6 @@
 //! Compares a node's kubelet configuration file with the cluster's `ConfigMap` kubelet-config, and
-//! finds the settings that differ. kubeadm overwrites the file with the content of this
-//! `ConfigMap`.
+//! finds the settings that differ. During an upgrade, kubeadm overwrites the file with the content
+//! of this `ConfigMap`.
 
 use liftlock_proto::v1::{Edit, EditFate};
 use serde_json::{Map, Value};
@@ -116,7 +116,7 @@ mod tests {
     /// If the `ConfigMap` kubelet-config and a node's file both have a setting, the upgrade uses
     /// the value from the `ConfigMap`.
     #[test]
-    fn node_keeps_a_kubelet_setting_unless_the_config_map_overrides_it() {
+    fn kubelet_setting_of_a_node_is_kept_unless_the_config_map_sets_it_too() {
         let (cluster, mut node) = real();
         node["maxPods"] = json!(250);
         node["evictionHard"]["memory.available"] = json!("500Mi");
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelet_setting_that_differs_from_the_backup_counts_as_changed() {
+    fn kubelet_setting_counts_as_changed_if_it_differs_from_the_backup() {
         let copy = json!({"maxPods": 110, "evictionHard": {"memory.available": "100Mi"}, "port": 10250});
         let mut node = copy.clone();
         assert_eq!(changed(&copy, &node), json!({}));

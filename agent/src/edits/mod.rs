@@ -50,8 +50,8 @@ const CONTROL_PLANE_MARKER: &str = "/etc/kubernetes/controller-manager.conf";
 /// The largest number of characters in the reported value of a setting. Longer values are cut.
 const MAX_VALUE_CHARS: usize = 2000;
 
-/// An operator's changes to the files and objects that kubeadm overwrites, and the patches that
-/// preserve these changes.
+/// An operator's changes to files and objects that kubeadm overwrites. Also contains the patches
+/// that preserve these changes.
 #[derive(Debug, Default)]
 pub struct Edits {
     /// The files and cluster objects that the operator has changed. A file is named by its absolute
@@ -144,8 +144,8 @@ impl Edits {
     /// content, `copy`. `path` must be one of [`REWRITTEN`]. `kubeadm` is the version of kubeadm
     /// that is about to overwrite the file.
     ///
-    /// The result includes patches that preserve the changes. [`late_patches`] returns their file
-    /// names.
+    /// The result includes patches that preserve the changes. [`late_patches`] returns the file
+    /// names of these patches.
     ///
     /// Returns `None` if the file is missing or damaged, for example after a power cut.
     pub async fn since(
@@ -204,8 +204,9 @@ fn component(path: &str) -> &str {
     Utf8Path::new(path).file_stem().unwrap_or_default()
 }
 
-/// Returns the operator's settings in `file` that will be lost: kubeadm overwrites the file, and no
-/// patch sets them again. Each setting comes with its current value, such as `clusterDomain=a`.
+/// Returns the operator's settings in `file` that no patch preserves. These settings are lost when
+/// kubeadm overwrites the file. Each setting comes with its current value, such as
+/// `clusterDomain=a`.
 pub fn not_kept(file: &EditedFile) -> impl Iterator<Item = String> {
     let now = |Edit { setting, value, .. }: &Edit| {
         if value.is_empty() { format!("{setting} (removed)") } else { format!("{setting}={value}") }
@@ -222,8 +223,9 @@ pub fn facts(found: HostResult<Option<Edits>>) -> Option<EditFacts> {
     }
 }
 
-/// Returns the cluster-wide kubelet settings and this node's own kubelet settings. kubeadm will
-/// write the kubelet's configuration from both. `None` if the node has no configuration yet.
+/// Returns the cluster-wide kubelet settings and this node's own kubelet settings. During the
+/// upgrade, kubeadm combines both into the kubelet's new configuration. `None` if the node has no
+/// configuration yet.
 pub async fn kubelet_settings_after_upgrade(host: &Host) -> HostResult<Option<(Value, Value)>> {
     let found = kubelet_configurations(host).await?;
     Ok(found.map(|(cluster, node)| {
@@ -279,8 +281,8 @@ async fn pod(host: &Host, component: &str, path: &str) -> HostResult<Option<Valu
     manifest.map(|manifest| parse_pod(component, path, &manifest)).transpose()
 }
 
-/// Parses the manifest of a static pod. If the manifest is invalid, every fact that depends on it
-/// gets the same error text. The identical text lets the coordinator show the error only once.
+/// Parses the manifest of a static pod. Several facts depend on one manifest. If the manifest is
+/// invalid, they all report the same error text, so that the coordinator can remove the duplicates.
 fn parse_pod(component: &str, path: &str, manifest: &[u8]) -> HostResult<Value> {
     let found: HostResult<Value> = parse(path, manifest);
     if !found.as_ref().is_ok_and(|found| found.pointer("/spec/containers").is_some()) {

@@ -24,9 +24,9 @@ pub(crate) const KEYS: [(&str, &str); 8] = [
     ("volumes", "name"),
 ];
 
-/// Flags that kubeadm sets and that accept several values. Liftlock does not patch these flags. A
-/// patch would add the flag a second time, and the component would then combine both values instead
-/// of replacing kubeadm's value. Also, an API server does not start if a value appears twice.
+/// The multi-value flags that kubeadm sets. Liftlock does not patch these flags. A patch would add
+/// the flag a second time. The component would then use both kubeadm's value and the patched value.
+/// Also, an API server does not start if a value appears twice.
 const LISTS: [&str; 9] = [
     "--authorization-mode",
     "--controllers",

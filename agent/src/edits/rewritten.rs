@@ -14,7 +14,7 @@ use crate::host::{Host, HostResult};
 ///
 /// - `edits` is `None` if the installed kubeadm cannot keep any setting.
 /// - `manifests` contains the differences that `kubeadm upgrade diff` found.
-/// - `unread` is the error from reading these differences, or empty if there was none.
+/// - `unread` says why these differences could not be read. It is empty if they were read.
 pub async fn rewritten(
     host: &Host,
     edits: Option<&EditFacts>,
@@ -70,7 +70,8 @@ mod tests {
 
     const SCHEDULER: &str = "/etc/kubernetes/manifests/kube-scheduler.yaml";
 
-    /// Returns what the simulated control plane cp1 reports about the file or object at `path`.
+    /// Returns the report that the simulated control plane cp1 makes for the file or object at
+    /// `path`.
     fn reported(path: &str, edits: Option<&EditFacts>, manifests: &[Difference]) -> RewrittenFile {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });

@@ -13,7 +13,7 @@ use crate::host::lease::{Lease, LeaseLost, Permit};
 use crate::host::outputs::Origin;
 use crate::host::{Bounds, Host, HostResult, Lines};
 
-/// Receives each step's output, and the time that the step spent running commands or waiting. In
+/// Receives the output of each step, and the durations of the step's commands and waits. In
 /// production, the output goes to the coordinator.
 pub trait Reporter: Send + Sync {
     /// Reports a line of output. The line comes from a child process or from the step itself. For
@@ -45,12 +45,12 @@ pub enum TimeSpent {
     Snapshot,
 }
 
-/// Maps the name of each step to the state that the step captured before it ran. A step that was
-/// already complete never runs, so it has no entry.
+/// Maps the name of each step to the node's state from before that step. If a step's work was
+/// already done, the engine skips the step and adds no entry.
 ///
 /// If a failed node gets another lease for the same plan, the new lease reuses the states from the
-/// first lease. The node may be partly changed by then, so a new capture would not show its
-/// original state.
+/// first lease. The first lease may have changed the node, so the original state cannot be captured
+/// again.
 pub type Captured = BTreeMap<String, PreState>;
 
 /// The data that the engine passes to a step, such as the host and the lease.
@@ -83,8 +83,8 @@ impl Context {
     /// The name of the transient systemd unit in which this step runs a command. `what` is a short
     /// name for the command.
     ///
-    /// The unit name stays the same across agent restarts and across the leases of one plan. The
-    /// agent can therefore find a command that is still running, instead of starting it twice.
+    /// The unit name stays the same across agent restarts and across the leases of one plan. So the
+    /// agent can find a command that is still running, and does not start it a second time.
     pub fn unit(&self, what: &str) -> String {
         format!("liftlock-{}-{}-{what}", self.plan, self.step)
     }
@@ -104,8 +104,9 @@ impl Context {
         self.timed(TimeSpent::Child, self.host.commands.run(&permit, &unit, argv, bounds, self)).await
     }
 
-    /// Whether a command from an earlier agent process is still running. Also true if the command
-    /// has ended but no agent has read its result yet. `what` is the command's short name.
+    /// Whether a command that was started before the agent restarted is still running. Also true if
+    /// the command has ended but the agent has not read its result yet. `what` is the command's
+    /// short name.
     pub async fn is_running(&self, what: &str) -> HostResult<bool> {
         Ok(self.running(what).await?.is_some())
     }

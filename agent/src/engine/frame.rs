@@ -2,9 +2,9 @@
 //! record.
 //!
 //! Each record is stored in a frame: `length`, `CRC32 of offset and length`, `CRC32 of payload`
-//! (each 4 bytes, little endian), then the payload. The length has its own checksum, because a
-//! damaged length would make the rest of the file look like an interrupted write. That checksum
-//! includes the offset, so a frame is valid only at its own position.
+//! (each 4 bytes, little endian), then the payload. The length has its own checksum. Without it, a
+//! damaged length would make the rest of the file look like an interrupted write. This checksum
+//! also covers the frame's offset in the file, so a frame is valid only at that offset.
 
 const HEAD: usize = 12;
 

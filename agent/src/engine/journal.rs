@@ -43,8 +43,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The node's state before each step, as captured by earlier leases of this plan. Steps that
-    /// were rolled back have no entry.
+    /// The states that earlier leases of this plan captured. Each entry is the node's state from
+    /// before one step. Steps that were rolled back have no entry.
     pub inherited: Captured,
     /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,
@@ -94,7 +94,7 @@ struct Entry {
 /// Why a journal cannot be written or used.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// There is no room to write the record, so the next action was not started.
+    /// The disk has no space for the journal record, so the engine did not start its next action.
     #[error(
         "cannot write the journal {path}: the disk is full, or a quota or size limit is reached \
          ({source}). The agent has stopped before its next change to the node, and nothing is lost. Free \

@@ -159,8 +159,8 @@ impl Journals {
     /// A plan keeps all its journals in two cases:
     ///
     /// - The plan is in `needed`, because it can still be rolled back.
-    /// - One of its journals is still open. The plan's next lease inherits the states that earlier
-    ///   steps saved in these journals.
+    /// - One of the plan's journals is still open. The plan's next lease needs the rollback data
+    ///   that earlier steps saved in the plan's journals.
     pub fn prune(&self, _: &Idle, needed: &BTreeSet<PlanId>) -> Result<Vec<Utf8PathBuf>, JournalError> {
         let (open, mut over): (Vec<Entry>, Vec<Entry>) =
             self.entries()?.into_iter().partition(|entry| entry.open);
@@ -272,9 +272,9 @@ impl Journals {
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
 ///
-/// Returns true if the step `back-up-node` found an existing backup that no journal records. An
-/// earlier lease must have made this backup. That lease may also have run other steps, which a
-/// rollback has to undo.
+/// Returns true if the step `back-up-node` found an existing backup, but no journal mentions making
+/// that backup. In that case, an earlier lease made the backup, and its journal is lost. That lease
+/// may also have run other steps, which a rollback has to undo.
 fn lacks_first_lease(JournalContents { header, state, .. }: &JournalContents) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -427,8 +427,7 @@ mod tests {
         assert!(journals(&disk).held().unwrap().is_none());
     }
 
-    /// The test starts two leases: the one whose journal is damaged, and the next one. Both must
-    /// fail.
+    /// If the journal of a lease is damaged, neither that lease nor the next lease can start.
     #[test]
     fn lease_cannot_start_while_a_journal_is_damaged() {
         let disk = MemoryDisk::default();
@@ -478,7 +477,7 @@ mod tests {
         assert_eq!(journal.state().captured()["etcd-snapshot"], json!("as it was"));
     }
 
-    /// A plan counts as unfinished here if one of its leases has not ended.
+    /// In this test, a plan is unfinished if one of its leases has not ended.
     // Invariant: BACKUP-4
     #[test]
     fn pruning_keeps_all_journals_of_an_unfinished_plan() {

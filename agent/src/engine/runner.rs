@@ -2,8 +2,8 @@
 //! needs, and writes the journal. Then it runs the step, checks the host again, and writes the
 //! journal again. A rollback undoes the steps in reverse order.
 //!
-//! After a crash the engine continues where the journal ends. It first checks the host, because the
-//! journal does not show whether the interrupted step is complete.
+//! After a crash, the engine resumes from the last record in the journal. The engine first checks
+//! the host, because the journal does not show whether the interrupted step is complete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::engine::transition::{End, Event, Runs, StepState};
 use crate::host::lease::{Lease, LeaseLost};
 use crate::host::{Host, HostError};
 
-/// A step fails once crashes have interrupted it this many times in one lease. The limit protects
+/// If crashes interrupt a step this many times in one lease, the step fails. The limit protects
 /// the disk: each interrupted `kubeadm upgrade` leaves another copy of etcd's data behind.
 const MAX_INTERRUPTIONS: u32 = 5;
 
@@ -102,7 +102,8 @@ pub(crate) struct Engine {
     journal: Box<Journal>,
     gear: EngineDeps,
     meter: Arc<Meter>,
-    /// The monotonic time and the lease's age, both measured when this engine was created.
+    /// Two values from the moment when this engine was created: the time on the monotonic clock,
+    /// and the age of the lease.
     began: (Duration, Duration),
 }
 
@@ -117,8 +118,8 @@ impl Engine {
     }
 
     /// Runs the lease to its end. An upgrade runs the steps in order. A rollback undoes the steps
-    /// that the plan's earlier leases ran, the last step first. In both cases, the lease ends when
-    /// no step is left, or when a step or an undo fails.
+    /// of the plan's earlier leases, in reverse order. In both cases, the lease ends when no step
+    /// is left, or when a step or an undo fails.
     pub(crate) async fn run(&mut self) -> Result<End, Stopped> {
         if let Some(end) = self.journal.state().end() {
             return Ok(end.clone());

@@ -22,8 +22,8 @@ pub enum Observed {
     Done,
 }
 
-/// The data that is needed to undo a step. Before the step runs, it captures this data, and the
-/// engine writes the data to the journal.
+/// The data that is needed to undo a step. The engine captures this data and writes it to the
+/// journal before the step runs.
 pub type PreState = serde_json::Value;
 
 /// How the engine retries a step.
@@ -40,8 +40,9 @@ impl StepPolicy {
     /// attempts so far. Returns `None` if no attempts are left, or if the step was refused for a
     /// reason that only an operator can remove.
     ///
-    /// If the step's first attempt failed because a command was killed, the engine retries at once.
-    /// If a command is killed again, the engine waits, because the machine may be short of memory.
+    /// The engine does not wait if a command was killed during the step's first attempt. It does
+    /// wait if a command is killed during a later attempt, because the machine may be short of
+    /// memory.
     pub fn pause_after(&self, failed: u32, failure: &StepFailure) -> Option<Duration> {
         if failed >= self.attempts || matches!(failure, StepFailure::Refused(_)) {
             return None;
@@ -94,8 +95,9 @@ impl From<LeaseLost> for StepFailure {
 /// journal and skips the step. Otherwise the engine calls `capture`, writes the journal, calls
 /// `run`, calls `check` again, and writes the result to the journal.
 ///
-/// Every method must be idempotent, because the engine may call it again after a crash. The engine
-/// then starts with `check`, and passes `run` the state that the first attempt captured.
+/// Every method must be idempotent, because the engine may call it again after a crash. After a
+/// crash, the engine starts again with `check`. It calls `run` with the state that was captured in
+/// the first attempt.
 #[async_trait]
 pub trait StepRunner: Send + Sync {
     /// Examines the machine to find out whether the step is done, partly done or not done. The
@@ -121,8 +123,8 @@ pub trait StepRunner: Send + Sync {
 }
 
 /// A step that runs before any lease, on all nodes at the same time. It does not disturb the node,
-/// so it needs no [`Permit`](crate::host::lease::Permit), no journal and no undo. It may run again
-/// at any time, and returns at once if its work is done.
+/// so it needs no [`Permit`](crate::host::lease::Permit), no journal and no undo. It is safe to
+/// repeat the step at any time. The step returns at once if its work is already done.
 #[async_trait]
 pub trait Preparation: Send + Sync {
     /// Prepares the node for its lease. Returns an error if it finds a problem that would make the

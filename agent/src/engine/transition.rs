@@ -26,8 +26,8 @@ pub enum Event {
         /// The step's position in the lease, counted from 0.
         index: usize,
     },
-    /// The step is complete, usually because it ran successfully. After a failure or a crash, a
-    /// check may also find that the step is already complete.
+    /// The step is complete. Usually it has just run successfully. The engine also records this
+    /// event if the step failed or was interrupted, and a later check finds that its work is done.
     Succeeded {
         /// The step's position in the lease, counted from 0.
         index: usize,

@@ -22,7 +22,7 @@ pub(crate) async fn admission(host: &Host, nodes: &[NodeState]) -> AdmissionFact
     or_unread(found.await, |facts| &mut facts.unread)
 }
 
-/// Returns true if kubeadm would create its health check Job, but no node could run this Job. The
+/// Whether the health check Job of `kubeadm upgrade` would have no node to run on. The
 /// Job needs a Ready node, and tolerates only the control-plane taint. Returns false if every node
 /// is cordoned, because kubeadm then creates no Job (cmd/kubeadm/app/phases/upgrade/health.go,
 /// `createJob`).

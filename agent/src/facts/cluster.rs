@@ -39,7 +39,7 @@ fn member(member: &EtcdMember) -> EtcdMemberFacts {
     }
 }
 
-/// The storage quota that this node's etcd member will have after an upgrade, in bytes. The other
+/// The storage quota, in bytes, that this node's etcd member will have after an upgrade. The other
 /// members get the same quota, because kubeadm creates their manifests from the same
 /// kubeadm-config.
 async fn quota(host: &Host) -> HostResult<u64> {

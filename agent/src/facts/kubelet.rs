@@ -19,12 +19,13 @@ use crate::yaml;
 const FLAG_FILES: [&str; 3] =
     ["/var/lib/kubelet/kubeadm-flags.env", "/etc/default/kubelet", "/etc/sysconfig/kubelet"];
 
-/// The folders in which systemd looks for the kubelet's unit. /lib may be a link to /usr/lib, so
-/// the agent skips /lib if it has already found the kubelet's drop-in files in /usr/lib.
+/// The folders in which systemd looks for the kubelet's unit. On some systems, /lib is a link to
+/// /usr/lib. So the agent skips /lib if it has already found the kubelet's drop-in files in
+/// /usr/lib.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The label for settings that come from the cluster-wide kubelet configuration. Other settings are
-/// usually labelled with the path of their file.
+/// The text that is reported as a setting's source if the setting comes from the cluster-wide
+/// kubelet configuration. For other settings, the source is usually a file's path.
 const CLUSTER_CONFIG_SOURCE: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.

@@ -10,7 +10,7 @@ use crate::host::NodeState;
 const MAX_NODE_LABELS_BYTES: usize = 8 * 1024;
 
 /// The maximum total size, in bytes, of all Node labels in one report. A report must stay far below
-/// 1 MiB, because a coordinator from Liftlock's first release accepts no larger message.
+/// 1 MiB, because the first release of the coordinator accepts only messages of up to 1 MiB.
 const MAX_LABELS_BYTES: usize = 256 * 1024;
 
 /// The overhead of each label in a report, in bytes, on top of its key and value.

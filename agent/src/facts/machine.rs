@@ -5,8 +5,8 @@ use liftlock_proto::v1::{CgroupFacts, RoomFacts, SwapFacts};
 use super::or_unread;
 use crate::host::{Host, HostError, HostResult};
 
-/// A file that exists only if the machine uses cgroup v2 without v1. If both are mounted,
-/// /sys/fs/cgroup belongs to v1 and does not contain this file.
+/// A file that exists only if the machine uses cgroup v2 without v1. If both versions are mounted,
+/// /sys/fs/cgroup is the v1 mount and does not contain this file.
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
 
 /// The kernel's list of swap areas: a heading, and one line for each area.

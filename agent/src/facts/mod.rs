@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_kubelet_configuration_causes_the_same_error_wherever_it_is_read() {
+    fn all_readers_of_the_kubelet_configuration_report_the_same_error_if_it_is_invalid() {
         let version = KubernetesVersion::new(1, 30, 4);
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let broken = "maxPods: [250\n";

@@ -1,5 +1,5 @@
-//! Finds objects in etcd that a later minor version of Kubernetes cannot read, because that version
-//! removes their kind.
+//! Finds objects in etcd whose kind is removed in a later minor version of Kubernetes. That version
+//! cannot read these objects.
 
 use liftlock_proto::v1::{StoredFacts, StoredKind};
 

@@ -12,7 +12,7 @@ use crate::host::lease::LeaseLost;
 /// An operation on the machine, or a request to an API, failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// The lease had already ended, so the requested change was not made.
+    /// The agent no longer held the lease, so the requested change was not made.
     #[error(transparent)]
     LeaseLost(#[from] LeaseLost),
     /// An operation on a file or a folder failed.

@@ -62,9 +62,9 @@ impl Lease {
         Self { token, state: Arc::new(Mutex::new(State::Held { deadline })), known: Vec::new() }
     }
 
-    /// Stores the agent's earlier report about the files that kubeadm will overwrite. The
-    /// coordinator sent this report back with the lease. [`Self::rewritten_files`] returns the
-    /// report.
+    /// Attaches a report about the files that kubeadm will overwrite, for use by
+    /// [`Self::rewritten_files`]. The agent made this report earlier, and the coordinator returned
+    /// it together with the lease.
     #[must_use]
     pub fn with_rewritten_files(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }
@@ -144,14 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn agent_may_change_the_node_only_before_the_deadline_of_its_lease() {
+    fn agent_may_change_the_node_only_until_its_lease_expires() {
         assert_eq!(lease(30).permit(&At(29)).unwrap().token(), FencingToken(7));
         let lost = lease(30).permit(&At(30)).unwrap_err().to_string();
         assert!(lost.contains("lease 7") && lost.contains("could not be renewed in time"), "{lost}");
     }
 
     #[test]
-    fn permit_to_change_the_node_becomes_invalid_when_its_lease_expires_or_is_lost() {
+    fn permission_to_change_the_node_ends_when_the_lease_expires_or_is_lost() {
         let (renewed, lost) = (lease(30), lease(30));
         let (still, not) = (renewed.permit(&At(29)).unwrap(), lost.permit(&At(29)).unwrap());
         renewed.renew(Duration::from_mins(1));

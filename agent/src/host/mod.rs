@@ -2,9 +2,9 @@
 //! through these traits.
 //!
 //! A method that changes the node takes a [`Permit`]. A permit proves that this agent still had the
-//! lease just before the call. Only [`crate::host::lease::Lease::permit`] makes permits, so no step
-//! can forget the check. The methods that remove old backups take an [`Idle`] instead, because the
-//! agent calls them while it holds no lease.
+//! lease just before the call. Only [`crate::host::lease::Lease::permit`] makes permits, so a step
+//! cannot forget to check the lease. The methods that remove old backups take an [`Idle`] instead,
+//! because the agent calls them while it holds no lease.
 //!
 //! `real/` implements the traits, and [`crate::real_host::host`] builds a [`Host`] from them. Tests
 //! use the implementations in `twin/`.
@@ -55,7 +55,8 @@ pub struct Host {
     pub layout: Layout,
     /// Reads and changes files and folders.
     pub files: Arc<dyn Files>,
-    /// Compares and restores whole folders that an upgrade must not change.
+    /// Checks protected folders for changes, and restores them. An upgrade must not change these
+    /// folders.
     pub trees: Arc<dyn Trees>,
     /// Runs short commands directly, and long ones as transient systemd units.
     pub commands: Arc<dyn Commands>,
@@ -92,11 +93,11 @@ impl Host {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Shortcuts {
-    /// Whether the agent may stop the old API server as soon as that server can no longer answer
+    /// Whether the agent may stop the old API server early, once that server can no longer answer
     /// requests.
     pub end_useless_api_server: bool,
-    /// Whether the agent may delete the mirror pods of the old controller-manager and the old
-    /// scheduler after these two have stopped.
+    /// Whether the agent may delete the mirror pod of the old controller-manager or scheduler after
+    /// that component has stopped.
     pub delete_outdated_mirror_pods: bool,
     /// Whether the agent may set a mirror pod's phase to `Running` as soon as all containers of the
     /// new static pod are running.
@@ -190,8 +191,9 @@ pub trait Files: Send + Sync {
     async fn write(&self, permit: &Permit, path: &Utf8Path, content: &[u8], mode: u32) -> HostResult<()>;
     /// Replaces the whole content of an existing file, and keeps its owner and mode.
     async fn rewrite(&self, permit: &Permit, path: &Utf8Path, content: &[u8]) -> HostResult<()>;
-    /// Copies the program `from` to `to`, with mode 0755 and the agent's user as its owner. Writes
-    /// a temporary file beside `to`, syncs it, renames it, and syncs the folder.
+    /// Copies a program from the path `from` to the path `to`. The copy has mode 0755 and belongs
+    /// to the agent's user. Writes a temporary file beside `to`, syncs it, renames it, and syncs
+    /// the folder.
     async fn install_program(&self, permit: &Permit, from: &Utf8Path, to: &Utf8Path) -> HostResult<()>;
     /// Creates a folder and its parents with this mode; succeeds if the folder exists.
     async fn create_dir(&self, permit: &Permit, path: &Utf8Path, mode: u32) -> HostResult<()>;
@@ -207,10 +209,11 @@ pub trait Files: Send + Sync {
     /// list is empty if `from` does not exist.
     async fn copy_tree(&self, permit: &Permit, from: &Utf8Path, to: &Utf8Path)
     -> HostResult<Vec<CopiedFile>>;
-    /// Copies the file `from` to `to`, which must be in the agent's state folder. The copy gets
-    /// mode 0600, and missing parent folders are created with mode 0700. The copy appears only when
-    /// it is complete, and later changes of `from` do not affect it. This method needs no lease,
-    /// because only the agent's own folder changes. Returns `None` if `from` does not exist.
+    /// Copies the file at the path `from` to the path `to`. The target must be in the agent's state
+    /// folder. The copy gets mode 0600, and missing parent folders are created with mode 0700. The
+    /// copy appears only when it is complete, and later changes of `from` do not affect it. This
+    /// method needs no lease, because only the agent's own folder changes. Returns `None` if `from`
+    /// does not exist.
     async fn take(&self, from: &Utf8Path, to: &Utf8Path) -> HostResult<Option<CopiedFile>>;
     /// Removes a copy that [`Files::take`] made; succeeds if the copy does not exist.
     async fn discard(&self, taken: &Utf8Path) -> HostResult<()>;
@@ -225,7 +228,7 @@ pub trait Files: Send + Sync {
     /// links. If something is mounted in the folder, returns an error and removes nothing.
     async fn remove_tree(&self, by: &dyn Clearance, path: &Utf8Path) -> HostResult<()>;
     /// The sorted paths of the regular files below `path`, relative to `path`. Empty if `path` does
-    /// not exist. Crosses no mount and follows no link.
+    /// not exist. Does not cross mount points or follow links.
     async fn files_below(&self, path: &Utf8Path) -> HostResult<Vec<Utf8PathBuf>>;
     /// Opens the file at `path`, and passes it to the callback `inspect`. The callback is allowed
     /// to block, because it runs on a separate thread. Returns false if the file does not exist.
@@ -304,8 +307,8 @@ pub trait Commands: Send + Sync {
     /// Runs a short command that changes nothing, and returns its standard output.
     async fn read(&self, argv: &Argv, limit: Duration) -> HostResult<String>;
     /// Runs a command that changes the node, and waits until it exits. The command runs as the
-    /// transient systemd unit `unit`. If that unit is still running from before an agent restart,
-    /// waits for it instead of starting the command again.
+    /// transient systemd unit `unit`. The unit may already be running if the agent has restarted.
+    /// In that case, this method waits for the unit and does not start the command again.
     ///
     /// Each line of output is passed to `lines` immediately. If the command exceeds a limit in
     /// `bounds`, it is stopped, and the error says so.
@@ -330,9 +333,9 @@ pub trait Commands: Send + Sync {
     /// restarts the agent. The command survives this restart, because it runs as a transient
     /// systemd unit.
     async fn upgrade_agent(&self, by: &Idle, argv: &Argv, limits: Limits) -> HostResult<()>;
-    /// Waits until no command is changing the node. This includes commands from an earlier agent
-    /// process. If a command is still running, calls the callback `waits` with the command's unit
-    /// name.
+    /// Waits until no command is changing the node. Also waits for commands that were started
+    /// before the agent restarted. If a command is still running, calls the callback `waits` with
+    /// the command's unit name.
     async fn until_idle(&self, waits: &(dyn for<'a> Fn(&'a str) + Send + Sync)) -> HostResult<()>;
     /// Runs `kubeadm init phase upload-certs`. A new control plane then has two hours to join the
     /// cluster. Returns the key that encrypts the certificates. The key never appears in a log or a
@@ -412,7 +415,7 @@ pub trait Packages: Send + Sync {
     /// installed or unconfigured because dpkg was interrupted.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>>;
     /// The Kubernetes versions for which the repositories offer kubeadm, kubelet and kubectl,
-    /// oldest first. If the repositories are split by minor version, this also searches the
+    /// oldest first. If each minor version has its own repository, this method also searches the
     /// repositories of later minor versions.
     async fn offered(&self) -> HostResult<Vec<KubernetesVersion>>;
     /// Whether the node's current package sources offer this version of kubeadm, kubelet and
@@ -429,8 +432,8 @@ pub trait Packages: Send + Sync {
     async fn refresh(&self, lines: &dyn Lines) -> HostResult<()>;
     /// Downloads the packages of kubeadm, kubelet and kubectl without installing them.
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()>;
-    /// Returns the container images that kubeadm needs for `version`. To list them, unpacks the
-    /// downloaded kubeadm into a temporary folder and runs it.
+    /// Returns the container images that kubeadm needs for `version`. To get this list, the method
+    /// unpacks the downloaded kubeadm into a temporary folder and runs it.
     async fn images_of(&self, version: KubernetesVersion) -> HostResult<Vec<String>>;
     /// The paths of the node's image archives for a Kubernetes version. `None` if images are pulled
     /// from registries.
@@ -491,9 +494,9 @@ pub trait Kube: Send + Sync {
     async fn nodes(&self) -> HostResult<Vec<NodeState>>;
     /// Watches the Node object of this node until it satisfies `condition`.
     async fn wait_for_node(&self, condition: NodeCondition, limit: Duration) -> HostResult<NodeState>;
-    /// Cordons this node and sets the annotation [`CORDONED_BY`], which names the plan. One patch
-    /// makes both changes, so that a crash cannot leave a cordon without the annotation. Such a
-    /// cordon would look as if an operator had set it.
+    /// Cordons this node and sets the annotation [`CORDONED_BY`], which names the plan. Both
+    /// changes are in one patch. Otherwise a crash could leave a cordon without the annotation,
+    /// which would look like an operator's cordon.
     async fn cordon(&self, permit: &Permit, plan: &PlanId) -> HostResult<()>;
     /// Removes the cordon and its annotation in one patch. Also succeeds if the node was not
     /// cordoned.
@@ -503,9 +506,9 @@ pub trait Kube: Send + Sync {
     async fn name_cri_socket(&self, permit: &Permit, socket: &str) -> HostResult<()>;
     /// The pods bound to this node.
     async fn pods(&self) -> HostResult<Vec<PodState>>;
-    /// Lists the pods that this node's kubelet runs. Asks the kubelet through the API server. A
-    /// static pod is listed with its own uid, which the kubelet computes from the manifest, and not
-    /// with its mirror pod's uid. Needs admin.conf.
+    /// Lists the pods that this node's kubelet runs. Asks the kubelet through the API server. For a
+    /// static pod, the list has the uid that the kubelet computes from the manifest. This uid
+    /// differs from the uid of the mirror pod. Needs admin.conf.
     async fn pods_of_kubelet(&self) -> HostResult<Vec<PodState>>;
     /// The mirror pod with this name in kube-system; `None` if there is no such mirror pod.
     async fn mirror_pod(&self, name: &str) -> HostResult<Option<MirrorPod>>;
@@ -515,7 +518,8 @@ pub trait Kube: Send + Sync {
     /// Asks for a pod's eviction (policy/v1, or v1beta1 for API servers before 1.22).
     async fn evict(&self, permit: &Permit, pod: &PodState) -> HostResult<Eviction>;
     /// Deletes a pod of this node even if a disruption budget protects it. Succeeds if the pod no
-    /// longer exists. `grace` replaces the pod's own grace period, in whole seconds.
+    /// longer exists. `grace` overrides the pod's own grace period. Only whole seconds of `grace`
+    /// count.
     async fn delete_pod(&self, permit: &Permit, pod: &PodState, grace: Option<Duration>) -> HostResult<()>;
     /// Waits until one of the pods with these uids is removed, or until the time limit passes.
     /// Returns the pods that still exist.
@@ -538,7 +542,7 @@ pub trait Kube: Send + Sync {
     async fn wait_for_leader(&self, component: &str, limit: Duration) -> HostResult<()>;
     /// Waits until every node runs a kube-proxy pod with the current template of the `DaemonSet`.
     /// Returns whether this happened within the time limit. Returns true at once if the `DaemonSet`
-    /// does not exist, or if it runs on more than `few` nodes. Needs admin.conf.
+    /// does not exist, or if its number of nodes exceeds the limit `few`. Needs admin.conf.
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool>;
     /// Waits until the taint `node.kubernetes.io/unschedulable` is removed from this node. Returns
     /// false if this takes longer than `limit`. The node controller removes the taint some time
@@ -555,13 +559,13 @@ pub trait Kube: Send + Sync {
     /// through the load balancer. Needs admin.conf.
     async fn own_api_server(&self) -> HostResult<OwnApiServer>;
     /// Lists the deprecated APIs that clients have used, such as
-    /// `policy/v1beta1/podsecuritypolicies`. Covers the requests to this node's API server since it
-    /// started. Each entry includes the Kubernetes minor version that removes the API, or 0 if the
-    /// server does not report it. Needs admin.conf.
+    /// `policy/v1beta1/podsecuritypolicies`. Covers all requests that this node's API server has
+    /// received since the server started. Each entry includes the Kubernetes minor version that
+    /// removes the API. This version is 0 if the server does not report one. Needs admin.conf.
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>>;
-    /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired,
-    /// except for the cluster's DNS. Each name includes the kind, as in `DaemonSet kube-proxy`.
-    /// Needs admin.conf.
+    /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired. The
+    /// cluster's DNS Deployment is not included. Each name includes the kind, as in `DaemonSet
+    /// kube-proxy`. Needs admin.conf.
     async fn unready_system_workloads(&self) -> HostResult<Vec<(String, Replicas)>>;
     /// A lower bound for the number of objects in the collection at this API path
     /// (`/apis/policy/v1beta1/…`). Returns 0 if the API server does not serve the path. Needs
@@ -581,11 +585,11 @@ pub trait Kube: Send + Sync {
         ends_at_ms: u64,
     ) -> HostResult<()>;
     /// Deletes the Node of a machine that has left the cluster; succeeds if the Node does not
-    /// exist. Needs admin.conf, because since Kubernetes 1.11 a kubelet is not allowed to delete
+    /// exist. Needs admin.conf, because Kubernetes 1.11 and later do not allow a kubelet to delete
     /// its Node.
     async fn delete_node(&self, permit: &Permit, node: &NodeName) -> HostResult<()>;
-    /// Sets the taint [`not_raised`] on exactly these Nodes and removes it from all others. The
-    /// taint marks Nodes that are not upgraded yet. This method needs admin.conf. It needs no
+    /// Sets the taint [`not_raised`] on the Nodes in `nodes`, and removes it from all other Nodes.
+    /// The taint marks Nodes that are not upgraded yet. This method needs admin.conf. It needs no
     /// lease, because it changes nothing but this taint.
     ///
     /// If another client has set a taint with the same key and effect, the agent neither adds a
@@ -724,8 +728,8 @@ pub struct MirrorPod {
     pub containers: Vec<String>,
     /// Whether the pod's phase is `Pending`.
     pub pending: bool,
-    /// Whether the kubelet has written the mirror pod's status. A written status shows that the
-    /// kubelet has already seen the mirror pod through its watch on the API server.
+    /// Whether the kubelet has written the mirror pod's status. If so, the kubelet has already
+    /// received the mirror pod from the API server.
     pub seen_by_kubelet: bool,
 }
 
@@ -825,7 +829,7 @@ pub trait ContainerRuntime: Send + Sync {
     async fn has_image(&self, image: &str) -> HostResult<bool>;
     /// Pulls an image.
     async fn pull(&self, image: &str) -> HostResult<()>;
-    /// Returns the size of each image, and the folder in which the runtime stores the images.
+    /// Returns the runtime's image folder and the size of each image.
     async fn image_store(&self) -> HostResult<ImageStore>;
 }
 
@@ -861,7 +865,7 @@ pub struct RunningContainer {
     /// The namespace of the container's pod: `kube-system`.
     pub namespace: String,
     /// The uid of the container's pod. A static pod gets a new uid when its manifest changes, or
-    /// when a new kubelet reads the same manifest differently.
+    /// when a new kubelet version parses the same manifest differently.
     pub pod_uid: String,
     /// All tags of the container's image.
     pub images: Vec<String>,

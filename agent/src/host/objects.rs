@@ -10,8 +10,8 @@ use serde_json::Value;
 use crate::host::HostResult;
 use crate::host::lease::Permit;
 
-/// The kind and name of an object. Some of these fields become parts of API paths, so the agent
-/// validates the fields when it reads the object's manifest.
+/// The kind and name of an object. The agent validates these values when it reads the object's
+/// manifest, because it uses some of them in API paths.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectName {
@@ -123,8 +123,8 @@ pub trait Objects: Send + Sync {
         object: &Value,
     ) -> HostResult<bool>;
     /// Deletes the object with this uid. In the background, the API server also deletes the objects
-    /// that this object owns. Succeeds if the object no longer exists, even if a new object has the
-    /// same name.
+    /// that this object owns. Succeeds if the object no longer exists. A new object with the same
+    /// name is not deleted.
     async fn delete(
         &self,
         permit: &Permit,

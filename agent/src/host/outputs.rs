@@ -13,13 +13,13 @@ use crate::host::{Files, HostError, HostResult, Layout, inspected};
 /// command's output is in a file with the same name and the extension `.log`.
 const RECORD: &str = ".json";
 
-/// The maximum number of bytes of command output that the agent sends in one message. The output
-/// can triple in size, because each byte that is not valid UTF-8 is replaced with three bytes. Even
-/// then, the message must stay within the coordinator's size limit.
+/// The maximum number of bytes of command output that the agent sends in one message. Three times
+/// this size must still fit within the coordinator's message size limit. The reason is that each
+/// byte of invalid UTF-8 is replaced with a three-byte character.
 const PAGE: u64 = 256 * 1024;
 
-/// The largest number of commands that `liftlock logs` lists for a node. It lists the newest
-/// commands.
+/// The largest number of commands that `liftlock logs` lists for a node. If there are more, only
+/// the newest are listed.
 const MAX_LISTED_COMMANDS: usize = 500;
 
 /// Identifies the step that started a command.

@@ -22,7 +22,7 @@ use super::outputs::Origin;
 use super::real::{RealClock, RealFiles};
 use super::{Bounds, Commands, HostResult, Layout, Limits, Lines, Silent, UnitState};
 
-/// Expands to the output of a command that was recorded on a real node. The first argument names
+/// Expands to the recorded output of a command that ran on a real node. The first argument names
 /// the recording, such as `apt/update`. The optional second argument selects a file of this
 /// recording; the default is `stdout`.
 macro_rules! recorded {

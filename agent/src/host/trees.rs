@@ -20,7 +20,7 @@ use super::{ChunkSink, Clearance, HostResult};
 /// Scans whole folder trees, and restores individual files and folders in them.
 #[async_trait]
 pub trait Trees: Send + Sync {
-    /// Scans the file or folder at a path, and describes it and everything below it. Does not read
+    /// Scans a file, or a folder with everything in it, and returns a description. Does not read
     /// a file's content if its metadata have not changed since the earlier scan
     /// ([`Survey::known`]).
     async fn survey(&self, survey: Survey) -> HostResult<Tree>;
@@ -37,10 +37,11 @@ pub trait Trees: Send + Sync {
         entry: &Entry,
         content: Content,
     ) -> HostResult<()>;
-    /// Creates a hard link at `place` to the existing file `of`. Both `place.path` and `of` are
-    /// relative to `place.root`. The link is created atomically, and survives a crash.
+    /// Creates a hard link at `place`. The argument `of` is the existing file to link to. Both
+    /// `place.path` and `of` are relative to `place.root`. The link is created atomically, and
+    /// survives a crash.
     async fn link(&self, by: &dyn Clearance, place: &Place, of: &Name) -> HostResult<()>;
-    /// Moves the file or folder at `place` to `to`. Creates the parent folder of `to` with
+    /// Moves the file or folder at `place` to the path `to`. Creates the parent folder of `to` with
     /// mode 0700. If nothing exists at `place`, this is not an error. A folder can be moved only
     /// within its file system.
     async fn set_aside(&self, by: &dyn Clearance, place: &Place, to: &Utf8Path) -> HostResult<()>;
@@ -64,7 +65,7 @@ pub enum Content {
         offset: u64,
         /// The length of the byte range.
         length: u64,
-        /// The part's BLAKE3 digest.
+        /// The BLAKE3 digest of the byte range.
         blake3: Hash,
     },
 }
@@ -136,9 +137,9 @@ pub const PART: &str = ".liftlock-part";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tree {
-    /// The time at which the scan of the folder started. File timestamps can be so coarse that two
-    /// changes in quick succession get the same timestamp. So the next scan rereads every file that
-    /// changed less than two seconds before this scan started.
+    /// The time at which the scan of the folder started. The next scan rereads every file that
+    /// changed less than two seconds before this time. The reason is that file timestamps can be
+    /// coarse, so two quick changes may get the same timestamp.
     pub began: Moment,
     /// The file system that contains the root folder of this tree. `None` if this folder does not
     /// exist.
@@ -164,7 +165,7 @@ pub struct Mount {
     pub kind: String,
     /// The mounted device: `/dev/sda1`.
     pub source: String,
-    /// Which folder of the mounted file system appears at this mount point. Usually `/`, which
+    /// The folder within the file system that is mounted here. Usually `/`, which
     /// means the whole file system.
     pub root: String,
 }
@@ -443,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn path_is_within_itself_and_its_parent_folders_only() {
+    fn is_within_returns_true_only_for_the_path_itself_and_its_ancestors() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

@@ -48,8 +48,9 @@ impl Access {
         Self { kubeconfig: self.kubeconfig.clone(), server: Some(server), client: Mutex::new(None) }
     }
 
-    /// Describes the API server for error messages. Returns its address if one was set explicitly.
-    /// Otherwise the description names the kubeconfig that contains the address.
+    /// Describes the API server for error messages. Returns the server's address if the address was
+    /// set explicitly. Otherwise returns a text that names the kubeconfig that contains the
+    /// address.
     pub(super) fn endpoint(&self) -> String {
         match &self.server {
             Some(server) => server.clone(),
@@ -105,8 +106,8 @@ impl Access {
         self.call(request, |client, request| async move { client.request_text(request).await }).await
     }
 
-    /// Sends a request and calls `line` for each line of the answer. Use this for answers that do
-    /// not fit into memory.
+    /// Sends a request and calls the closure `line` for each line of the answer. Use this for
+    /// answers that do not fit into memory.
     pub(super) async fn lines(
         &self,
         request: &Request<Vec<u8>>,

@@ -55,8 +55,8 @@ struct Term {
 pub(super) struct AllowedNodes {
     /// The names of the allowed nodes; `None` if all nodes are allowed.
     pub(super) only_on: Option<BTreeSet<String>>,
-    /// True if the pod or volume selects nodes by something other than a list of allowed names. The
-    /// agent does not evaluate such rules.
+    /// True if the pod or volume also has rules that the agent does not evaluate. The agent
+    /// evaluates only rules that list the allowed nodes by name.
     pub(super) otherwise: bool,
 }
 
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn node_affinity_is_evaluated_only_for_node_names_and_hostname_labels() {
+    fn node_affinity_is_evaluated_only_if_it_selects_nodes_by_name_or_hostname() {
         let is = |key: &str, values: &[&str]| json!({"key": key, "operator": "In", "values": values});
         let hosts = |values: &[&str]| json!({"matchExpressions": [is(HOSTNAME, values)]});
         let some = |names: &[&str]| Some(names.iter().map(|&name| name.to_owned()).collect());

@@ -1,6 +1,6 @@
 //! Collects the pods that a drain would move, the disruption budgets that cover them, and the free
-//! resources of the nodes. The objects are read page by page, and only the fields that a forecast
-//! needs are kept.
+//! resources of the nodes. The objects are read page by page, and only the fields needed to predict
+//! the drains are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -172,9 +172,9 @@ impl CpuAndMemory {
 impl PodSpec {
     /// The resources that the scheduler reserves for the pod.
     ///
-    /// While the pod runs, it needs the requests of all containers and sidecars together. While an
-    /// init container runs, the pod needs the requests of this container and of the sidecars that
-    /// start before it. The scheduler reserves the largest of these sums
+    /// The scheduler computes several sums. For the running pod, it adds up the requests of all
+    /// containers and sidecars. For each init container, it adds up the requests of that container
+    /// and of the sidecars that start earlier. The scheduler reserves the largest of these sums
     /// (<https://kubernetes.io/docs/concepts/workloads/pods/sidecar-containers/#resource-sharing-within-containers>).
     /// Pod-level requests override these sums
     /// (<https://kubernetes.io/docs/tasks/configure-pod-container/assign-pod-level-resources/>).
@@ -209,10 +209,10 @@ impl PodSpec {
         })
     }
 
-    /// Evaluates the pod's scheduling rules. `labels` are the pod's own labels. The first result is
-    /// true if an anti-affinity rule forbids two pods with these labels on the same node. The
-    /// second result is true if any other rule, such as a host port, restricts where the pod may
-    /// run.
+    /// Evaluates the pod's scheduling rules, and returns two booleans. `labels` are the pod's own
+    /// labels. The first result is true if an anti-affinity rule forbids two pods with these labels
+    /// on the same node. The second result is true if any other rule, such as a host port,
+    /// restricts where the pod may run.
     fn bounds(&self, labels: &BTreeMap<String, String>) -> (bool, bool) {
         let Affinity { to_pods, against_pods, .. } = &self.affinity;
         let own = |term: &&AffinityTerm| {
@@ -390,7 +390,8 @@ impl DrainForecastInput {
         selected.and(ruled)
     }
 
-    /// Whether any pod uses a persistent volume. If so, the volumes must be read too.
+    /// Whether any pod uses a persistent volume. If so, the caller must also read the
+    /// `PersistentVolume` objects.
     pub(super) fn asks_for_volumes(&self) -> bool {
         self.pods.keys().any(|alike| !alike.claims.is_empty())
     }

@@ -45,7 +45,8 @@ fn has_two_budgets(status: &Status) -> bool {
 
 /// Whether a disruption budget refused the eviction. The code 429 means that the budget allows no
 /// disruption now. The code 403 means that the budget's status is invalid, or that too many
-/// evictions are not confirmed yet. A 429 that names no budget comes from an overloaded API server.
+/// evictions are not confirmed yet. If a 429 response does not mention a budget, the API server is
+/// overloaded, and this function returns false.
 fn is_refused_by_budget(status: &Status) -> bool {
     let of_a_budget = |kind: &str| kind.starts_with("poddisruptionbudget");
     has_cause(status, "DisruptionBudget")

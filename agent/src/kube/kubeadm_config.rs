@@ -126,8 +126,8 @@ mod tests {
         assert_eq!(pin_etcd(&back, None).unwrap(), None);
     }
 
-    /// When Liftlock undoes its change to `kubeadm-config`, etcd gets back the image tag that the
-    /// operator had set. The image registry stays unchanged.
+    /// When Liftlock removes its override from `kubeadm-config`, it restores the operator's tag for
+    /// etcd's image. The image registry stays unchanged.
     // Invariant: ETCD-2
     #[test]
     fn custom_etcd_image_tag_is_restored_after_a_temporary_override() {

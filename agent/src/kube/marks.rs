@@ -27,8 +27,9 @@ impl Taints {
     }
 
     /// The merge patch that adds or removes Liftlock's taint; `None` if nothing has to change. The
-    /// patch replaces the whole list of taints, so it includes the Node's `resourceVersion`. The
-    /// API server then refuses the patch (409) if the Node was changed after the agent read it.
+    /// patch replaces the whole list of taints. To avoid overwriting another client's change, the
+    /// patch includes the Node's `resourceVersion`. The API server then refuses the patch (409) if
+    /// the Node was changed after the agent read it.
     pub(super) fn patch(&self, marked: bool) -> Option<Value> {
         let mut taints = self.spec.taints.clone();
         if marked {

@@ -1,9 +1,8 @@
 //! Reads an API server's metrics to find out which deprecated API versions clients have requested.
 
-/// The API server has a metric for deprecated API versions. Each line of the metric starts with
-/// this prefix. The value is 1 if a client has requested the deprecated version since the API
-/// server started. Kubernetes added the metric in 1.19
-/// (<https://kubernetes.io/blog/2020/09/03/warnings/>).
+/// The line prefix of the API server's metric for deprecated API versions. The metric's value is 1
+/// if a client has requested the deprecated version since the API server started. Kubernetes added
+/// the metric in 1.19 (<https://kubernetes.io/blog/2020/09/03/warnings/>).
 const REQUESTED: &str = "apiserver_requested_deprecated_apis{";
 
 /// Parses one line of the API server's metrics. If the line names a deprecated API, such as

@@ -527,8 +527,8 @@ impl RealKube {
         }
     }
 
-    /// Adds Liftlock's taint to a Node (`is` = true) or removes the taint (`is` = false). `node` is
-    /// the Node's last known state.
+    /// Adds Liftlock's taint to a Node if the argument `is` is true. Otherwise removes the taint.
+    /// `node` is the Node's last known state.
     async fn mark(&self, mut node: Taints, is: bool) -> HostResult<()> {
         let path = format!("/api/v1/nodes/{}", node.name());
         let what = format!("cannot change the taints of the Node {}", node.name());

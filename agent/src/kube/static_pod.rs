@@ -37,9 +37,9 @@ struct Container {
 }
 
 impl StaticPod {
-    /// Reads the manifest of this node's static pod. A restore of etcd moves the manifest to
-    /// another folder, so this function looks there too. Returns `None` if the manifest does not
-    /// exist.
+    /// Reads the manifest of this node's static pod. During a restore of etcd, the manifest is
+    /// moved to another folder, so this function also searches that folder. Returns `None` if the
+    /// manifest does not exist.
     pub async fn read(files: &dyn Files, layout: &Layout, name: &str) -> HostResult<Option<Self>> {
         let file = format!("{name}.yaml");
         let found = match files.read(&layout.manifests().join(&file)).await? {

@@ -218,7 +218,7 @@ async fn uid_and_container_names_of_a_static_pod_are_read_from_its_mirror_pod() 
 
 // Invariant: NODE-9
 #[tokio::test]
-async fn agent_does_not_mark_a_mirror_pod_as_running_if_the_pod_changed_after_it_was_read() {
+async fn mirror_pod_is_not_marked_as_running_if_it_changed_after_the_agent_read_it() {
     let pod = MirrorPod {
         name: "etcd-w1".to_owned(),
         resource_version: "7".to_owned(),
@@ -383,7 +383,8 @@ async fn agent_stops_waiting_as_soon_as_one_of_the_pods_is_deleted() {
     assert_eq!(left, ["b"], "deleted before the wait");
 }
 
-/// On a timeout, `wait_for_pods_gone` returns an error only if the API server is down.
+/// When its time limit passes, `wait_for_pods_gone` returns the remaining pods. It returns an error
+/// only if the API server is down.
 #[tokio::test]
 async fn client_returns_the_pods_that_still_exist_when_the_wait_times_out() {
     let uids = ["a".to_owned()];
@@ -403,7 +404,7 @@ async fn long_list_of_nodes_is_fetched_in_pages() {
 }
 
 #[tokio::test]
-async fn config_map_is_returned_without_fields_that_the_api_server_sets() {
+async fn fields_that_the_api_server_sets_are_removed_from_a_fetched_config_map() {
     let map = recorded!("api/configmap-kubeadm-config");
     let server = Server::start([ok(map), refusal(404, "")]).await;
     let kube = server.kube();

@@ -48,10 +48,10 @@ pub(super) enum WatchFailure {
     Unasked(HostError),
 }
 
-/// Watches the objects that the API lists at `path`, until `decide` returns a result. Error
-/// messages start with the text in `what`. `path` must contain a `?`, because this function appends
-/// more parameters with `&`. If the API server is unavailable, for example while it is being
-/// upgraded, this function retries until the time limit.
+/// Watches the objects that the API lists at `path`, until the closure `decide` returns a result.
+/// Error messages start with the text in `what`. `path` must contain a `?`, because this function
+/// appends more parameters with `&`. If the API server is unavailable, for example while it is
+/// being upgraded, this function retries until the time limit.
 pub(super) async fn watch<T, R>(
     access: &Access,
     what: &str,

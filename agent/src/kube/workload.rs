@@ -49,8 +49,8 @@ impl Workload {
     }
 
     /// Whether the agent can stop waiting for the update of a `DaemonSet`. True if all its pods are
-    /// available and use the current template. Also true if the `DaemonSet` runs on more than `few`
-    /// nodes, because the agent does not wait in large clusters.
+    /// available and use the current template. Also true if the `DaemonSet` runs on more nodes than
+    /// the limit `few`, because the agent does not wait in large clusters.
     pub(super) fn is_settled(&self, few: u32) -> bool {
         let Status { desired_number_scheduled: desired, updated_number_scheduled, .. } = self.status;
         desired > few
@@ -80,8 +80,9 @@ impl Workload {
 
     /// The number of ready pods that use the current template.
     ///
-    /// Returns 0 until the controller has seen the template, because the status still counts the
-    /// old pods. With the update strategy `OnDelete`, all ready pods count.
+    /// Returns 0 if the controller has not observed the current template yet. In that case, the
+    /// counts in the status still refer to the old pods. With the update strategy `OnDelete`, all
+    /// ready pods count.
     fn ready(&self) -> u32 {
         let status = &self.status;
         let ready = status.ready_replicas + status.number_ready;
@@ -104,7 +105,7 @@ mod tests {
         serde_json::from_value::<Workload>(object).unwrap().unready("Kind")
     }
 
-    /// The cluster's DNS is an exception: it is never in the list of unready workloads, because the
+    /// The list of unready workloads never includes the cluster's DNS Deployment, because the
     /// agent checks it separately.
     #[test]
     fn workloads_with_missing_replicas_are_reported_as_unready() {

@@ -41,8 +41,8 @@ const METRICS_RETRY_DELAY: Duration = Duration::from_secs(5);
 pub struct Relay(pub Utf8PathBuf);
 
 impl Relay {
-    /// Opens a connection to the network half, and returns the stream of answers. The request in
-    /// `first` is sent first and says what the connection is for. The requests in `rest` follow.
+    /// Opens a connection to the network half, and returns the stream of answers. Sends the request
+    /// `first`, which states the purpose of the connection. Then sends the requests in `rest`.
     async fn call(
         &self,
         first: Request,

@@ -32,8 +32,8 @@ struct InstalledPackage {
     version: String,
 }
 
-/// Returns the installed version of the agent's package. Also returns a newer version, if the
-/// package manager offers one.
+/// Returns the installed version of the agent's package. If the package manager offers a newer
+/// version, returns that version too.
 pub async fn describe(host: &Host, wanted: &DescribeAgentPackage) -> HostResult<AgentPackage> {
     let own = InstalledPackage::find(host).await?;
     if wanted.refresh {
@@ -48,8 +48,8 @@ pub async fn describe(host: &Host, wanted: &DescribeAgentPackage) -> HostResult<
 /// Installs `version` of the agent's package. `version` must be a version that [`describe`] has
 /// found.
 ///
-/// A successful installation restarts the agent before the package manager exits. So this function
-/// returns only if something fails.
+/// This function returns only on failure. A successful installation restarts the agent, which ends
+/// this process before the package manager exits.
 pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
     match install(host, idle, version).await {
         Err(error) => error,
@@ -112,10 +112,10 @@ impl InstalledPackage {
         Ok(Self { commands, installer, version })
     }
 
-    /// Returns the version to which the agent's package can be upgraded. This is `wanted`, or the
-    /// package manager's preferred version if `wanted` is empty. Returns `None` if that version is
-    /// not offered or is not newer than the installed one. Fails if that version is newer but the
-    /// package is on hold.
+    /// Returns the version to which the agent's package can be upgraded. The argument `wanted`
+    /// names the version. If `wanted` is empty, the package manager's preferred version is used.
+    /// Returns `None` if that version is not offered or is not newer than the installed one. Fails
+    /// if that version is newer but the package is on hold.
     async fn offered(&self, wanted: &str) -> HostResult<Option<String>> {
         let (format, versions) = match self.installer {
             None => {
@@ -210,8 +210,8 @@ mod tests {
         run(&twin, describe(&host, &wanted))
     }
 
-    /// The test also requests specific versions. The agent must never offer a version other than
-    /// the requested one.
+    /// The test also checks requests for a specific version. In that case, the agent must offer the
+    /// requested version or none.
     #[test]
     fn agent_offers_the_newest_allowed_package_version_by_default() {
         for (by_dnf, wanted, offered) in [

@@ -41,9 +41,9 @@ fn dpkgs_part(mut one: &str, mut other: &str) -> Ordering {
 /// Splits a Debian version into three parts: the text before its first number, that number, and the
 /// rest.
 ///
-/// The first part is returned as a list of sort keys: one for each character, and a final one that
-/// marks the end. The keys follow dpkg's order: a tilde comes first, then the end marker, then
-/// letters, then all other characters.
+/// The text before the number is returned as a list of sort keys. The list has one key for each
+/// character, followed by an end marker. The keys follow dpkg's order: a tilde comes first, then
+/// the end marker, then letters, then all other characters.
 fn dpkgs_next(text: &str) -> ((Vec<i64>, Number<'_>), &str) {
     let weight = |letter| match letter {
         '~' => -1,
@@ -71,8 +71,8 @@ enum Segment<'a> {
     /// A tilde. A suffix that starts with a tilde makes a version lower: `1.0~rc1 < 1.0`.
     Tilde,
     End,
-    /// A caret. A suffix that starts with a caret makes a version higher, but not as high as a
-    /// suffix that starts with a dot: `1.0 < 1.0^1 < 1.0.1`.
+    /// A caret. A version with a caret suffix sorts after the plain version, and before a version
+    /// with a dot suffix: `1.0 < 1.0^1 < 1.0.1`.
     Caret,
     Letters(&'a str),
     Number(Number<'a>),

@@ -1,8 +1,8 @@
 //! Removes packages and programs that earlier upgrades left on a node.
 //!
 //! A file is kept if it belongs to the installed version, or to a version that one of the node's
-//! backups needs. So the packages for a rollback are always available. The number of files depends
-//! on the number of backups, not on the number of upgrades.
+//! backups needs. So the packages for a rollback are always available. Old files do not pile up
+//! with each upgrade: the number of kept files depends only on the number of backups.
 
 use std::collections::BTreeSet;
 

@@ -5,8 +5,8 @@
 //! passes an option that makes dnf ignore the setting.
 //!
 //! dnf caches a repository's metadata by the repository's URL. So the agent can download the
-//! metadata for another minor version in advance. dnf still finds this metadata after the node's
-//! repository files are switched to that version.
+//! metadata for another minor version in advance. When the node's repository files later point to
+//! that version, dnf reuses the cached metadata.
 
 use liftlock_proto::argv;
 use liftlock_proto::packages::PackageManager;

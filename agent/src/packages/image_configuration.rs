@@ -1,5 +1,5 @@
 //! Creates the configuration file for `kubeadm config images list`. The agent runs this command
-//! with the new kubeadm before it installs that kubeadm.
+//! with the new kubeadm, which is not installed yet.
 //!
 //! `kubeadm config images list --config` validates the whole configuration. The command refuses
 //! fields that the new kubeadm no longer supports, such as a removed kubeadm feature gate.

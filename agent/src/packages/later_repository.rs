@@ -1,10 +1,10 @@
-//! Lets apt read the repository of a later Kubernetes minor version, although the node's apt source
-//! files still name an earlier minor.
+//! Lets apt read the repository of a later Kubernetes minor version, while the node's apt source
+//! files still point to an earlier minor version.
 //!
 //! The agent must not change the node's source files without a lease. So it gives apt separate
 //! source files and package lists, which are in the agent's state folder. Downloaded packages go to
 //! apt's normal archive folder. apt can still use these packages after the agent has switched the
-//! node's source files to the later minor.
+//! node's source files to the later minor version.
 
 use std::sync::Arc;
 

@@ -208,8 +208,9 @@ mod tests {
 
     const LISTS: &str = recorded!("apt/update-locked", "stderr");
 
-    /// Runs a fake command that fails `attempts` times with `output`, and then succeeds. Returns
-    /// the result and the printed lines.
+    /// Runs a fake command that fails several times and then succeeds. `attempts` is the number of
+    /// failures, and `output` is the text that each failure prints. Returns the result and the
+    /// printed lines.
     async fn run(attempts: u32, output: &'static str) -> (HostResult<()>, Vec<String>) {
         let plan = "p-0123456789ab".parse().unwrap();
         let origin = Some(Origin { plan, step: "install-kubelet", token: FencingToken(1) });

@@ -31,16 +31,16 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How many Kubernetes minor versions the agent looks ahead when it searches for package
-/// repositories. The search starts after the newest minor version in the node's package sources.
-/// For comparison, Kubernetes releases about three minor versions a year.
+/// The maximum number of later Kubernetes minor versions for which the agent searches for a package
+/// repository. The search starts after the newest minor version in the node's package sources. For
+/// comparison, Kubernetes releases about three minor versions a year.
 pub(super) const MAX_MINORS_AHEAD: u16 = 8;
 
 /// The operations that differ between package managers. A method without a comment does the same as
 /// the method of that name in [`Packages`][crate::host::Packages].
 ///
-/// The repository methods return an error by default. These defaults are for nodes whose programs
-/// were installed without packages, because such nodes have no repositories.
+/// By default, the methods that need a repository return an error. This default suits nodes whose
+/// programs were installed without packages, because such nodes have no repositories.
 #[async_trait]
 pub(super) trait Manager: Send + Sync {
     /// The name by which the settings refer to this package manager.
@@ -174,8 +174,8 @@ impl Machine {
         }
     }
 
-    /// Returns the restrictions for the package manager during an installation. Paths that must not
-    /// change (class `sealed`) are read-only, except in a few folders where packages install
+    /// Returns the restrictions for the package manager during an installation. Protected paths of
+    /// the class `sealed` are read-only. The exceptions are a few folders in which packages install
     /// configuration files.
     pub(super) async fn bounds(&self) -> HostResult<Bounds> {
         let rules = Rules::load_from(self.files.as_ref(), &self.layout).await?;
@@ -190,9 +190,9 @@ impl Machine {
 
     /// Fills the folder `to` with package source files for another Kubernetes minor version.
     ///
-    /// The original files are in the folder `from`. The argument `edited` holds new content for
-    /// some of them. These files are written to `to` with the new content. The other files are
-    /// linked into `to` if `all` is true, and left out otherwise.
+    /// The folder `from` contains the original files. The argument `edited` lists the files that
+    /// change, and this function writes their new content. If `all` is true, the function also
+    /// creates a link to each unchanged file.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

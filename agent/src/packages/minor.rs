@@ -66,9 +66,10 @@ pub fn minors_of(files: &[PerMinorSource]) -> BTreeSet<u16> {
     files.iter().flat_map(|file| minors(&file.content)).collect()
 }
 
-/// Returns the package source files that must change to use the minor version `minor`, with their
-/// new content. Writes nothing to disk. If the files refer to several minor versions, only the URLs
-/// of the newest version change. The result is empty if any file already refers to `minor`.
+/// Computes the edits that switch the package source files to the minor version `minor`. Returns
+/// each changed file with its new content, and writes nothing to disk. If the files refer to
+/// several minor versions, only the URLs of the newest version change. The result is empty if any
+/// file already refers to `minor`.
 pub fn switched_to_minor(files: &[PerMinorSource], minor: u16) -> Vec<PerMinorSource> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
@@ -83,7 +84,8 @@ fn minors(content: &str) -> BTreeSet<u16> {
     words(content).filter(|(_, counts)| *counts).filter_map(|(word, _)| Some(in_url(word)?.1)).collect()
 }
 
-/// Replaces the minor version `from` with `to` in the repository URLs of a package source file.
+/// Changes the minor version in the repository URLs of a package source file. `from` is the old
+/// version, and `to` is the new one.
 fn replace_minor(content: &str, from: u16, to: u16) -> String {
     let lead = |(word, counts): (&str, bool)| match in_url(word) {
         Some((digits, minor)) if counts && minor == from => {
@@ -96,9 +98,9 @@ fn replace_minor(content: &str, from: u16, to: u16) -> String {
     words(content).map(lead).collect()
 }
 
-/// Splits a file of package sources, such as `sources.list`, into words. Each word keeps its
-/// trailing separator, and comes with a flag. The flag is false if the word's line is commented out
-/// or disabled.
+/// Splits a file of package sources, such as `sources.list`, into words. Returns each word with its
+/// trailing separator, and a boolean. The boolean is false if the word's line is commented out or
+/// disabled.
 fn words(content: &str) -> impl Iterator<Item = (&str, bool)> {
     lines(content)
         .into_iter()

@@ -71,8 +71,8 @@ pub(super) fn installed_once(text: &str) -> BTreeMap<String, String> {
     once.collect()
 }
 
-/// Finds Kubernetes packages that are installed in several versions, and returns all but the newest
-/// version of each, such as `kubeadm-1.30.4-150500.1.1`.
+/// Finds Kubernetes packages that are installed in several versions. Returns their older versions,
+/// in the form `kubeadm-1.30.4-150500.1.1`. The newest version of each package is left out.
 pub(super) fn older_of_two(text: &str) -> Vec<String> {
     let mut older = Vec::new();
     for (name, mut versions) in by_name(text) {
@@ -226,7 +226,7 @@ mod tests {
 
     // Invariant: PKG-7
     #[test]
-    fn rpm_parser_finds_the_older_version_if_two_versions_of_a_package_are_installed() {
+    fn rpm_parser_finds_the_older_version_if_a_package_is_installed_twice() {
         let real = recorded!("rpm/query");
         assert_eq!(installed_once(real).get("kubeadm").map(String::as_str), Some("1.30.4-150500.1.1"));
         assert_eq!((installed_once(real).len(), older_of_two(real)), (3, Vec::new()));

@@ -75,7 +75,8 @@ impl PlainFiles {
         self.machine.layout.state_dir.join(KEPT).join(format!("{program}-v{version}"))
     }
 
-    /// Saves a copy of `program` for a rollback, then replaces the program with the file `by`.
+    /// Saves a copy of `program` for a rollback, then replaces the program. The argument `by` is
+    /// the path of the new file.
     async fn replace(&self, cx: &Change<'_>, program: &str, by: &Utf8Path) -> HostResult<()> {
         let files = self.machine.files.as_ref();
         let place = self.place(program).await?.ok_or_else(|| HostError::Malformed {

@@ -31,8 +31,9 @@ pub(super) struct Installer {
     pub(super) commands: &'static dyn RpmCommands,
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
-    /// Which repositories are used to download a package for a later Kubernetes minor version: all
-    /// of the node's repositories (true), or only those for that version (false).
+    /// Selects the repositories for downloading a package of a later Kubernetes minor version. If
+    /// true, all of the node's repositories are used. If false, only the repositories for that
+    /// version are used.
     ///
     /// zypper uses false, so that it does not download the metadata of all other repositories
     /// again.

@@ -31,10 +31,11 @@ pub const KUBERNETES: &str = "/etc/kubernetes";
 /// this folder.
 pub const LOGS: &str = "/var/log";
 
-/// The paths that are protected by default. The list is based on the paths that Jelastic's
-/// Kubernetes distribution keeps when it replaces a node. The list also has the equivalent paths of
-/// containerd and of Debian's kubelet package. Paths that do not exist on a node are ignored. Some
-/// files in /root are not protected, because they change when someone logs in as root.
+/// The paths that are protected by default. The list is based on the Kubernetes distribution of the
+/// hosting platform Jelastic, which keeps certain paths when it replaces a node. Liftlock adds the
+/// equivalent paths for containerd and for Debian's kubelet package. Paths that do not exist on a
+/// node are ignored. Some files in /root are not protected, because they change when someone logs
+/// in as root.
 pub const DEFAULTS: [(&str, Class); 27] = [
     ("/data", Class::Live),
     ("/etc/cni", Class::Sealed),

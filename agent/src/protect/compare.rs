@@ -29,7 +29,7 @@ pub enum Difference {
     /// The file's modification time has changed. The modification times of folders are not
     /// compared.
     Time,
-    /// The file's hard links within the protected path have changed.
+    /// The file's hard links have changed. Only links below the same protected path count.
     Links,
     /// The mount that contains the path has changed, for example because a different file system
     /// was mounted there.
@@ -294,7 +294,7 @@ mod tests {
     /// If a protected path has the class `live`, its content may change. But the path must not be
     /// removed, replaced, or moved to another mount.
     #[test]
-    fn protected_path_of_class_live_counts_as_changed_if_it_is_replaced_or_removed() {
+    fn path_with_the_protection_class_live_counts_as_changed_if_it_is_replaced_or_removed() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),
@@ -333,7 +333,7 @@ mod tests {
         }
 
         #[test]
-        fn comparing_two_trees_finds_the_same_changed_paths_in_both_directions(one in any_tree(), other in any_tree()) {
+        fn swapping_the_two_compared_trees_gives_the_same_changed_paths(one in any_tree(), other in any_tree()) {
             let there = sealed(&one, &other, |_| false);
             let back = sealed(&other, &one, |_| false);
             let keys = |differences: &Differences| differences.keys().cloned().collect::<Vec<_>>();

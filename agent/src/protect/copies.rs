@@ -35,9 +35,9 @@ pub const LIMIT: u64 = 64 << 20;
 const MARGIN: u64 = 64 << 20;
 
 /// Copies the files under the protected paths into the archive `protected.pack`. `manifest`
-/// describes these paths; this function adds the position of each copy to it. Skips a protected
-/// path if the total size of its files is too large. Fails if a file changes while it is being
-/// copied.
+/// describes these paths. This function updates `manifest` with the position of each copy in the
+/// archive. Skips a protected path if the total size of its files is too large. Fails if a file
+/// changes while it is being copied.
 pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Result<FileDigest, StepFailure> {
     choose(manifest);
     require_space(cx, folder, manifest).await?;

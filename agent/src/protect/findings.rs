@@ -39,14 +39,13 @@ pub enum RepairAction {
     /// Restore only the metadata. This is enough for folders and links, because they have no
     /// content to restore.
     Metadata(Entry),
-    /// Replace the changed file with a hard link to the given file. Both files are below the same
-    /// protected path.
+    /// Replace the changed file with a hard link. The field names the file to link to. Both files
+    /// are below the same protected path.
     Link(Name),
     /// Move the file or folder to the backup folder, because it did not exist before the upgrade.
     Aside,
-    /// Do nothing for this path. The file's content is intact, and only its hard links have
-    /// changed. The agent recreates the links when it restores the other paths that were linked to
-    /// this file.
+    /// Do nothing for this file. Its content is intact, but some other paths are no longer hard
+    /// links to it. Restoring those other paths recreates the links.
     Follows,
     /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
@@ -90,12 +89,12 @@ impl Finding {
 }
 
 /// Compares every protected path with its earlier state, which is recorded in `manifest`. Ignores
-/// changes that the current rules allow, because the operator may have added a rule since the state
-/// was recorded.
+/// changes that the current protection rules allow. The operator may have added such a rule after
+/// the state was recorded.
 ///
 /// `manifest` comes from the backup that was made for `plan`. If that plan has replaced the node's
 /// whole system, the agent has recreated the saved folders. A recreated folder may have a new inode
-/// or be on another mount. Neither counts as a change.
+/// or be on another mount. These two differences do not count as changes.
 pub async fn find(
     host: &Host,
     plan: &PlanId,

@@ -6,8 +6,8 @@
 //! * It detects changes. Before the agent changes the node, it records the metadata and BLAKE3
 //!   digests of the paths. At the end of the lease, it compares the paths with this record
 //!   ([`manifest`], [`compare`]).
-//! * It restores changed files of the class `sealed`. For this, it uses copies that it made
-//!   together with the record ([`findings`], [`repair`]).
+//! * It restores changed files of the class `sealed`. It uses copies of the files, which it made
+//! when it recorded the digests ([`findings`], [`repair`]).
 
 pub mod class;
 pub mod compare;

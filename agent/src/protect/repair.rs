@@ -3,9 +3,10 @@
 //! The agent restores only files that the upgrade could have written. Changes to other files are
 //! somebody else's work, and a restore would destroy them.
 //!
-//! Even so, a person or a network add-on may have changed a restored file on purpose. So the agent
-//! saves the changed version in the backup folder. The rollout's status lists every restored file
-//! and the location of its changed version.
+//! Even if the upgrade could have written a file, a person or a network add-on may have made the
+//! change on purpose. So the agent saves the changed version in the backup folder before it
+//! restores the file. The rollout's status lists every restored file and the location of its
+//! changed version.
 
 use std::collections::BTreeSet;
 

@@ -24,8 +24,8 @@ impl Seal {
     /// Finds the newest record of the protected paths, and the backup that contains it. Returns
     /// `None` if this node has no record.
     ///
-    /// Fails if the record is damaged. An older record cannot be used instead, because changes from
-    /// before the last upgrade would then be reported too.
+    /// Fails if the record is damaged. The function does not fall back to an older record. A
+    /// comparison with an older record would also report changes from before the last upgrade.
     async fn newest(host: &Host, node: &NodeName) -> HostResult<Option<Self>> {
         for Stored { name, folder, index, .. } in Inventory::take(host, node).await?.backups.into_iter().rev()
         {

@@ -30,7 +30,8 @@ pub const REDEPLOY: &str = "/etc/jelastic/redeploy.conf";
 ///
 /// Kubernetes packages install their configuration files in `/etc/default` and `/etc/sysconfig`.
 /// dpkg replaces a configuration file by renaming a new file over it, so dpkg needs write access to
-/// the whole folder. Only old packages of the network plugins install files in `/etc/cni`.
+/// the whole folder. `/etc/cni` is listed only because old packages of the network plugins install
+/// files there.
 const PACKAGE_FOLDERS: [&str; 3] = ["/etc/cni", "/etc/default", "/etc/sysconfig"];
 
 /// A protected path and its class.
@@ -187,7 +188,8 @@ impl Rules {
     }
 }
 
-/// Selects the paths that lie inside the folder `above`. Returns each path relative to that folder.
+/// Selects the paths that are inside a folder (the argument `above`). Returns each path relative to
+/// that folder.
 pub(super) fn below<'a>(above: &Utf8Path, paths: impl Iterator<Item = &'a Utf8Path>) -> Vec<Name> {
     let below = paths.filter_map(|path| path.strip_prefix(above).ok());
     below.filter(|rest| !rest.as_str().is_empty()).map(|rest| rest.as_str().into()).collect()

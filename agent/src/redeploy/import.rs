@@ -1,13 +1,13 @@
 //! An import restores the files that were saved before a node's operating system was replaced.
 //!
-//! The files were saved during a lease. If the current system has already seen that lease or a
+//! The files were saved during a lease. If the current system has a record of that lease or of a
 //! newer one, the system was not replaced. The import then changes nothing.
 //!
 //! The import writes the fencing token last. After an interruption the token is still missing, so
 //! the import starts again from the beginning.
 //!
-//! The kubelet's kubeconfig is written just before the token. The kubelet cannot start without this
-//! file. This keeps the kubelet from starting etcd with incomplete data.
+//! The import writes the kubelet's kubeconfig just before the token. The kubelet cannot run without
+//! its kubeconfig, so it cannot start etcd while etcd's data is incomplete.
 
 use std::mem::discriminant;
 
@@ -31,8 +31,8 @@ const FENCE: &str = "fence";
 /// The name of the journals' folder, which is inside the agent's state folder.
 const JOURNALS: &str = "journal";
 
-/// The suffix for files that the import moves aside. An existing file may have the same path as a
-/// saved file, but a different type. The import then renames the existing file to
+/// The suffix for files that the import moves aside. The new system may already have a file at the
+/// path of a saved file. If the two file types differ, the import renames the existing file to
 /// `.NAME.liftlock-found`.
 const FOUND: &str = ".liftlock-found";
 
@@ -90,8 +90,8 @@ pub enum ImportError {
         /// This node's name.
         node: NodeName,
     },
-    /// The file with the fencing token is damaged, and no journal shows which leases this system
-    /// has seen.
+    /// The file with the fencing token is damaged, and this system has no journal from which to
+    /// recover the token.
     #[error(
         "the file {fence}, which records this node's newest lease, is damaged. Without it, the agent \
          cannot tell whether the saved files in {saved} are outdated. Nothing was changed. If this node \
@@ -205,8 +205,9 @@ pub async fn import(
 /// `fence` is the content of the fencing token file. If that file is missing or damaged, the
 /// function searches the journals instead.
 ///
-/// If the token file is missing, an open journal of the export's lease is ignored. An interrupted
-/// import may have restored that journal without writing the token file.
+/// There is one exception. If the token file is missing, the function ignores the open journal of
+/// the export's own lease. That journal may come from an import that was interrupted before it
+/// wrote the token file.
 async fn seen_since(
     host: &Host,
     export: &Export,

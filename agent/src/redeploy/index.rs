@@ -1,5 +1,5 @@
-//! `index.json` lists the content of an export. It is written last and contains its own checksum,
-//! so an export with a valid index is complete.
+//! `index.json` lists the content of an export. The agent writes this index last, and includes a
+//! checksum of the index. So an export with a valid index is complete.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Replaces a node's whole system. This is for systems that are based on a container or an image.
-//! First, the agent exports the data that the node must not lose ([`export`]). The export goes to a
-//! folder (`<store>`) that survives the replacement. Then the operator's own command replaces the
-//! system. The new system imports the data before its agent starts ([`import`]).
+//! Replaces a node's whole system. This upgrade method is for nodes that run in a container or boot
+//! from an image. First, the agent exports the data that the node must not lose ([`export`]). The
+//! export goes to a folder (`<store>`) that survives the replacement. Then the operator's own
+//! command replaces the system. The new system imports the data before its agent starts
+//! ([`import`]).
 //!
 //! ```text
 //! <store>/<node>-<token>/   0700, one folder for each lease that exported data

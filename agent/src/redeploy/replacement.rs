@@ -190,11 +190,11 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Whether the source folder of `mount` is inside the source folder of the other mount (`of`). The
-/// caller must check that both mounts belong to the same file system.
+/// Whether `mount` exposes a part of the folder that another mount exposes. The argument `of` is
+/// that other mount. The caller must check that both mounts belong to the same file system.
 ///
-/// Being on the same file system does not mean that both mounts survive a replacement of the
-/// operating system. For example, a node in a container mounts many folders of its host's file
+/// This check is needed because two mounts of one file system may not both survive a replacement of
+/// the operating system. For example, a node in a container mounts many folders of its host's file
 /// system, and only some of them survive.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
@@ -204,8 +204,8 @@ fn is_part(mount: &Mount, of: &Mount) -> bool {
 mod tests {
     use super::*;
 
-    /// The volume with the saved files survives the replacement of the operating system. So does
-    /// any subfolder of the volume that is mounted at another path.
+    /// The volume with the saved files survives the replacement of the operating system. If a
+    /// subfolder of this volume is mounted at another path, that mount survives too.
     // Invariant: HOST-1
     #[test]
     fn mount_is_part_of_a_volume_only_if_its_source_folder_is_inside_the_volume() {

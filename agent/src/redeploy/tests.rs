@@ -363,7 +363,8 @@ async fn encrypted_export_can_be_read_only_with_the_right_key() {
     assert_eq!(fs::read_to_string(bench.at("root/small")).unwrap(), "a small secret");
 }
 
-/// The attacker who forges the saved files knows the public key, and can compute every checksum.
+/// In this test, an attacker forges the saved files. The attacker knows the public key, and can
+/// compute every checksum.
 // Invariant: HOST-8
 #[tokio::test]
 async fn node_with_an_encryption_key_refuses_to_import_forged_files() {

@@ -1,5 +1,6 @@
 //! Decides whether this node carries out an order of the coordinator. The checks use only this
-//! node's own configuration and files, so they hold even if an attacker controls the coordinator.
+//! node's own configuration and files, so they protect the node even if an attacker controls the
+//! coordinator.
 
 use std::io;
 
@@ -67,7 +68,7 @@ pub(crate) enum Refused {
     Journal(#[from] JournalError),
 }
 
-/// The restrictions that apply to the steps of a lease after this node has accepted the lease.
+/// The restrictions on the steps of a lease that this node has accepted.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Admitted {
     /// The SHA-256 of each package that may be installed. If the list is empty, any package is
@@ -110,8 +111,8 @@ pub(crate) async fn preparations(
 }
 
 /// Checks whether this node may run the steps of a lease. The agent calls this function before the
-/// first step. The function also stores the signed lease and the cluster's CA. The agent checks
-/// later orders against both.
+/// first step. The function also stores the signed lease and the cluster's CA, which the agent
+/// needs to check later orders.
 pub(crate) async fn lease(
     place: &AgentContext,
     journals: &Journals,
@@ -234,8 +235,8 @@ fn same<T: PartialEq + ?Sized>(what: &str, signed: &T, ordered: &T) -> Result<()
     if signed == ordered { Ok(()) } else { Err(Refused::Differs(format!("{what} does not match"))) }
 }
 
-/// Refuses a lease that runs `kubeadm reset`, unless the step directly before the reset is a drain.
-/// If this node runs etcd, the lease must also check etcd's quorum before the reset.
+/// Refuses a lease that would run `kubeadm reset` unsafely. The step directly before the reset must
+/// be a drain. If this node runs etcd, the lease must also check etcd's quorum before the reset.
 ///
 /// The quorum check is not required if the machine joined the cluster under the same plan. That
 /// join may have failed and left an unhealthy etcd member, and the machine must still be able to

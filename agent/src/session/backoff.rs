@@ -22,9 +22,9 @@ impl Backoff {
         ceiling.mul_f64(f64::from(random) / f64::from(u32::MAX))
     }
 
-    /// Resets the backoff if the last connection lasted at least as long as the current maximum
-    /// delay. After a shorter connection, the delays keep growing. One cause of short connections
-    /// is a second agent that uses the same certificate.
+    /// Resets the backoff if the last connection was stable. A connection is stable if it lasted at
+    /// least as long as the current maximum delay. Otherwise the delays keep growing. For example,
+    /// connections are short if two agents use the same certificate.
     pub(crate) fn was_connected(&mut self, lasted: Duration) {
         if lasted >= self.ceiling() {
             self.failures = 0;

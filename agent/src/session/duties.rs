@@ -68,8 +68,8 @@ pub struct AgentContext {
     pub retention: Retention,
 }
 
-/// The agent checks whether the commands of a revoked lease are still running. If this check fails,
-/// the agent tries again after this time.
+/// How long the agent waits before it retries a failed query for the running commands of a revoked
+/// lease.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// All work in progress.
@@ -147,7 +147,7 @@ pub(crate) enum Outcome {
     /// The lease has ended. The field says whether it succeeded or failed.
     Ended(End),
     /// The agent could not start the steps of the lease, or could not write the journal. The string
-    /// gives the reason, which is not stored in any journal.
+    /// gives the reason. No journal records this failure.
     Refused(String),
     /// The agent no longer holds the lease. The journal does not record the lease as ended.
     Lost(String),
@@ -290,8 +290,8 @@ impl Duties {
     /// Starts a new session with the coordinator. The agent resends its step reports, because the
     /// coordinator may have missed them.
     ///
-    /// The previous session may have left a request for facts unanswered. The agent still sends
-    /// those facts, but no longer marks them as a reply.
+    /// A request for facts from the previous session may still be unanswered. The agent sends the
+    /// facts in the new session, but without the number of that request.
     pub(crate) fn start_new_session(&mut self) {
         self.inquiry.start_new_session();
         self.outbox.clear_facts_request_numbers();
@@ -301,8 +301,8 @@ impl Duties {
     /// Reads the node's facts for the coordinator. The facts must be newer than the coordinator's
     /// request. So if a read is already running, a second read starts when the first has ended.
     ///
-    /// If the journal was unreadable, this function first tries to read the journal again, because
-    /// an operator may have moved the damaged file away.
+    /// If an earlier attempt to read the journal failed, this function first repeats that attempt,
+    /// because an operator may have moved the damaged file away.
     pub(crate) fn read_facts(&mut self, asked: v1::FactsRequest) {
         // Do not reread the journals during a lease, because the agent is then writing to a
         // journal.
@@ -512,8 +512,8 @@ impl Duties {
     /// Closes the journal of the current lease and forgets the lease.
     ///
     /// If the coordinator revoked the lease, the agent also reports that none of the lease's steps
-    /// is running. A coordinator whose store was restored from an older copy waits for this report
-    /// before it grants another lease.
+    /// is running. The coordinator needs this report if its store was restored from an older copy.
+    /// It then grants no other lease until the report arrives.
     async fn close_lease(&mut self) -> Result<(), StartError> {
         if let Some(Held { plan, token, stage }) = self.held.take() {
             if let Stage::Open = stage {
@@ -546,10 +546,10 @@ impl Duties {
 }
 
 impl Stage {
-    /// Waits for the end of all commands that an earlier agent process started. If the agent cannot
-    /// find out whether they still run, it keeps waiting. The wait has no time limit. The agent
-    /// reports which command it is waiting for, so that an operator can identify a command that
-    /// hangs.
+    /// Waits for commands that were started before the agent restarted. If the agent cannot find
+    /// out whether these commands have ended, it keeps waiting. The wait has no time limit. The
+    /// agent reports which command it is waiting for, so that an operator can identify a command
+    /// that hangs.
     fn awaiting_commands(place: &AgentContext, outbox: &Arc<Outbox>) -> Self {
         let (host, outbox) = (place.host.clone(), Arc::clone(outbox));
         let commands = async move {
@@ -683,8 +683,8 @@ async fn carry_out(
     }
 }
 
-/// Creates the result of a lease when no journal records its end. `failure` says why the lease
-/// failed, or is `None` if there was nothing to do.
+/// Creates the result for a lease whose end is not recorded in a journal. `failure` says why the
+/// lease failed, or is `None` if there was nothing to do.
 fn not_run(failure: Option<String>) -> End {
     End { failure, lease_ms: 0, spent: Spent::default(), blocked: false }
 }

@@ -18,8 +18,9 @@ use crate::session::tasks::Task;
 pub(crate) struct FactRequests {
     /// The running task that collects facts, and the number of the request that it answers.
     under_way: Option<(u64, Task<NodeFacts>)>,
-    /// A request that arrived while the agent was already collecting facts. Those facts may be
-    /// older than the request, so the agent must collect them again.
+    /// A request that arrived while the agent was already collecting facts. The running collection
+    /// may have read some facts before the request arrived, so the agent must collect the facts
+    /// again.
     again: Option<FactsRequest>,
 }
 

@@ -26,9 +26,9 @@ use crate::session::{Agent, StartError};
 /// How long to wait for the coordinator's `Welcome`.
 const WELCOME: Duration = Duration::from_secs(15);
 
-/// The capacity of the channel that carries messages from the agent's outgoing queue to the
-/// network. The capacity is small for two reasons. First, the agent cannot discard a message that
-/// is already in the channel. Second, a lease renewal must wait behind all messages in the channel.
+/// The capacity of the channel between the agent's outgoing message queue and the network. The
+/// capacity is small for two reasons. First, the agent cannot discard a message that is already in
+/// the channel. Second, a lease renewal must wait behind all messages in the channel.
 const IN_FLIGHT: usize = 4;
 
 /// How long to wait for a new certificate before requesting it again.
@@ -67,8 +67,8 @@ enum Next<'a> {
     NoWelcome,
 }
 
-/// The kinds of messages that the agent may have to send to the coordinator next. The most urgent
-/// kind comes first.
+/// The kind of message that the agent must send to the coordinator next. The variants are sorted by
+/// urgency, most urgent first.
 enum Due {
     Renewal,
     CertificateRequest,
@@ -86,8 +86,8 @@ struct StreamState {
 }
 
 impl Agent {
-    /// Connects, sends the `Hello` and serves the coordinator until the stream ends. Returns why it
-    /// ended.
+    /// Connects, sends the `Hello` and serves the coordinator until the stream ends. Returns why
+    /// the stream ended.
     pub(crate) async fn run_stream(&mut self) -> Broken {
         let Err(broken) = self.try_run_stream().await;
         broken

@@ -28,8 +28,8 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// How long the agent keeps asking for the credentials that this machine needs to join the cluster.
 const LIMIT: Duration = Duration::from_mins(3);
 
-/// Stores the coordinator's last answer to a request for join credentials, until the step
-/// `kubeadm-join` reads it.
+/// Holds the coordinator's last answer to a request for join credentials. The step `kubeadm-join`
+/// takes the answer from here.
 #[derive(Default)]
 pub(crate) struct Mailbox {
     answer: Mutex<Option<JoinAnswer>>,

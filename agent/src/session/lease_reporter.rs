@@ -75,9 +75,9 @@ impl Observer for LeaseReporter {
     }
 }
 
-/// Converts a step's event to a report for the coordinator. The step's name and the times are added
-/// later. Returns `None` for `UndoStarted`. Also returns `None` for `Ended`, because a separate
-/// message reports the end of a lease.
+/// Converts a step's event to a report for the coordinator. The caller adds the step's name and its
+/// timings to the report. Returns `None` for `UndoStarted`. Also returns `None` for `Ended`,
+/// because a separate message reports the end of a lease.
 fn report(plan: &PlanId, token: FencingToken, attempt: u32, event: &Event) -> Option<StepReport> {
     let (index, state, failure) = match event {
         Event::Started { index, .. } => (index, StepState::Started, ""),

@@ -82,8 +82,8 @@ pub struct Agent {
 
 impl Agent {
     /// Creates the agent from the files in its state folder. If a lease was unfinished when the
-    /// agent last stopped, loads that lease too. The agent starts no work until the coordinator
-    /// asks for it.
+    /// agent last stopped, loads that lease too. The agent starts no work until it gets an order
+    /// from the coordinator.
     pub async fn open(
         place: AgentContext,
         store: IdentityStore,

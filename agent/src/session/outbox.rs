@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn step_reports_that_are_sent_again_go_to_the_front_of_the_outbox() {
+    fn resent_step_reports_go_to_the_front_of_the_outbox() {
         let report = |index| StepReport { index, ..StepReport::default() };
         let outbox = Outbox::default();
         outbox.push(line("from the second step"));

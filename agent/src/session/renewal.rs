@@ -52,8 +52,8 @@ impl Agent {
 
     /// Requests a new certificate if the current one has expired, for example because this node or
     /// the coordinator was off for days. Also requests a new certificate if the coordinator refused
-    /// the last TLS connection. The refusal can mean that the certificate has expired, although it
-    /// looks valid by this node's clock.
+    /// the last TLS connection. In that case, the certificate may have expired by the coordinator's
+    /// clock, even if it is still valid by this node's clock.
     pub(super) async fn replace_expired_certificate(&mut self) {
         if self.place.host.clock.unix_ms() < self.enrolled.ends_at_ms
             && !self.last_failure.contains(TLS_ALERT)

@@ -141,8 +141,8 @@ impl Stream {
         hear!(self, FromAgent::Facts(facts) => facts.errors.clone())
     }
 
-    /// Receives fact reports from the agent until one of them answers request number `last`.
-    /// Returns the request number of each report.
+    /// Receives fact reports from the agent until a report answers the request whose number is in
+    /// the argument `last`. Returns the request number of each report.
     async fn answered(&mut self, last: u64) -> Vec<u64> {
         let mut answered = Vec::new();
         while answered.last() != Some(&last) {
@@ -190,8 +190,8 @@ impl Stream {
     }
 }
 
-/// Creates a certificate for cp1 that became valid `since` seconds ago and expires in `ends`
-/// seconds.
+/// Creates a certificate for the node cp1. `since` is the certificate's age and `ends` is its
+/// remaining lifetime, both in seconds.
 fn certificate(key: &KeyPair, since: u64, ends: u64) -> String {
     let now = Duration::from_millis(RealClock.unix_ms());
     let mut params = CertificateParams::default();
@@ -338,8 +338,8 @@ impl Bench {
         host
     }
 
-    /// Starts the agent with a certificate that became valid `since` seconds ago and expires in
-    /// `ends` seconds.
+    /// Starts the agent with a certificate. `since` is the certificate's age and `ends` is its
+    /// remaining lifetime, both in seconds.
     async fn start_certified(&self, since: u64, ends: u64) -> Running {
         let (node, preparation) = (self.node.clone(), self.node.clone());
         let disk: Arc<dyn Disk> = Arc::new(LocalDisk);
@@ -666,7 +666,7 @@ async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
 
 // Invariant: BACK-2
 #[tokio::test]
-async fn node_without_a_journal_can_be_rolled_back_only_if_it_is_unchanged() {
+async fn rollback_without_a_journal_succeeds_only_if_the_node_is_unchanged() {
     let (_bench, agent, mut stream) = connected().await;
     // The node has kubeadm v1.19.7. If the plan's target is v1.20.2, the plan cannot have installed
     // this kubeadm, so the node counts as unchanged. If the target is v1.19.7, the plan may have
@@ -763,7 +763,7 @@ async fn facts_are_collected_again_if_a_request_arrives_during_collection() {
 
 // Invariant: PATH-1
 #[tokio::test]
-async fn agent_does_not_answer_a_new_request_with_facts_from_an_old_session() {
+async fn facts_collected_in_an_old_session_are_not_used_to_answer_a_new_request() {
     let (mut bench, agent, mut stream) = connected().await;
     stream.send(facts_request(1_000_001, 1000)).await;
     stream.send(facts_request(1_000_002, 0)).await;

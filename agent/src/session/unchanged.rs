@@ -131,9 +131,9 @@ mod tests {
         }
     }
 
-    /// The test also covers a node without a journal. If its lease installs neither kubeadm nor the
-    /// kubelet, the agent cannot prove that the node is unchanged. So this node counts as changed
-    /// too.
+    /// The test also covers a node without a journal. If the node's lease installs neither kubeadm
+    /// nor the kubelet, the agent cannot prove that the node is unchanged. So this node counts as
+    /// changed too.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_journal_counts_as_changed() {

@@ -245,9 +245,9 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object that Liftlock has applied, unless its uid is listed in `but`. Namespaces and
-/// some other kinds are never deleted, because deleting them could also remove objects that
-/// Liftlock did not create.
+/// Deletes an object that Liftlock has applied. The argument `but` lists the uids of objects that
+/// must be kept. Namespaces and some other kinds are never deleted, because deleting them could
+/// also remove objects that Liftlock did not create.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };
     let found = retry_transient(cx, || cx.host.objects.object(&resource, name)).await?;

@@ -225,7 +225,7 @@ impl StepRunner for BackUpNode {
         Ok(index.write(cx, &folder).await?)
     }
 
-    /// Keeps the backup during a rollback. A later upgrade makes a new backup.
+    /// A rollback does not delete the backup. A later upgrade makes a new backup.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         Ok(chosen_folder(cx, pre)?.close(cx).await?)
     }

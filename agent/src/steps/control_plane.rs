@@ -74,9 +74,9 @@ pub(super) async fn wait_until_kubeadm_can_run(cx: &Context, backup: &Backup) ->
     missing_mirror_pods::wait_until_created(cx, &static_pods::expected(cx, Some(backup)).await?).await
 }
 
-/// Waits until every control plane is Ready. kubeadm refuses to run while a control plane is not
-/// Ready, for example after a power cut. Also, this node's control plane must not be stopped while
-/// another control plane is still starting.
+/// Waits until every control plane is Ready. There are two reasons. First, kubeadm refuses to run
+/// while a control plane is not Ready, for example after a power cut. Second, this node's control
+/// plane must not be stopped while another control plane is still starting.
 async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
     let clock = &cx.host.clock;
     let deadline = clock.monotonic() + READY_WITHIN;
@@ -107,8 +107,8 @@ async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
     .await
 }
 
-/// Restores the node's control plane from the backup, and waits until it runs. Then undoes
-/// kubeadm's changes to the Node object and to the add-ons.
+/// Restores the node's control plane from the backup, and waits until the control plane runs. Then
+/// undoes kubeadm's changes to the Node object and to the add-ons.
 pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     static_pods::refuse_etcd_downgrade(cx, backup).await?;
     restore_files(cx, backup).await?;

@@ -12,7 +12,8 @@ use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::StepFailure;
 use crate::host::{HostResult, PodState};
 
-/// The components that elect a leader. Only the leader works, and the other instances wait.
+/// The components that elect a leader. Only the leader is active, and the other instances are on
+/// standby.
 const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
 /// How long the agent watches a component's Lease to find out whether the component has a leader. A
@@ -29,8 +30,8 @@ const LIMIT: Duration = Duration::from_mins(6);
 /// still point at evicted pods, and no new pods replace them.
 ///
 /// On a worker this function returns at once, because a worker is not allowed to read which
-/// instance is the leader. Skipping the wait there is safe: only the upgrade of a control plane can
-/// stop a leader, and that upgrade does not end until there is a leader again.
+/// instance is the leader. A worker does not need to wait. Only the upgrade of a control plane can
+/// stop a leader, and that upgrade itself waits for a new leader.
 pub(super) async fn wait_for_leaders(cx: &Context) -> HostResult<()> {
     if have_leaders(cx).await {
         return Ok(());
@@ -61,21 +62,22 @@ async fn wait_for_leaders_within(cx: &Context, limit: Duration) -> HostResult<()
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// A drain waits for the new kube-proxy pods only if the cluster has at most this many nodes. This
-/// limit is for drains that evict only `kube-system` pods, as is usual on a control plane. Other
-/// drains use the higher limit [`MAX_NODES_TO_WAIT_FOR`].
+/// A limit on the cluster's number of nodes. In larger clusters, a drain does not wait for the new
+/// kube-proxy pods. This limit applies only if all evicted pods are in `kube-system`, as is usual
+/// on a control plane. Other drains use the higher limit [`MAX_NODES_TO_WAIT_FOR`].
 ///
 /// The wait matters less in `kube-system`: the important pods there have a second replica, and DNS
 /// clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by
-/// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
+/// a minute, because the kubelet does not delete the old pod until it next garbage-collects pod
+/// sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// A drain waits for the new kube-proxy pods before it evicts the pods in `going`, but only in a
-/// small cluster. Returns the maximum number of nodes in such a cluster, and the timeout of the
-/// wait.
+/// Returns the two limits for a drain's wait for the new kube-proxy pods: a number of nodes, and a
+/// timeout. In a cluster with more nodes, the drain does not wait. The argument `going` lists the
+/// pods that the drain will evict after the wait.
 fn kube_proxy_wait_limits(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { MAX_NODES_TO_WAIT_FOR } else { FEW_NODES_WITHOUT_APPS };
@@ -88,8 +90,8 @@ fn kube_proxy_wait_limits(going: &[PodState]) -> (u32, Duration) {
 /// the API server.
 ///
 /// From 1.28 on, kubeadm replaces kube-proxy when it upgrades the last control plane. Earlier
-/// releases replace it on the first control plane. A node without a running kube-proxy keeps
-/// sending traffic to pods that no longer exist.
+/// releases replace kube-proxy when they upgrade the first control plane. A node without a running
+/// kube-proxy keeps sending traffic to pods that no longer exist.
 ///
 /// Only a control plane has the permissions to check kube-proxy. A worker does not need this check,
 /// because the gate `kube-proxy-rolling` delays the worker's upgrade until the new kube-proxy pods

@@ -229,9 +229,9 @@ struct Blocked {
     refused: bool,
 }
 
-/// The pods that still run on this node. A terminating pod counts as ended once it has no sandbox.
-/// The drain does not wait until the Pod object is deleted, because that can take another minute: a
-/// 1.20 kubelet deletes the object only at its next garbage collection of sandboxes.
+/// The pods that still run on this node. A terminating pod is left out as soon as its sandbox is
+/// gone. The drain does not wait until the Pod object is deleted, because that can take another
+/// minute: a 1.20 kubelet does not delete the object until it next garbage-collects pod sandboxes.
 async fn unfinished(cx: &Context, mut pods: Vec<PodState>) -> HostResult<Vec<PodState>> {
     if pods.iter().any(|pod| pod.terminating) {
         let present = retry_transient(cx, || cx.host.runtime.pods_with_sandboxes()).await?;
@@ -337,8 +337,9 @@ fn remaining(left: &[String], blocked: &[Blocked]) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// Whether this machine can have pods. A new machine has none until `kubeadm join` gives the
-/// kubelet its credentials. If the join stopped before that, the rollback has nothing to drain.
+/// Whether this machine can have pods. A new machine has no pods until `kubeadm join` has given the
+/// kubelet its credentials. If the join stopped earlier, a rollback of the join has nothing to
+/// drain.
 async fn is_a_node(cx: &Context) -> HostResult<bool> {
     if cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(true);

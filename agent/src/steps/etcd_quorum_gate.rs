@@ -164,9 +164,9 @@ impl StepRunner for EtcdQuorumGate {
     /// Without etcd's manifest, this node's etcd member would not start, and the gate would stay
     /// closed forever.
     ///
-    /// If kubeadm still runs, the agent restores nothing, because kubeadm itself puts the new
-    /// manifest in place. If the agent overwrote the new manifest with the old one, kubeadm would
-    /// wait for a change that never comes.
+    /// The agent restores nothing while kubeadm is running, because kubeadm itself puts the new
+    /// manifest in place. A restore could overwrite the new manifest with the old one. kubeadm
+    /// would then wait in vain for the static pod to change.
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::find(cx).await?;
         if !kubeadm::replaces_manifests(cx).await? && missing_manifests::restore(cx, backup.as_ref()).await? {

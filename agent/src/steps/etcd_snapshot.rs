@@ -113,7 +113,7 @@ impl StepRunner for EtcdSnapshot {
         cx.timed(TimeSpent::Snapshot, Self::take(cx, &folder)).await
     }
 
-    /// Keeps the etcd snapshot during a rollback. A later upgrade takes a new snapshot.
+    /// A rollback does not delete the etcd snapshot. A later upgrade takes a new snapshot.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         Ok(chosen_folder(cx, pre)?.close(cx).await?)
     }

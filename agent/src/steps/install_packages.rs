@@ -146,8 +146,8 @@ impl InstallPackages {
 }
 
 /// During a rollback, reinstalls the previous package versions. This is needed even if the packages
-/// look unchanged: a package manager started by an earlier agent process may be about to change
-/// them. The reinstallation waits for that package manager to release its lock.
+/// look unchanged. The agent may have started the package manager before a restart, and that run
+/// may still change the packages. The reinstallation waits until that run releases its lock.
 pub(super) async fn restore(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {

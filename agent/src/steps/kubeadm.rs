@@ -33,7 +33,7 @@ const MARGIN: u64 = 64 << 20;
 /// tell from the unit which command is running.
 #[derive(Clone)]
 pub(super) struct Command {
-    /// The command's short name. The name of its systemd unit ends with this short name.
+    /// The command's short name, which is also the suffix of its systemd unit name.
     pub(super) unit: &'static str,
     /// The command line, such as `kubeadm upgrade …`.
     pub(super) argv: Argv,
@@ -68,7 +68,8 @@ impl Command {
         Self { argv: with_patches(self.argv, folder.map(Utf8Path::as_str)), ..self }
     }
 
-    /// Whether an earlier agent process started this command and no agent has read its result yet.
+    /// Whether this command is left over from an earlier agent process. The command counts as left
+    /// over until an agent has read its result.
     pub(super) async fn is_there(&self, cx: &Context) -> HostResult<bool> {
         cx.is_running(self.unit).await
     }

@@ -1,7 +1,7 @@
 //! Saves kubeadm's own add-ons, `CoreDNS` and kube-proxy, in the backup of each control plane. A
 //! rollback restores the add-ons if kubeadm has applied newer versions. From 1.28 on, kubeadm
-//! applies the add-ons when it upgrades the last control plane. Earlier releases apply them on the
-//! first control plane.
+//! applies the add-ons when it upgrades the last control plane. Earlier releases of kubeadm apply
+//! them when they upgrade the first control plane.
 
 use camino::Utf8PathBuf;
 use liftlock_proto::argv::{SKIP_PHASES_MIN_MINOR, without_addons};
@@ -22,8 +22,8 @@ use crate::host::objects::{ObjectName, Resource};
 use crate::kubeadm_addons::{ADDONS, Addon, KUBE_PROXY};
 use crate::yaml;
 
-/// Copies the workloads of the add-ons into a backup. The step `back-up-node` copies their
-/// `ConfigMap`s separately.
+/// Copies the Deployment or `DaemonSet` of each add-on into a backup. The step `back-up-node`
+/// copies their `ConfigMap`s separately.
 pub(super) async fn keep(cx: &Context, folder: &Folder) -> HostResult<Vec<Entry>> {
     let mut entries = Vec::new();
     cx.host.files.create_dir(&cx.permit()?, &folder.path().join(workloads::FOLDER), 0o700).await?;

@@ -195,9 +195,9 @@ impl StepRunner for KubeadmJoin {
         Ok(Mark { version: self.version, seen: [].into() }.write(cx).await?)
     }
 
-    /// Refuses the rollback if the machine has files from a Kubernetes cluster, because these files
-    /// mean that the join may have succeeded. The machine may already run pods or an etcd member,
-    /// so it must be removed from the cluster like any other node.
+    /// Refuses the rollback if the machine has files from a Kubernetes cluster. These files show
+    /// that the join may have succeeded. The machine may already run pods or an etcd member, so it
+    /// must be removed from the cluster like any other node.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         self.command(cx).settle(cx).await?;
         Self::forget_configuration(cx).await?;

@@ -64,8 +64,8 @@ const NONE: KubernetesVersion = KubernetesVersion::new(1, 0, 0);
 #[async_trait]
 impl StepRunner for KubeadmReset {
     /// The step is done if the cluster's files are gone and a [`Mark`] records that `kubeadm reset`
-    /// has finished. The missing files alone do not prove this, because kubeadm removes them before
-    /// the data of etcd and the kubelet.
+    /// has finished. The mark is needed because kubeadm removes the cluster's files first. It
+    /// removes the data of etcd and of the kubelet only afterwards.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let ended = Mark::read(cx).await?.is_some();
         Ok(match (has_traces(cx, self.role).await?, ended) {

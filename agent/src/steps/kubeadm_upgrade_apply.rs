@@ -98,8 +98,8 @@ impl StepRunner for KubeadmUpgradeApply {
     ///
     /// If kubeadm-config already has the new version, this method also runs the earlier version of
     /// kubeadm with `--force`. That run rewrites kubeadm-config and the kubelet's configuration.
-    /// The method must install the earlier kubeadm itself, because the rollback has not yet undone
-    /// the step that installed the new kubeadm.
+    /// The new kubeadm is still installed at this point of the rollback, so the method first
+    /// installs the earlier kubeadm.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.first_command().settle(cx).await?;

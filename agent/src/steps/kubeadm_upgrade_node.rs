@@ -2,8 +2,8 @@
 //!
 //! On a control plane, the step runs kubeadm only if `kubeadm-config` has the target version and
 //! every standard static pod manifest exists. Without these checks, kubeadm could upgrade the node
-//! to another version, or report success although the node has no API server. tests/fixtures/real
-//! has a recording of such a false success.
+//! to the wrong version. It could also report success although the node has no API server.
+//! tests/fixtures/real has a recording of such a false success.
 
 use std::collections::BTreeMap;
 
@@ -97,8 +97,8 @@ impl StepRunner for ControlPlane {
     }
 }
 
-/// The step `kubeadm-upgrade-node` on a worker, where kubeadm rewrites only the kubelet's files.
-/// Their content may stay the same, so the files do not show whether kubeadm has run. The step
+/// Runs `kubeadm upgrade node` on a worker. There, kubeadm rewrites only the kubelet's files,
+/// possibly with the same content. So the files do not show whether kubeadm has run. The step
 /// therefore records kubeadm's success in a [`Mark`]. The mark is valid as long as the files do not
 /// change. If there is no valid mark, the step runs kubeadm again. This takes less than a second
 /// and writes the same files.

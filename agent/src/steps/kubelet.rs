@@ -91,8 +91,9 @@ const INSTANCE_CONFIGURATION: &str = "/var/lib/kubelet/instance-config.yaml";
 /// is already in the Node or in instance-config.yaml. Also does nothing if the machine has not
 /// joined the cluster, because it has no Node yet.
 ///
-/// The path is lost when a Node is deleted and the kubelet recreates it. Without the path, kubeadm
-/// before 1.35 refuses to run. Newer versions choose containerd if the node has several runtimes.
+/// The path is lost when the kubelet recreates a deleted Node. If the path is missing, kubeadm 1.34
+/// and older refuse to run. Newer versions run, but always choose containerd if the node has
+/// several runtimes.
 pub(super) async fn ensure_cri_socket(cx: &Context) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
     if !files.exists(&layout.kubelet_kubeconfig()).await?

@@ -2,10 +2,10 @@
 //! that time.
 //!
 //! For some steps, the state of the machine does not show whether the step has finished. For
-//! example, `kubeadm upgrade` still updates the add-ons after it has changed the last container,
-//! and nothing on the machine shows that kubeadm has finished. So such a step writes a mark after
-//! its command has succeeded. The step counts as done as long as the machine still has the recorded
-//! state. If a crash happens before the mark is written, the step runs again, which does no harm.
+//! example, `kubeadm upgrade` first replaces the containers and then updates the add-ons. The
+//! add-on update leaves no trace on the machine. So such a step writes a mark after its command has
+//! succeeded. The step counts as done as long as the machine still has the recorded state. If a
+//! crash happens before the mark is written, the step runs again, which does no harm.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::host::{HostError, HostResult};
 #[serde(deny_unknown_fields)]
 pub(super) struct Mark {
     pub(super) version: KubernetesVersion,
-    /// The state of the machine when the step recorded its progress. The record is valid only while
+    /// The state of the machine when the step wrote this mark. The mark is valid only while
     /// the machine still has this state.
     pub(super) seen: BTreeMap<String, String>,
 }

@@ -98,7 +98,8 @@ pub(crate) async fn missing_space(host: &Host, role: Role) -> HostResult<Vec<Str
     too_full(host, MeasureSpace { role }.needs(host).await?).await
 }
 
-/// The disk space that is needed to download the packages before a lease.
+/// Returns the disk space that is needed to download the packages. The download happens before the
+/// node gets its lease.
 ///
 /// The result is empty if the packages come from a local folder. Such packages are only copied, and
 /// a full disk simply makes the copy fail. So there is no need to check the space in advance.

@@ -54,13 +54,13 @@ pub(super) async fn find(cx: &Context, backup: Option<&Backup>) -> HostResult<Ve
 }
 
 /// Waits until the kubelet has stopped the static pods whose manifests are missing or invalid. Does
-/// not wait if the kubelet is not running, because the kubelet will read the manifests afresh when
-/// it starts.
+/// not wait if the kubelet is not running, because a stopped kubelet reads all manifests when it
+/// starts.
 ///
-/// Once a manifest is missing or invalid, the kubelet stops its pod, even if the manifest is
-/// restored a moment later. The old containers may run for another 30 s with no sign that they are
-/// about to stop. Without this wait, kubeadm would start while the old API server still answers,
-/// and would fail when that server stops.
+/// The kubelet stops a static pod whose manifest is missing or invalid. It does so even if the
+/// manifest is restored a moment later. The old containers may run for another 30 s with no sign
+/// that they are about to stop. Without this wait, kubeadm would start while the old API server
+/// still answers, and would fail when that server stops.
 ///
 /// Sometimes the kubelet never stops the pods, for example if it has not reached an API server
 /// since it started. So this function gives up after two minutes and returns `Ok`. The manifests

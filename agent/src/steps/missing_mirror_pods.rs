@@ -14,8 +14,9 @@ use super::static_pods::{self, name_of};
 use crate::engine::context::Context;
 use crate::host::HostResult;
 
-/// Waits until each of these static pods has a mirror pod that represents its running containers.
-/// An outdated mirror pod does not count, because the kubelet is about to delete it.
+/// Waits until each of these static pods has an up-to-date mirror pod, which belongs to the
+/// containers that are running now. An outdated mirror pod does not count, because the kubelet is
+/// about to delete it.
 pub(super) async fn wait_until_created(cx: &Context, components: &[&str]) -> HostResult<()> {
     let what = format!("the kubelet of {} to create the mirror pods that kubeadm reads", cx.node);
     static_pods::wait_until_none(cx, what, static_pods::LIMIT, || find(cx, components)).await

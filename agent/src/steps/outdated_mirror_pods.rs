@@ -1,10 +1,10 @@
 //! Speeds up the start of the new kube-controller-manager and kube-scheduler by deleting their old
 //! mirror pods.
 //!
-//! When kubeadm replaces the manifest of a static pod, the kubelet stops the old pod at once. But
-//! the kubelet waits 10 to 15 s before it checks whether it can start the new pod (`allowPodStart`
-//! in `pkg/kubelet/pod_workers.go`). At that time it also deletes the old mirror pod. If the agent
-//! deletes the mirror pod first, the kubelet checks immediately.
+//! When kubeadm replaces the manifest of a static pod, the kubelet stops the old pod at once. The
+//! kubelet then waits 10 to 15 s before it tries to start the new pod (`allowPodStart` in
+//! `pkg/kubelet/pod_workers.go`). At that time it also deletes the old mirror pod. If the agent
+//! deletes the mirror pod first, the kubelet skips the rest of this wait.
 //!
 //! The agent cannot speed up etcd and the API server in this way, because the API server is down
 //! while either of them restarts.
@@ -47,8 +47,8 @@ struct Old {
 
 /// Deletes the mirror pods of the old kube-controller-manager and the old kube-scheduler. For each
 /// component, first waits until kubeadm has replaced the manifest and the old container has
-/// stopped. Then deletes the component's mirror pod, only once. Skips a component that kubeadm
-/// replaced before this call.
+/// stopped. Then deletes the component's mirror pod. The deletion is not repeated. Skips a
+/// component that kubeadm replaced before this call.
 pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     for old in find(cx).await? {
         if old.wait_until_stopped(cx).await? {

@@ -3,18 +3,18 @@
 //!
 //! After kubeadm has replaced a manifest, it waits until the new mirror pod has the phase
 //! `Running`. The kubelet sets this phase only after its pod watch has delivered the mirror pod.
-//! But the upgrade has just broken this watch twice, by replacing etcd and the API server. So the
-//! kubelet usually waits 20 to 45 s before it reconnects. Even with a working watch, the kubelet
-//! may report the phase only at its next periodic update, up to 10 s later.
+//! But the upgrade has just broken this watch twice: first when it replaced etcd, then when it
+//! replaced the API server. So the kubelet usually waits 20 to 45 s before it reconnects. Even with
+//! a working watch, the kubelet may report the phase only at its next periodic update, up to 10 s
+//! later.
 //!
 //! To avoid these delays, the agent sets the phase once the container runtime says that all
 //! containers of the pod are running. The kubelet would report the same phase for such a pod. The
 //! agent uses the kubelet's credentials, and the same API server as the kubelet. The kubelet fills
 //! in the rest of the status later.
 //!
-//! This has a cost: kubeadm no longer notices if the kubelet cannot watch its pods. If the watch
-//! stays broken, kubeadm succeeds. The node's upgrade then fails later, in the drain, because the
-//! evicted pods do not terminate.
+//! This has a cost: kubeadm succeeds even if the kubelet's pod watch never recovers. The node's
+//! upgrade then fails later, in the drain, because the evicted pods do not terminate.
 //!
 //! With `report-running-static-pods = false` in the agent's configuration, only the kubelet sets
 //! the phase.

@@ -19,8 +19,8 @@ use crate::host::{HostResult, ImageStore, Limits};
 /// The images that every node needs. All other images are for the static pods of control planes.
 const ON_WORKERS: [&str; 3] = ["kube-proxy", "pause", "coredns"];
 
-/// The time limits for importing an archive. The runtime prints nothing while it unpacks the
-/// archive, so the limit for the time without output equals the overall limit.
+/// The time limits for importing an archive. The container runtime prints nothing while it unpacks
+/// the archive. So the command may be silent for as long as it may run.
 const IMPORT: Limits = Limits { time: Duration::from_mins(30), silence: Duration::from_mins(30) };
 
 /// containerd's default folder for images.

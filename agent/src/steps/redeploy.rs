@@ -1,5 +1,5 @@
-//! Replaces the host's whole system. First the agent exports the files that the host must keep. It
-//! saves them in the store, a folder that survives the replacement. Then a command from the agent's
+//! Replaces the host's whole system. First the agent exports the files that the host must keep to
+//! the store. The store is a folder that survives the replacement. Then a command from the agent's
 //! configuration replaces the system. The agent on the new system restores the files and continues
 //! the lease.
 //!
@@ -43,7 +43,8 @@ const PROGRAMS: [&str; 2] = ["kubeadm", "kubelet"];
 /// replacement command succeeds. If the old system still runs after this time, the step fails.
 const REBOOT_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Keys in the step's [`Mark`]. They describe the command that replaces the operating system:
+/// The step's [`Mark`] has three keys. They describe the command that replaces the operating
+/// system:
 /// - `LEASE`: the lease under which the command started.
 /// - `BOOT`: the machine's boot ID when the command started.
 /// - `ENDED`: whether the command succeeded.
@@ -196,9 +197,9 @@ impl Redeploy {
         Err(self.not_replaced_error(cx, "the command succeeded ten minutes ago"))
     }
 
-    /// Whether this lease has a complete, up-to-date export of the host's files. The export counts
-    /// as up to date only while the kubelet is stopped, because a running kubelet may change the
-    /// files.
+    /// Whether the host's files were completely exported during this lease, and the export is still
+    /// up to date. The export counts as up to date only while the kubelet is stopped, because a
+    /// running kubelet may change the files.
     async fn is_exported(&self, cx: &Context, replacement: &Replacement) -> HostResult<bool> {
         let export = Export::of(&replacement.store(&cx.host.layout), &cx.node, cx.lease.token());
         Ok(kubelet::state(cx).await?.active != "active" && export.is_whole(&cx.host).await?)

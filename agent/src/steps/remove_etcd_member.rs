@@ -1,11 +1,11 @@
 //! Removes a node's member from etcd after the node has left the cluster. The other members must
 //! have a quorum.
 //!
-//! A dead member still counts towards the size of the quorum. So it is removed before a new member
-//! is added. For example, suppose that one of three members is dead. Adding a fourth member would
-//! raise the quorum to three, but only two members run until the new one has started
-//! (<https://etcd.io/docs/v3.5/op-guide/runtime-configuration/>, "Replace a failed machine"; and
-//! etcd's FAQ, "Should I add a member before removing an unhealthy member?").
+//! A dead member still counts towards the size of the quorum. So Liftlock removes the dead member
+//! before it adds a new one. For example, suppose that one of three members is dead. Adding a
+//! fourth member would increase the quorum to three. But only two members would be running until
+//! the new one has started (<https://etcd.io/docs/v3.5/op-guide/runtime-configuration/>, "Replace a
+//! failed machine"; and etcd's FAQ, "Should I add a member before removing an unhealthy member?").
 
 use async_trait::async_trait;
 use liftlock_proto::name::NodeName;

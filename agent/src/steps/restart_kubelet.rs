@@ -58,8 +58,8 @@ impl StepRunner for RestartKubelet {
         Ok(Mark::remove(cx).await?)
     }
 
-    /// This step can fail if `systemctl` is killed, so the engine retries it. The step does not
-    /// check whether the kubelet starts; the next step checks that.
+    /// The engine retries this step, because the step can fail if `systemctl` is killed. The step
+    /// does not check whether the kubelet starts; the next step checks that.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, ..StepPolicy::default() }
     }

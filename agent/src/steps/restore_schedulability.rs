@@ -43,7 +43,7 @@ impl StepRunner for RestoreSchedulability {
     }
 
     /// Cordons the node again if this step has uncordoned it. The node must be cordoned while the
-    /// earlier steps are undone. Later in the rollback, the undo of `drain` uncordons the node.
+    /// earlier steps are undone. The rollback uncordons the node later, when it undoes `drain`.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         if *pre == PreState::Bool(true) {
             retry_transient(cx, || async { cx.host.kube.cordon(&cx.permit()?, &cx.plan).await }).await?;

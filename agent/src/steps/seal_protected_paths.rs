@@ -54,8 +54,8 @@ impl StepRunner for SealProtectedPaths {
         repair::restore(cx).await
     }
 
-    /// The step can fail because a file changes while the step reads it. The change may be finished
-    /// a moment later, so the engine retries the step.
+    /// The engine retries this step. The step can fail if another program writes a file while the
+    /// step reads it, and that write may finish a moment later.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, pause: Duration::from_secs(5) }
     }

@@ -1,9 +1,8 @@
-//! Waits until the program that forwards traffic to Services has reconnected to a restarted API
-//! server. Only clusters without kubeadm's kube-proxy need this. In these clusters another program
-//! forwards the traffic, such as the network plugin.
+//! Waits until the cluster's Service proxy has reconnected to a restarted API server. This wait is
+//! needed only if another program, such as the network plugin, replaces kubeadm's kube-proxy.
 //!
-//! The API server tells this program which pods belong to a Service. If the API server was
-//! unavailable, the program may reconnect two minutes late. Until then it keeps sending requests to
+//! The API server tells the proxy which pods belong to a Service. After an outage of the API
+//! server, the proxy may take two minutes to reconnect. Until then it keeps sending requests to
 //! pods that were evicted in the meantime. kubeadm's kube-proxy does not need this wait: the
 //! upgrade replaces its pods, and the new pods connect at once.
 
@@ -32,8 +31,8 @@ const API: [&str; 2] = ["etcd", "kube-apiserver"];
 /// Some clusters use another Service proxy instead of kube-proxy. This function gives that proxy
 /// time to reconnect: it waits until this node's API server has run for [`RECONNECTS_WITHIN`].
 ///
-/// It returns at once on a worker, in a cluster with kubeadm's kube-proxy, and in a single-node
-/// cluster.
+/// The function returns at once if the node is a worker, if the cluster has kubeadm's kube-proxy,
+/// or if the cluster has only one node.
 pub(super) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
     loop {
         let left = time_left(cx).await?;

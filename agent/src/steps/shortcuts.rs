@@ -1,5 +1,5 @@
-//! Speeds up kubeadm's upgrade of a control plane. The kubelet spends most of this upgrade waiting,
-//! and the agent can end some of these waits early. A way to end such a wait is called a shortcut.
+//! Speeds up kubeadm's upgrade of a control plane. The kubelet spends most of this upgrade waiting.
+//! A shortcut is an action with which the agent ends one of these waits early.
 
 use std::pin::pin;
 

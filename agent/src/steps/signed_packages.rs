@@ -44,11 +44,12 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Checks the downloaded packages against `digests`, before any of their programs runs. Does
-/// nothing if `digests` is empty.
+/// Checks the downloaded packages against `digests`. The check happens before the agent runs any
+/// program from these packages. Does nothing if `digests` is empty.
 ///
 /// `step` is the step that has just ended. The function does nothing unless this step is
-/// `fetch-packages`. `all` lists the node's preparation steps, which show whether kubeadm will run.
+/// `fetch-packages`. `all` lists the node's preparation steps. If they include `pull-images`, the
+/// function always checks the kubeadm package, because that step runs the downloaded kubeadm.
 pub(crate) async fn after_preparation(
     host: &Host,
     step: &Step,

@@ -58,15 +58,15 @@ pub(super) enum OldContainers {
 pub(super) struct Manifest {
     /// The image of the static pod's main container, which has the same name as the pod.
     pub(super) image: String,
-    /// Whether the component elects a leader. Operators can turn this off if there is only one
-    /// instance (`--leader-elect=false`).
+    /// Whether the component elects a leader. Operators can disable leader election if the
+    /// component has only one instance (`--leader-elect=false`).
     pub(super) elects_leader: bool,
 }
 
 impl Manifest {
     /// Parses `yaml` as the manifest of `component`. Returns `None` if `yaml` is invalid or
-    /// describes another component. For example, the file is empty if the power failed before
-    /// kubeadm's new manifest was written to the disk.
+    /// describes another component. For example, a power cut can leave kubeadm's new manifest
+    /// empty.
     pub(super) fn parse(component: &str, yaml: &[u8]) -> Option<Self> {
         #[derive(Deserialize)]
         struct Pod {
@@ -176,8 +176,9 @@ fn config_map_has_local_etcd(yaml: &str) -> bool {
 /// - the kubelet is not about to restart them, and
 /// - this node's own API server answers.
 ///
-/// Static pods may restart after kubeadm failed or was interrupted, or after the kubelet changed
-/// its minor version. Without this wait, the next kubeadm run could find etcd unhealthy.
+/// Static pods may restart after a failed or interrupted kubeadm run. They may also restart when
+/// the kubelet's minor version changes. Without this wait, the next kubeadm run could find etcd
+/// unhealthy.
 pub(super) async fn settle(cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
     let expected = expected(cx, backup).await?;
     wait_until_like_manifests(cx, &expected, None, OldContainers::Gone).await?;
@@ -259,9 +260,9 @@ pub(super) async fn unlike_manifests(
 ///
 /// The kubelet computes a static pod's uid by hashing the parsed manifest
 /// (pkg/kubelet/config/common.go, `applyDefaults`). A kubelet of another minor version knows
-/// different fields, so it computes different uids and treats every static pod as new. It stops the
-/// old containers a few seconds after it has started. Until then everything looks healthy, and only
-/// the kubelet knows which containers it will stop.
+/// different fields, so it computes different uids and treats every static pod as new. The new
+/// kubelet runs for a few seconds before it stops the old containers. Until then everything looks
+/// healthy, and only the kubelet knows which containers it will stop.
 async fn about_to_end(cx: &Context, running: &[RunningContainer], expected: &[&str]) -> Vec<String> {
     if expected.is_empty() {
         return Vec::new();

@@ -1,9 +1,9 @@
-//! Switches the node's package repositories to another minor version, if each minor has its own
-//! repository.
+//! Switches the node's package repositories to another Kubernetes minor version. This is needed
+//! only if each minor version has its own repository.
 //!
-//! The switch happens immediately before kubeadm's package is installed. Until then, apt finds the
-//! new minor through edited copies of the package sources. These copies are in the agent's own
-//! folder.
+//! The switch happens immediately before kubeadm's package is installed. Until then, apt uses
+//! edited copies of the package sources to find the new version. The agent keeps these copies in
+//! its own folder.
 //!
 //! A rollback reinstalls the earlier packages before it undoes this step. So the code that
 //! reinstalls the packages must first switch the repositories back.
@@ -89,8 +89,8 @@ impl StepRunner for SwitchRepository {
 /// Switches the node's package repositories to the minor version of `version`. Does nothing if they
 /// are switched already, or if one repository serves all minor versions.
 ///
-/// A rollback calls this function right before it reinstalls the earlier packages. It cannot rely
-/// on undoing the step `switch-repository`, because that step is undone only after the
+/// A rollback calls this function right before it reinstalls the earlier packages. Undoing the step
+/// `switch-repository` would come too late, because the rollback undoes that step after the
 /// reinstallation.
 pub(super) async fn switch_to(cx: &Context, version: KubernetesVersion) -> Result<(), StepFailure> {
     let found = split(cx).await?;

@@ -2,9 +2,9 @@
 //! Kubernetes version.
 //!
 //! kubeadm replaces the static pods whose manifests differ from kubeadm-config. So this step
-//! temporarily sets the new etcd release in kubeadm-config, runs kubeadm, and then reverts
-//! kubeadm-config. After an interruption, the step reads kubeadm-config to see whether it still has
-//! to be reverted.
+//! temporarily sets the new etcd release in kubeadm-config, runs kubeadm, and then reverts this
+//! setting. After an interruption, the step reads kubeadm-config to see whether the temporary
+//! setting is still there.
 
 use async_trait::async_trait;
 use liftlock_proto::argv;

@@ -1,5 +1,5 @@
-//! Stops this node's API server early if it cannot serve anyone and only delays kubeadm's upgrade
-//! of the control plane.
+//! Speeds up kubeadm's upgrade of a control plane. The agent stops this node's API server as soon
+//! as the server can no longer serve any client.
 //!
 //! From Kubernetes 1.33 on, a kubelet uses the API server of its own node. On these versions,
 //! kubeadm spends most of its time waiting in two cases:
@@ -13,8 +13,9 @@
 //! In both cases the API server serves no one, so the agent stops it. The clients of the API server
 //! would have to reconnect half a minute later anyway.
 //!
-//! In the first case, the agent stops the API server only after the kubelet has sent its request.
-//! If the agent stopped it earlier, the API server would restart, receive the request, and still be
+//! In the first case, stopping the API server makes the kubelet's request fail at once, so the
+//! kubelet stops waiting. This works only after the kubelet has sent the request. If the agent
+//! stopped the API server earlier, the server would restart, receive the request, and still be
 //! unable to answer.
 //!
 //! If `end-useless-api-server = false` is in the agent's configuration, the agent does not stop the
@@ -63,8 +64,8 @@ enum Useless {
 /// Finds a running API server that can no longer serve any client. Returns its container and the
 /// reason.
 ///
-/// Returns `None` if two API server containers are running, because it is then unclear which one
-/// uses the port and which one is new.
+/// Returns `None` if two API server containers are running. In that case the agent cannot tell
+/// which container uses the port, or which container is the new one.
 ///
 /// `new_image` is the image in the API server's manifest, or `None` if the manifest has not changed
 /// during the upgrade.
@@ -120,8 +121,8 @@ pub(super) async fn stop_when_useless(cx: &Context, backup: &Backup) -> Result<(
     }
 }
 
-/// The kubelet polls the old etcd. When it sees that etcd has stopped, it asks the API server to
-/// delete etcd's mirror pod. Returns the time by which the kubelet will have sent this request.
+/// Returns the time by which the kubelet will have asked the API server to delete etcd's mirror
+/// pod. The kubelet polls the old etcd, and sends this request when it sees that etcd has stopped.
 fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = KUBELET_BACKOFF_RANGE;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
@@ -157,8 +158,8 @@ impl Before {
         has_changed(cx, ETCD, self.etcd.as_deref()).await
     }
 
-    /// If this node's API server still runs but can no longer serve any client, returns the reason
-    /// and the API server's container.
+    /// Checks whether this node's API server is running but can no longer serve any client. If so,
+    /// returns the reason and the API server's container.
     async fn useless(&self, cx: &Context) -> HostResult<Option<(Useless, RunningContainer)>> {
         let etcd_replaced = self.etcd_is_replaced(cx).await?;
         let api_server_replaced = has_changed(cx, API_SERVER, self.api_server.as_deref()).await?;
@@ -195,7 +196,7 @@ mod tests {
     /// The kubelet deletes the mirror pod of the old etcd through the API server. The agent must
     /// not stop the API server until the kubelet has sent this request.
     #[test]
-    fn agent_gives_the_kubelet_time_to_delete_the_etcd_mirror_pod() {
+    fn agent_lets_the_kubelet_delete_the_etcd_mirror_pod_before_it_stops_the_api_server() {
         let at = Duration::from_secs;
         assert_eq!(mirror_pod_deletion_time(at(100), at(108)), at(115));
         assert_eq!(

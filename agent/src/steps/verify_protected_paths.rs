@@ -1,5 +1,6 @@
 //! Checks the protected paths after the upgrade. Each path has a protection class that defines
-//! which changes are allowed. The step undoes a forbidden change if the upgrade may have caused it.
+//! which changes are allowed. If the upgrade may have caused a forbidden change, the step undoes
+//! that change.
 
 use async_trait::async_trait;
 

@@ -78,7 +78,7 @@ impl Op {
         })
     }
 
-    /// Removes this action from the front of the systemd unit's queue, and then carries it out.
+    /// Removes this action from the front of the systemd unit's queue, and then runs the action.
     fn apply(&self, world: &mut World, node: &str, unit: &str) {
         if let Some(unit) = world.machine_mut(node).and_then(|machine| machine.units.get_mut(unit)) {
             unit.ops.pop_front();
@@ -233,8 +233,8 @@ impl NodeTwin {
     }
 }
 
-/// Makes a command fail. If the command is kubeadm and was not killed, it first restores the
-/// manifests that it has moved.
+/// Makes a command fail. A failing kubeadm first restores the manifests that it has moved, unless
+/// it was killed.
 pub(super) fn fail(world: &mut World, node: &str, name: &str, failure: Failure) {
     let Some(machine) = world.machine_mut(node) else { return };
     let Some(unit) = machine.units.get_mut(name) else { return };

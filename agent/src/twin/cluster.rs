@@ -92,8 +92,8 @@ pub struct Cluster {
     pub etcd_pin: Pin,
     /// The replicas of `CoreDNS`.
     pub dns: Option<Replicas>,
-    /// The API objects by their API path. Contains only the kinds for which this struct has no
-    /// separate field.
+    /// The API objects by their API path. Kinds that have their own field in this struct, such as
+    /// pods, are not included.
     pub stored: Stored,
     /// The bootstrap tokens.
     pub(super) tokens: Vec<String>,

@@ -19,7 +19,7 @@ const CHUNK: usize = 7000;
 const REVISION: u64 = 42;
 const KEYS: u64 = 17;
 
-/// The name of the database's first bucket, `key`, is stored at this byte offset.
+/// The byte offset at which the database stores the name of its first bucket. That name is `key`.
 const NAME_OF_THE_FIRST_BUCKET: usize = 3 * 4096 + 16 + 2 * 16;
 
 static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| database_at(REVISION));

@@ -1,4 +1,4 @@
-//! The faults that a test can inject into a simulated node, and the moments at which they occur.
+//! Defines which faults a test can inject into a simulated node, and when they occur.
 
 use super::world::World;
 
@@ -51,7 +51,8 @@ pub(super) struct Faults {
 #[derive(Debug, Clone)]
 struct Armed {
     node: String,
-    /// The fault occurs at the node's `nth` change from now. 1 means the next change.
+    /// Selects the change to the node at which the fault occurs: 1 is the next change, 2 the one
+    /// after it, and so on.
     nth: usize,
     fault: Fault,
 }

@@ -35,7 +35,7 @@ impl NodeTwin {
     }
 
     /// Writes a copy of a file directly to `path`, without a temporary name. If a fault interrupts
-    /// the copy, half of the content stays at `path`.
+    /// the copy, `path` is left with half of the content.
     async fn copy(&self, path: &Utf8Path, file: File) -> HostResult<()> {
         let dead = self.machine(|machine| machine.agent_is_dead)?;
         let fault = self.strike(&format!("write {path}"));

@@ -14,8 +14,8 @@ use crate::host::Space;
 
 const SOURCES: &str = "/etc/apt/sources.list.d/kubernetes.list";
 
-/// How long the controller manager and the scheduler take to resume work after an API server
-/// restarts.
+/// How long the controller manager and the scheduler need after a restart of the API server before
+/// they work again.
 pub(super) const BACK_OFF: Duration = Duration::from_secs(30);
 
 /// A package on the machine.
@@ -79,7 +79,7 @@ pub(super) struct Unit {
     pub(super) argv: Vec<String>,
     /// The actions that the unit's command has not carried out yet.
     pub(super) ops: VecDeque<Op>,
-    /// The manifests that kubeadm has moved and will move back if it fails. Each entry has a
+    /// The manifests that kubeadm has moved. If kubeadm fails, it moves them back. Each entry has a
     /// manifest's current path and its original path.
     pub(super) moved: Vec<(Utf8PathBuf, Utf8PathBuf)>,
     pub(super) failure: Option<Failure>,
@@ -130,7 +130,8 @@ pub struct Machine {
     pub images: BTreeSet<String>,
     /// Images that no registry has.
     pub unpullable: BTreeSet<String>,
-    /// The free space on each file system except the root file system, by mount point.
+    /// The free space on each file system, keyed by mount point. The root file system is not
+    /// included.
     pub mounts: BTreeMap<Utf8PathBuf, Space>,
     /// Folders that are symbolic links, with their targets.
     pub links: BTreeMap<Utf8PathBuf, Utf8PathBuf>,
@@ -220,8 +221,8 @@ impl Machine {
         self.resolve(path).ancestors().find_map(|above| self.mounts.get(above)).copied().unwrap_or(plenty)
     }
 
-    /// The components whose containers must restart, because the component's manifest has changed
-    /// or the kubelet has a different minor version now.
+    /// Returns the components whose containers must restart. A container must restart if its
+    /// manifest or the kubelet's minor version has changed.
     pub(super) fn out_of_date(&self) -> Vec<&'static str> {
         let differs = |component: &&str| {
             let running = self.containers.get(*component);

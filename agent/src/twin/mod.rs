@@ -84,14 +84,14 @@ pub struct Twin {
     world: Arc<Mutex<World>>,
 }
 
-/// How a future ended.
+/// The result of running a `Future` in the simulation.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome<T> {
     /// The future finished.
     Done(T),
     /// A fault killed the agent. The future was dropped to simulate the end of the agent's process.
     Died,
-    /// The future waits for an event that never comes.
+    /// The future can never finish, because the event that it waits for will not happen.
     Stuck,
 }
 

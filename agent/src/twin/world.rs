@@ -29,9 +29,10 @@ const REMOVED_POD: Duration = Duration::from_secs(4);
 /// mirror pod, but the API server cannot delete it while etcd is down. The kubelet gives up after
 /// this time.
 const MIRROR_POD: Duration = Duration::from_secs(34);
-/// The delay before the kubelet starts a new controller-manager or scheduler. The kubelet polls
-/// until the old container has stopped, and sees this only at its second poll. A real kubelet needs
-/// 10 to 15 s. The simulated delay is shorter, because the tests wait for it thousands of times.
+/// The delay before the kubelet starts a new controller-manager or scheduler. The kubelet first
+/// polls the old container, and only the second poll shows that the container has stopped. A real
+/// kubelet needs 10 to 15 s. The simulated delay is shorter, because the tests wait for it
+/// thousands of times.
 const SECOND_CHECK: Duration = Duration::from_secs(5);
 /// How long the mirror pod of a new API server stays in the phase `Pending`. The phase changes only
 /// after the kubelet has re-established its watch on pods. A real kubelet needs 20 to 45 s for
@@ -39,9 +40,10 @@ const SECOND_CHECK: Duration = Duration::from_secs(5);
 const BROKEN_WATCH: Duration = Duration::from_secs(4);
 /// The time between a kubelet's start and its first status report.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
-/// How long a newly started kubelet waits before it stops containers that it does not recognise. An
-/// example is a static pod's container from a kubelet of another minor version. The kubelet stops
-/// such containers only after its node has been Ready for some time.
+/// How long a newly started kubelet waits before it stops containers that it does not recognise.
+/// For example, it does not recognise a static pod's container that was started by a kubelet of
+/// another minor version. The kubelet stops such containers only after its node has been Ready for
+/// some time.
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
 /// How long a pod needs to start.
 const POD_START: Duration = Duration::from_secs(2);
@@ -57,8 +59,8 @@ enum Event {
     /// The kubelet looks for orphaned containers, which belong to none of its pods.
     LookAtContainers(String),
     /// Stops a static pod's container, because the kubelet found the pod's manifest missing. The
-    /// last field is the container's creation time. It ensures that a newer container of the same
-    /// pod is not stopped.
+    /// last field is the container's creation time. This time identifies the container, so the
+    /// event cannot stop a newer container of the same pod.
     StopContainer(String, String, Duration),
     /// A static pod's container starts.
     StartContainer(String, String),
@@ -108,8 +110,8 @@ pub struct World {
     pub replacing: Replacing,
 }
 
-/// The state of a node and its cluster at one moment, with one line of text for each file or
-/// object. Tests use it to check rollbacks. Pods and the agent's own files are left out, because a
+/// A text snapshot of a node and its cluster, with one line for each file or object. Tests compare
+/// these snapshots to check rollbacks. Pods and the agent's own files are left out, because a
 /// rollback does not restore them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Picture(BTreeMap<String, String>);
@@ -426,8 +428,9 @@ impl World {
 
     /// Stops a container. A running kubelet restarts it shortly afterwards.
     ///
-    /// A kubelet may wait for the API server's answer before it starts a new etcd. Stopping the API
-    /// server ends this wait, so etcd starts.
+    /// Before a kubelet starts a new etcd, it asks the API server to delete the old mirror pod, and
+    /// waits for the answer. If this function stops the API server, that request fails. The kubelet
+    /// then stops waiting and starts etcd.
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);

@@ -23,8 +23,8 @@ const START: &[u8] = b"{\"liftlockBackup\":";
 /// How many bytes are read from the start of a file to check whether it is a backup.
 const PROBE_BYTES: u64 = 64;
 
-/// The size of the checksum in the file, in bytes: 64 hexadecimal digits, with a line break before
-/// and after them.
+/// The size of the checksum in the file, in bytes: 64 hexadecimal digits, plus one line break
+/// before them and one after them.
 const CHECKSUM: usize = 1 + 64 + 1;
 
 /// Everything that a coordinator needs to continue on another machine. This type does not implement
@@ -49,7 +49,7 @@ pub struct Backup {
     records: BTreeMap<String, Box<RawValue>>,
 }
 
-/// The fields that every backup has, whichever version of Liftlock has made it.
+/// The fields that all versions of Liftlock write into a backup.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Head {
@@ -59,8 +59,8 @@ struct Head {
 }
 
 impl Backup {
-    /// Makes a backup. All `records` must have been read at the same moment, `taken_at_ms` (in
-    /// milliseconds since the Unix epoch). Fails if a record is not JSON.
+    /// Makes a backup. All `records` must have been read at the same moment. `taken_at_ms` is that
+    /// moment, in milliseconds since the Unix epoch. Fails if a record is not JSON.
     pub fn new(
         taken_at_ms: u64,
         ca: KeyAndCertificate,

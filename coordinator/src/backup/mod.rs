@@ -36,8 +36,7 @@ pub enum BackupError {
     /// The file's checksum is wrong or missing.
     #[error("the checksum of the backup {} is wrong, so the file is incomplete or damaged: use another backup", .0.display())]
     Damaged(PathBuf),
-    /// A newer version of Liftlock has made the backup, in a format that this version does not
-    /// know.
+    /// The backup has an unknown format, because it was made by a newer version of Liftlock.
     #[error(
         "the backup {} was made by Liftlock {version}, and this older Liftlock cannot read it: install {version} or a \
          newer version",

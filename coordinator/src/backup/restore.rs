@@ -1,12 +1,11 @@
 //! Restores the coordinator's state from a backup.
 //!
 //! The restore builds a new store from the backup, in a folder beside the existing store. Then it
-//! swaps the two folders atomically, so an interrupted restore changes nothing. The folder of the
-//! new store also contains the files of the backup's CA. The coordinator installs this CA at its
-//! next start ([`install_ca`]).
+//! swaps the two folders atomically, so an interrupted restore changes nothing. The restore also
+//! writes the CA from the backup into the new store's folder. The coordinator installs this CA at
+//! its next start ([`install_ca`]).
 //!
-//! A restore does not undo a rotation of the CA, because the agents already use the new CA from
-//! that rotation.
+//! A restore does not undo a rotation of the CA, because the agents already use the new CA.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -19,7 +18,8 @@ use crate::identity::files::{self, FileError};
 use crate::identity::rotation;
 use crate::store::{Batch, SledStore, Store as _, StoreError, StoreSwap};
 
-/// `STORE` and `CA` name the folders of the store and of the CA within the state folder.
+/// The names of two subfolders of the state folder: `STORE` holds the store, and `CA` holds the
+/// CA's files.
 const STORE: &str = "store";
 const CA: &str = "ca";
 
@@ -32,7 +32,7 @@ pub struct Restored {
     /// The folder that now holds the coordinator's previous state. `None` if there was no previous
     /// state.
     pub earlier: Option<PathBuf>,
-    /// If the backup contains an unfinished rollout, this says how the restore stopped it. `None`
+    /// How the restore stopped the unfinished rollout in the backup. `None`
     /// if the restore changed no rollout.
     pub stopped: Option<Stopped>,
     /// Whether the restore has discarded one of the coordinator's existing CAs.
@@ -51,7 +51,7 @@ pub fn restore(
 }
 
 /// Puts the state folder's path into a "disk full" error. The original error names the folder of
-/// the new store, but that folder was removed when the restore failed.
+/// the new store. That path would not help the user, because a failed restore removes the folder.
 fn explain_full_disk(error: BackupError, state_dir: &Path) -> BackupError {
     match &error {
         BackupError::NotRestored(StoreError::Io { source, .. })
@@ -111,11 +111,12 @@ struct Authorities {
 
 impl Authorities {
     /// Chooses the active CA and the next CA for the restored state. A next CA exists only during a
-    /// CA rotation. `present` is the folder with the CAs from before the restore.
+    /// CA rotation. `present` is the folder with the coordinator's current CAs.
     ///
-    /// Normally both CAs come from the backup. But if the backup contains the active CA of
-    /// `present`, that CA stays active, so that the restore does not undo a rotation. In that case
-    /// the next CA comes from `present`, or from the backup if `present` has none.
+    /// Normally both CAs come from the backup. There is one exception, so that a restore does not
+    /// undo a rotation: if the coordinator's active CA is one of the CAs in the backup, it stays
+    /// active. The coordinator then also keeps its next CA. If it has none, the next CA comes from
+    /// the backup.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];

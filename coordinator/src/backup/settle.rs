@@ -17,8 +17,8 @@ use crate::store::{Store, StoreError};
 /// practice, far fewer leases are granted between a backup and its restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
-/// If a backup contains an unfinished rollout, restoring the backup stops that rollout. This type
-/// says how the rollout was stopped. Each variant contains the rollout's target version.
+/// How a restore has stopped the unfinished rollout that was in the backup. Each variant contains
+/// the rollout's target version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stopped {
     /// The rollout is paused.
@@ -26,7 +26,7 @@ pub enum Stopped {
     /// The rollout had already halted, for example because a node had failed. After the restore, it
     /// is both halted and paused.
     Halted(KubernetesVersion),
-    /// The backup was made during a rollback. Restoring this backup has ended the rollout.
+    /// The restore has ended the rollout, because the backup was made during a rollback.
     /// Continuing the rollback would be unsafe, because nodes may have been upgraded since the
     /// backup was made.
     Ended(KubernetesVersion),

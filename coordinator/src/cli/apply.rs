@@ -77,8 +77,8 @@ impl Planned {
         Ok(Self { order: ApplyRequest { plan, onward, conduct, document }, view, asked, terms, signer_keys })
     }
 
-    /// Returns the plans and settings for the operator to sign. Fails if the path's last plan
-    /// differs from the requested target version or policy.
+    /// Returns the plans and settings for the operator to sign. Fails if the last plan does not
+    /// have the requested target version and policy.
     fn proposal(&self, digests: &DigestArgs) -> Result<Proposal, CliError> {
         let plans = self.order.plan.iter().chain(&self.order.onward).cloned().collect();
         let mut proposal = Proposal::try_from(v1::Proposal { plans, terms: self.terms.clone() })?;

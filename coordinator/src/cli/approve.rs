@@ -42,8 +42,8 @@ pub(super) struct SignArgs {
     valid_for: u32,
 }
 
-/// The option `--package-digests`. With it, the first signer of a plan lists the packages that
-/// nodes may install.
+/// The option `--package-digests`, which lists the packages that nodes may install. Only the first
+/// operator who signs a plan sets this list.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Signing")]
 pub(super) struct DigestArgs {
@@ -210,8 +210,9 @@ impl Signer {
         Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
     }
 
-    /// Signs the rollback of the current rollout. No [`review`] is needed here. Agents roll back
-    /// only signed upgrades, and the proposal was reviewed when the upgrade was signed.
+    /// Signs the rollback of the current rollout. The caller does not need to call [`review`].
+    /// Agents roll back only signed upgrades, so the plans were already reviewed when the operator
+    /// signed the upgrade.
     pub(super) async fn approve_rollback(
         &self,
         desk: &CliContext,

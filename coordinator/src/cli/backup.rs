@@ -81,8 +81,8 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
     Ok(Exit::Done)
 }
 
-/// Reads the CA's key and certificate from the state folder. The key must be read there, because
-/// the coordinator never sends it to a client.
+/// Reads the CA's key and certificate from the state folder. This folder is the only source for the
+/// key, because the coordinator never sends the key to a client.
 pub(super) fn own_ca(state_dir: &Path) -> Result<KeyAndCertificate, CliError> {
     match read_ca(&state_dir.join("ca")) {
         Ok(Some(ca)) => Ok(ca),

@@ -97,8 +97,8 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
     Ok(())
 }
 
-/// Switches this process to the user who owns the state folder, so that the coordinator can read
-/// the files that this process writes.
+/// Makes this process run as the user who owns the state folder. The coordinator can then read the
+/// files that this process creates.
 fn become_owner(state_dir: &Path) -> Result<(), CliError> {
     own_ca(state_dir)?;
     if files::act_as_owner(state_dir)? {

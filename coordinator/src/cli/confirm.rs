@@ -30,8 +30,8 @@ impl ConfirmArgs {
     }
 }
 
-/// If `option` is `--dry-run`, replaces its help text with `help`, which says what the subcommand
-/// would change. Returns any other option unchanged.
+/// If `option` is `--dry-run`, replaces its help text with `help`. This lets each subcommand
+/// describe what its own dry run shows. Returns any other option unchanged.
 pub fn dry_run_help(option: Arg, help: &'static str) -> Arg {
     if option.get_id() == "dry_run" { option.help(help) } else { option }
 }

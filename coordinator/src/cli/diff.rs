@@ -22,8 +22,8 @@ pub struct DiffArgs {
     output: OutputArgs,
 }
 
-/// Runs `liftlock diff`. Errors have their own exit code, so that a script can tell whether the
-/// command failed or found a difference.
+/// Runs `liftlock diff`. The command uses different exit codes for an error and for a difference,
+/// so that a script can tell them apart.
 pub(crate) async fn run(desk: &CliContext, args: DiffArgs) -> Result<Exit, CliError> {
     diff(desk, args).await.map_err(|error| match error.exit() {
         Exit::Error => CliError::NotCompared(Box::new(error)),

@@ -14,8 +14,8 @@ use crate::identity::files;
 /// The file name that means standard input.
 const STDIN: &str = "-";
 
-/// The maximum size of an `UpgradePlan` document, in bytes. Even the output of `liftlock get` for a
-/// very large cluster is smaller than this limit.
+/// The maximum size of an `UpgradePlan` document, in bytes. The limit is high enough for the
+/// document that `liftlock get` prints for a very large cluster.
 const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The option that names the `UpgradePlan` document for a subcommand.

@@ -159,7 +159,7 @@ pub enum CliError {
     /// The coordinator did not issue a certificate for the token.
     #[error(transparent)]
     Enrollment(#[from] EnrollmentError),
-    /// Something does not work in the cluster or on the machine that runs `liftlock`. The error
+    /// An operation failed because of a problem in the cluster or on the local machine. The error
     /// message says why, and what to do.
     #[error("{0}")]
     Failed(String),
@@ -232,9 +232,9 @@ impl From<Status> for CliError {
     }
 }
 
-/// Returns whether a request failed because the connection to the coordinator broke. In this case
-/// the client creates the `Status` itself, and gives it a source error. A `Status` that the
-/// coordinator has sent has no source error.
+/// Returns whether a request failed because the connection to the coordinator broke. The function
+/// checks whether the `Status` has a source error. The gRPC client sets one when the connection
+/// breaks. A `Status` from the coordinator never has one.
 ///
 /// The connection can also break because the coordinator rejects the client's certificate. In TLS
 /// 1.3, a server can do this after the client has established the connection.

@@ -154,7 +154,8 @@ struct Backup {
     taken_at_ms: u64,
 }
 
-/// Finds the backup that the user named, or else the newest complete backup with a snapshot.
+/// Finds the backup that the user named. If the user named none, finds the newest complete backup
+/// that has an etcd snapshot.
 async fn choose(client: &mut Client, situation: &Situation, args: &RestoreArgs) -> Result<Backup, CliError> {
     let mut newest: Option<Backup> = None;
     let mut failures = Vec::new();

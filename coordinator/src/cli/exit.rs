@@ -15,7 +15,8 @@ pub enum Exit {
     Different,
     /// The command line or the document is invalid.
     Usage,
-    /// The command is refused, for example because a gate is closed; or `doctor` found a problem.
+    /// The command is refused, for example because a gate is closed. Also used if `liftlock doctor`
+    /// found a problem.
     Refused,
     /// The rollout halted, was aborted or was rolled back. Also used if `backups verify` or
     /// `protect verify` found damage or changes.

@@ -20,7 +20,7 @@ use crate::view::rollout::RolloutView;
 const RECONNECT_TIMEOUT: Duration = Duration::from_mins(2);
 /// The time between two attempts to connect.
 const PAUSE: Duration = Duration::from_secs(1);
-/// If the rollout has not changed for this long, the display checks whether the rollout is stuck.
+/// How long the display waits without an update before it checks whether the rollout is stuck.
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The message after Ctrl-C. Ctrl-C stops only this command, not the rollout.
@@ -47,8 +47,8 @@ pub(super) fn stop(phase: RolloutPhase) -> Exit {
     Exit::StoppedFollowing
 }
 
-/// Returns the exit code for a subcommand that has followed a rollout. `last` is the last state of
-/// this rollout.
+/// Returns the exit code for a subcommand that has watched a rollout's progress. `last` is the last
+/// state of this rollout.
 fn exit(last: &RolloutView) -> Exit {
     if last.phase == RolloutPhase::Raised { Exit::Done } else { Exit::NotRaised }
 }
@@ -60,8 +60,8 @@ pub(super) fn conclude(last: &RolloutView, format: Format, paint: Paint) -> Resu
 }
 
 /// Shows every change of a rollout until the rollout ends or halts, and then prints its final state
-/// to standard output. Follows all stops of an upgrade over several minor versions. Ctrl-C makes
-/// this function return early.
+/// to standard output. If the upgrade spans several minor versions, the function shows the rollout
+/// of each version. Ctrl-C makes this function return early.
 pub(crate) async fn to_the_end(
     desk: &CliContext,
     client: Client,

@@ -15,9 +15,9 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _};
 use crate::cli::{Cli, output, upgrade_options};
 use crate::view::wrap::wrapped;
 
-/// Subcommand names that users know from other tools, each with the hint that `liftlock` prints for
-/// it. If a name corresponds to exactly one `liftlock` subcommand, make it an alias of that
-/// subcommand instead of listing it here.
+/// Subcommands that other tools have but `liftlock` does not. Each entry has the hint that
+/// `liftlock` prints if a user types that name. If `liftlock` has exactly one equivalent
+/// subcommand, do not list the name here. Add an alias instead.
 const SUBCOMMAND_HINTS: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
@@ -32,14 +32,14 @@ const SUBCOMMAND_HINTS: [(&str, &str); 5] = [
     ("rollout", "`liftlock status` shows the rollout, and `liftlock rollback` undoes it"),
 ];
 
-/// Options that users know from other tools, each with a hint. `liftlock` prints the hint if the
-/// subcommand does not have the option.
+/// Options that users know from other tools, each with a hint. `liftlock` prints the hint if a user
+/// passes such an option to a subcommand that does not support it.
 const OPTION_HINTS: [(&str, &str); 2] = [("--wait", FOLLOWS), ("--watch", FOLLOWS)];
 
 const FOLLOWS: &str = "`liftlock apply` already shows the progress until the upgrade ends; to follow any rollout, run \
      `liftlock status --watch`";
 
-/// The hint for a user who has put the option for the output format before the subcommand.
+/// The hint that is printed if the user puts `--output` before the subcommand.
 const FORMAT_FIRST: &str = "give the output format after the command, such as `liftlock nodes -o json`";
 
 /// The name of every kubectl plug-in starts with this prefix.
@@ -189,7 +189,7 @@ mod tests {
 
     /// Options such as `--canary` cannot be combined with `--file`.
     #[test]
-    fn error_for_an_option_combined_with_a_yaml_file_suggests_the_matching_yaml_field() {
+    fn error_suggests_the_matching_yaml_field_if_an_option_is_combined_with_a_yaml_file() {
         for (given, field) in [
             (&["--canary", "1"][..], "spec.workers.canary.nodes"),
             (&["--on-failure", "halt"], "spec.policy.onFailure"),

@@ -63,9 +63,9 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Writes the coordinator's name into the configuration file, unless the file already contains that
-/// name. If an operator has edited the file, first shows the change and asks for confirmation.
-/// Returns whether the file was changed.
+/// Writes the coordinator's host name or address into the configuration file, unless the file
+/// already contains it. If an operator has edited the file, first shows the change and asks for
+/// confirmation. Returns whether the file was changed.
 async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
     let invalid =
         |error: toml::de::Error| CliError::Failed(format!("{} is not valid: {error}", config.display()));
@@ -103,8 +103,8 @@ async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
     Ok(true)
 }
 
-/// Asks for the name at which agents reach the coordinator. The default is the host name. If `yes`
-/// is true, uses the default without asking.
+/// Asks the user which host name or address agents should use to reach the coordinator. The default
+/// is this machine's host name. If `yes` is true, uses the default without asking.
 async fn choose(yes: bool) -> Result<String, CliError> {
     let usual = host_name().and_then(|name| parse_name(&name).ok());
     if yes && let Some(usual) = usual {

@@ -53,9 +53,9 @@ pub(crate) async fn run(desk: &CliContext, args: LoginArgs) -> Result<Exit, CliE
     Ok(Exit::Done)
 }
 
-/// Returns the private key for this login. If an earlier login got no answer, its key is reused.
-/// Otherwise this function creates a key and stores it immediately, so that a full disk makes the
-/// login fail before the join token is used.
+/// Returns the private key for this login. If the coordinator did not answer an earlier login, the
+/// key from that login is reused. Otherwise this function creates a key and saves it immediately.
+/// So if the disk is full, the login fails before it uses up the join token.
 fn next_key(path: &Path) -> Result<String, CliError> {
     if let Some(key_pem) = files::read(path)? {
         return Ok(key_pem);

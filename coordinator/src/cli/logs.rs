@@ -206,8 +206,8 @@ impl Following<'_> {
     }
 
     /// Decides whether to keep following the log after `error`. If the agent or the coordinator has
-    /// stopped answering, tries to reconnect and returns `Ok`. Gives up and returns `error` in
-    /// these cases:
+    /// stopped answering, tries to reconnect and returns `Ok`. Gives up and returns `error` in any
+    /// of these cases:
     /// - The error has any other cause.
     /// - The agent has never answered.
     /// - There has been no answer for [`RECONNECT_TIMEOUT`].

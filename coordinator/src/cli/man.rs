@@ -1,5 +1,5 @@
-//! Implements `liftlock man`. Also contains the texts that appear below the list of options in
-//! `--help` and in the manual pages.
+//! Implements `liftlock man`. Also contains the texts that `--help` and the manual pages show after
+//! the list of options.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -82,8 +82,8 @@ pub(crate) fn run(args: &ManArgs) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Finds the definition of a subcommand, such as `token create`. Returns `program` if `verb` is
-/// empty.
+/// Finds the definition of a subcommand, such as `token create`. `verb` holds the words of the
+/// subcommand's name. If `verb` is empty, returns `program`, the top-level command.
 fn find<'a>(program: &'a Command, verb: &[String]) -> Result<&'a Command, CliError> {
     verb.iter().try_fold(program, |command, name| command.find_subcommand(name)).ok_or_else(|| {
         CliError::Usage(format!("there is no verb `{}`: `liftlock --help` lists all verbs", verb.join(" ")))

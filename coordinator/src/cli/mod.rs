@@ -127,8 +127,9 @@ pub struct Globals {
     pub color: ColorChoice,
 }
 
-/// The options `--coordinator` and `--identity`, hidden from the help. Some subcommands do not
-/// connect to a coordinator. They accept these options, but ignore them.
+/// Returns hidden versions of the options `--coordinator` and `--identity`. They are for
+/// subcommands that do not connect to a coordinator. Such subcommands accept these options, but
+/// ignore them.
 fn unused_connection() -> Vec<Arg> {
     let globals = Globals::augment_args(clap::Command::new(""));
     let connection = globals.get_arguments().filter(|arg| arg.get_help_heading() == Some("Connection"));

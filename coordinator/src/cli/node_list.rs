@@ -13,7 +13,7 @@ use crate::cli::error::CliError;
 /// maximum length.
 const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The names of nodes, in the order in which they were given, each once.
+/// A list of node names without duplicates, in the order in which the user gave them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NodeList(pub(super) Vec<NodeName>);
 

@@ -42,7 +42,7 @@ pub struct RetryArgs {
     order: OrderArgs,
 }
 
-/// A node, as `NODE` or as `--node NODE`.
+/// The argument that selects a node. The user can write either `NODE` or `--node NODE`.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Target {
@@ -128,10 +128,10 @@ fn show(desk: &CliContext, answer: Response<Rollout>, args: OutputArgs) -> Resul
 }
 
 impl OrderArgs {
-    /// Runs a command such as `abort` or `retry`. First prints a preview of `order` to standard
-    /// error, and asks for confirmation if there is a terminal. If `order` is a rollback and
-    /// `signer` is given, signs the rollback. Then sends `order` to the coordinator and prints the
-    /// rollout. Fails if the coordinator refuses.
+    /// Runs `order`, which is a command such as `abort` or `retry`. The function first prints a
+    /// preview to standard error, and asks for confirmation if there is a terminal. If the command
+    /// is a rollback and `signer` is given, the function signs the rollback. It then sends the
+    /// command to the coordinator and prints the rollout. Fails if the coordinator refuses.
     async fn carry_out(
         self,
         desk: &CliContext,

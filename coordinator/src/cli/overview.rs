@@ -103,8 +103,8 @@ fn text(nodes: &[NodeView], rollout: Option<&RolloutView>, now: Timestamp, paint
     text
 }
 
-/// Lists the names of nodes, such as `w1, w2`. If there are more than [`NAMED`] nodes, returns
-/// their number and the noun `what` instead, such as `7 nodes`. Returns `None` if there are no
+/// Lists the names of nodes, such as `w1, w2`. If there are more than [`NAMED`] nodes, returns only
+/// a count, such as `7 nodes`. `what` is the noun for this count. Returns `None` if there are no
 /// nodes.
 fn named<'a>(nodes: impl Iterator<Item = &'a NodeView>, what: &str) -> Option<String> {
     let names: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();

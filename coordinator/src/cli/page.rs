@@ -27,7 +27,7 @@ pub(crate) async fn run(desk: &CliContext) -> Result<Exit, CliError> {
 }
 
 /// Returns the notes that `liftlock page` prints with the link to the web page. `reached` is the
-/// host name or address at which this command reaches the coordinator.
+/// host name or address that this command used to connect to the coordinator.
 fn notes(page: &OpenPageResponse, reached: &str) -> String {
     let OpenPageResponse { url, code, certificate_sha256, host } = page;
     let host = if host.is_empty() { reached } else { host };

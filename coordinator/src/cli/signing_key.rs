@@ -1,5 +1,5 @@
-//! Signs with an operator's SSH key. If the key needs a passphrase or a hardware token, the key
-//! must be loaded into ssh-agent, as with `ssh`.
+//! Signs with an operator's SSH key. A key that needs a passphrase or a hardware token must be
+//! loaded into ssh-agent.
 
 use std::fmt::Display;
 use std::io;

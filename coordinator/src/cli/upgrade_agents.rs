@@ -1,8 +1,8 @@
 //! `liftlock upgrade-agents [NODE…]`
 //!
 //! This command does not store its progress. If you run it again after an interruption, it checks
-//! which agents still need the upgrade. The coordinator refuses to upgrade the next agent until
-//! every upgraded agent has reconnected.
+//! which agents still need the upgrade. The coordinator upgrades the next agent only after all
+//! previously upgraded agents have reconnected.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,7 +41,7 @@ const NOTHING_OFFERED: &str = "The nodes found no newer package liftlock-agent i
                                node, and run `apt install ./liftlock-agent_*.deb` or `dnf install \
                                ./liftlock-agent-*.rpm` there.";
 
-/// While an agent restarts, it is polled for its version. This is the pause between two polls.
+/// How often the command checks an agent's version while it waits for the agent to restart.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Options of `upgrade-agents`.

@@ -45,9 +45,10 @@ pub fn next(agents: &mut [Agent]) -> Option<(&mut Agent, String)> {
 }
 
 /// Returns the reason why the agent of `node` may not be upgraded now, if any. An agent may be
-/// upgraded in two cases:
+/// upgraded in either of these cases:
 /// - The rollout has ended.
-/// - The rollout is paused or halted, no node holds a lease, and `node` is prepared.
+/// - The rollout is paused or halted, no node holds a lease, and `node` has finished its
+///   preparation steps, such as downloads.
 pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
     let plan = &rollout.plan.id;
     match rollout.phase() {
@@ -126,8 +127,8 @@ mod tests {
         assert_eq!(obstacle(&[Event::Aborted { at_ms: 1 }]), "");
     }
 
-    /// In a paused rollout, an agent can be upgraded as soon as its own node is prepared. Other
-    /// nodes may still be downloading packages.
+    /// In a paused rollout, an agent can be upgraded as soon as its own node has finished its
+    /// downloads. Other nodes may still be downloading packages.
     #[test]
     fn agent_cannot_be_upgraded_while_its_node_still_downloads_packages() {
         let nodes = ["w1", "w2"].map(|node| planned(node, Role::Worker, Vec::new()));

@@ -74,8 +74,8 @@ pub struct ClusterFindings {
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that is pinned in the `ConfigMap` kubeadm-config.
     pub etcd_pin: Fact<EtcdPin>,
-    /// Some Kubernetes releases remove a resource kind permanently, such as
-    /// `podsecuritypolicies.policy`. This field counts the stored objects of each such kind.
+    /// The number of stored objects for each resource kind that a Kubernetes release removes
+    /// permanently, such as `podsecuritypolicies.policy`.
     pub stored: Fact<Vec<StoredKind>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
@@ -87,8 +87,8 @@ pub struct Admission {
     /// The reason why the API server refuses kubeadm's health check Job. Empty if the API server
     /// accepts the Job.
     pub job_refused: String,
-    /// True if kubeadm would create its health check Job, but no node could run the Job. False if
-    /// every node is cordoned, because kubeadm then creates no Job.
+    /// Whether kubeadm's health check Job would find no node to run on. If all nodes are cordoned,
+    /// the value is false, because kubeadm then skips this Job.
     pub job_without_node: bool,
     /// The admission webhooks whose pods all run on one node. A webhook is listed only if its
     /// outage would block every new pod, including the webhook's own pods.
@@ -135,8 +135,8 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Returns the start of an [`etcdctl()`] command line. The command runs in the pod of a voting
-    /// etcd member whose version is known.
+    /// Returns an [`etcdctl()`] command line without a subcommand. The command runs in the pod of a
+    /// voting etcd member that has reported its version.
     pub(super) fn etcdctl(&self) -> String {
         let member = self.members.iter().find(|member| !member.version.is_empty() && !member.learner);
         etcdctl(member.map_or("CONTROL-PLANE", |member| member.name.as_str()), &self.certificates)
@@ -256,8 +256,8 @@ impl ClusterReport {
 }
 
 impl NodeReport {
-    /// Whether the node is a control plane. It is one if it has an API server, or if its Node
-    /// object has the control plane label.
+    /// Whether the node is a control plane. A node counts as a control plane if it has an API
+    /// server, or if its Node object has the control plane label.
     pub fn is_control_plane(&self) -> bool {
         self.agent.as_ref().is_some_and(|agent| agent.control_plane)
             || self.object.as_ref().is_some_and(|object| object.control_plane)
@@ -318,9 +318,9 @@ impl AgentReport {
         found.map(|one| one.message.as_str())
     }
 
-    /// Describes the package repository that the node must add to get `version`. For example, for
-    /// v1.36.2 it returns `a repository that offers v1.36.2`. If the node's repositories have no
-    /// v1.36 release at all, it returns `the repository of v1.36`.
+    /// Returns a phrase for messages that names the package repository that the node lacks for
+    /// `version`. For v1.36.2, the phrase is `a repository that offers v1.36.2`. If the node's
+    /// repositories have no v1.36 release at all, the phrase is `the repository of v1.36`.
     pub fn missing_repository(&self, version: KubernetesVersion) -> String {
         if self.offered.iter().any(|offered| offered.minor == version.minor) {
             format!("a repository that offers {version}")
@@ -442,7 +442,7 @@ pub enum Addons {
     },
 }
 
-/// How to replace a node's whole operating system, and whether this is possible now.
+/// The command that replaces a node's whole operating system, and whether the command can run now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Redeploy {
     /// The command that replaces the operating system, from the agent's configuration.
@@ -516,8 +516,8 @@ impl NodeObject {
         system.is_some_and(|system| system == "windows")
     }
 
-    /// Whether the cordon is the only thing that keeps ordinary pods off this node: the node is
-    /// cordoned, is Ready, and has no taint that repels ordinary pods.
+    /// Whether this node is cordoned, but would accept ordinary pods after an uncordon. Such a node
+    /// is Ready and has no taint that keeps ordinary pods away.
     pub fn is_only_cordoned(&self) -> bool {
         self.ready && self.unschedulable && !self.tainted
     }

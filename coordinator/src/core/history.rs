@@ -97,14 +97,15 @@ impl HistoryKind {
         )
     }
 
-    /// Whether an operator has paused, resumed, edited or signed the rollout. None of these events
-    /// halts a rollout, so their times do not show when a halt began.
+    /// Whether the event records that an operator has paused, resumed, edited or signed the
+    /// rollout. Such events never halt a rollout, so they are ignored when Liftlock determines when
+    /// a halt began.
     pub fn only_changes_settings(self) -> bool {
         matches!(self, Self::Paused | Self::Resumed | Self::Edited | Self::PlanSigned)
     }
 
-    /// Whether the event is about a single step: the step started, ended, was found complete, or
-    /// was undone.
+    /// Whether the event is about a single step: the step has started, has ended, was already done,
+    /// or was undone.
     pub fn is_of_step(self) -> bool {
         matches!(
             self,

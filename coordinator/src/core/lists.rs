@@ -28,8 +28,8 @@ pub(crate) fn listed_if_any(items: impl IntoIterator<Item = impl Display>) -> Op
     (!items.is_empty()).then(|| items.join(", "))
 }
 
-/// A message that applies to one or several nodes. The field `message` names only the first of
-/// these nodes.
+/// A message that applies to one or several nodes. The text in the field `message` mentions only
+/// the first of these nodes.
 #[derive(Debug)]
 pub(super) struct Joined<T> {
     /// The nodes to which this message applies, in order. Empty if the message is not about a

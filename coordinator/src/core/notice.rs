@@ -4,8 +4,8 @@
 use liftlock_proto::named;
 use serde::{Deserialize, Serialize};
 
-/// The coordinator stops sending notifications about a rollout this many milliseconds after the
-/// rollout has ended. This limit matters only if the coordinator was down for a long time.
+/// How long after the end of a rollout the coordinator may still send notifications about it, in
+/// milliseconds. This limit matters only if the coordinator was down for a long time.
 const MAX_ROLLOUT_AGE_MS: u64 = 24 * 3_600_000;
 
 /// The pause after the first failed attempt to send a notification, in milliseconds. Each further
@@ -38,8 +38,8 @@ pub struct Situation {
     /// The time at which the rollout started, in milliseconds since the Unix epoch. No two rollouts
     /// start at the same time.
     pub started_at_ms: u64,
-    /// Whether this is the first rollout of an upgrade path. No notification is sent when a later
-    /// rollout of the path starts.
+    /// Whether this is the first rollout of an upgrade path. Only the first rollout of a path
+    /// causes a start notification.
     pub first_stop: bool,
     /// The state of the rollout.
     pub state: State,
@@ -48,7 +48,7 @@ pub struct Situation {
 /// The state of a rollout, reduced to the cases that matter for notifications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// The rollout is making progress, or it is waiting at an operator's request.
+    /// The rollout is making progress, or it is waiting because an operator has asked it to wait.
     Runs,
     /// The rollout is blocked. An intentional wait, such as an operator's pause, does not count as
     /// blocked.

@@ -1,14 +1,14 @@
 //! Lists the commands that an operator runs to restore etcd from a snapshot. Also calculates which
 //! data the restore loses.
 //!
-//! All members are restored together. A member restored alone would start a new cluster with old
-//! data. If only one member is broken and the others form a quorum, no snapshot is needed. The
-//! broken member is then removed and added again, and copies its data from the others.
+//! All members are restored together. If only one member were restored, it would start a new
+//! cluster with old data. If only one member is broken and the others form a quorum, no snapshot is
+//! needed. The broken member is then removed and added again, and copies its data from the others.
 //!
-//! A snapshot from before an upgrade has outdated `ConfigMap`s: `kubeadm-config`, and those of
-//! kube-proxy and the kubelets. A later plan would not update them, because the nodes already have
-//! the new manifests and packages. So after the restore, `kubeadm upgrade apply --force` updates
-//! them to the nodes' current version.
+//! A snapshot from before an upgrade contains outdated `ConfigMap`s for kubeadm (`kubeadm-config`),
+//! kube-proxy and the kubelets. A later plan would not update them: the nodes already have the new
+//! manifests and packages, so they count as upgraded. So after the restore, `kubeadm upgrade apply
+//! --force` updates them to the nodes' current version.
 
 mod tools;
 
@@ -20,7 +20,8 @@ pub use self::tools::Tools;
 
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
 /// The title of the first stage of every etcd restore. This stage installs missing programs and
-/// stops no pods. It comes first because installing is harder once the control plane has stopped.
+/// stops no pods. It comes first because programs are harder to install while the control plane is
+/// down.
 const PREPARE: &str = "prepare etcd's tools";
 /// The manifests of the static pods that need etcd.
 const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
@@ -137,8 +138,9 @@ pub enum Loss {
     /// The running etcd has a lower revision than the snapshot. So the snapshot cannot be an
     /// earlier state of etcd's current data.
     AnotherHistory,
-    /// etcd was already restored once after the snapshot was taken. That restore made etcd's
-    /// revision number jump ahead, so the number of lost writes is unknown.
+    /// The number of lost writes is unknown, because etcd has been restored since the snapshot was
+    /// taken. A restore makes etcd's revision number jump ahead, so the revision no longer shows
+    /// how many writes there were.
     RestoredSince,
     /// No etcd member answers, so it is unknown what a restore would lose.
     Unknown,

@@ -615,7 +615,7 @@ fn no_plan_can_be_made_while_a_rollout_is_paused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn facts_about_a_node_are_marked_as_outdated_after_the_node_is_upgraded() {
+async fn facts_about_a_node_become_outdated_when_the_node_is_upgraded() {
     let (coordinator, mut agents) = running();
     let limit = Duration::from_secs(10);
     let facts = |name: &str| {
@@ -707,7 +707,7 @@ fn disconnected_node_keeps_its_lease_and_blocks_the_other_nodes() {
 }
 
 #[test]
-fn last_seen_time_of_an_agent_is_the_time_at_which_it_disconnected() {
+fn agent_is_shown_as_last_seen_when_it_disconnected() {
     let clock = Watch::at("2026-11-28T12:00:00Z");
     let coordinator = Coordinator::with_clock(&clock);
     coordinator.enrolled("w1");
@@ -807,7 +807,7 @@ fn retried_node_gets_a_new_lease_with_a_higher_token() {
 }
 
 #[test]
-fn pause_during_the_last_node_warns_that_the_upgrade_will_finish() {
+fn pause_warns_that_the_upgrade_will_finish_if_the_last_node_is_already_being_upgraded() {
     let (coordinator, agents) = running();
     let (last, others) = agents.split_last().unwrap();
     for (token, agent) in (1..).zip(others) {
@@ -824,7 +824,7 @@ fn pause_during_the_last_node_warns_that_the_upgrade_will_finish() {
 }
 
 #[test]
-fn failed_rollback_is_retried_although_the_rollout_is_paused() {
+fn failed_rollback_can_be_retried_while_the_rollout_is_paused() {
     let (coordinator, mut agents) = running();
     coordinator.order(&Order::Pause);
     agents[0].ends(&coordinator, 1, "");
@@ -1009,7 +1009,7 @@ fn rollout_does_not_wait_for_a_node_whose_certificate_was_revoked() {
 }
 
 #[test]
-fn agent_is_refused_if_its_list_of_steps_has_a_different_version() {
+fn agent_is_refused_if_it_supports_another_version_of_the_step_list() {
     let (outbox, _inbox) = mpsc::channel(64);
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION + 1, ..v1::Hello::default() };
     let error =
@@ -1133,7 +1133,7 @@ fn enrolment_fails_if_the_store_is_full() {
 
 // Invariant: ACCESS-6
 #[test]
-fn revoking_a_used_join_token_also_revokes_the_token_that_the_node_used_before() {
+fn revoking_a_nodes_join_token_also_revokes_its_earlier_join_token() {
     let coordinator = Coordinator::new();
     let (first, second, key) = (coordinator.token("cp1"), coordinator.token("cp1"), request());
     let again = || coordinator.keeper.enroll(&enrolment(&first.id, &first.secret, "cp1", &key.csr_der));

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn halted_rollout_is_stuck_since_its_halt_and_not_since_the_last_command() {
+    fn stuck_time_of_a_halted_rollout_is_measured_from_the_halt() {
         let rollout = v1::Rollout {
             phase: v1::RolloutPhase::Halted.into(),
             halted_at_ms: minutes_ago(90),
@@ -351,7 +351,7 @@ mod tests {
     /// The view shows a rollback as "on hold" only if the coordinator has set the field
     /// `waits_for`.
     #[test]
-    fn rollback_is_shown_as_on_hold_only_while_it_is_waiting() {
+    fn rollback_is_shown_as_on_hold_only_if_its_waits_for_field_is_set() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),

@@ -231,7 +231,7 @@ fn status_reports_that_a_taint_could_not_be_updated() {
 }
 
 #[test]
-fn warning_stays_in_the_status_but_is_logged_only_once() {
+fn status_keeps_showing_a_warning_but_the_log_prints_it_only_once() {
     let warning = "w1 will not be upgraded, because settings were changed".to_owned();
     let before = RolloutView::from(running());
     let now = RolloutView::from(v1::Rollout { warnings: vec![warning.clone()], ..running() });

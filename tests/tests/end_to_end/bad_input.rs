@@ -288,7 +288,7 @@ async fn plan_is_refused_if_a_manifest_is_unreadable() {
 
 // Invariant: BACKUP-2
 #[tokio::test]
-async fn incomplete_etcd_snapshot_never_gets_its_final_file_name() {
+async fn incomplete_etcd_snapshot_is_never_renamed_to_its_final_file_name() {
     let mut fleet = small_fleet().await;
     // Limit the size of the files that the agent writes. The snapshot exceeds this limit, but the
     // journal and the logs do not.

@@ -598,7 +598,7 @@ async fn worker_uses_the_kubelet_credentials_to_read_and_cordon_its_node() {
 }
 
 #[tokio::test]
-async fn waiting_agent_continues_when_the_api_server_is_back() {
+async fn agent_waits_during_an_api_outage_and_continues_afterwards() {
     let place = Place::new(1, 1).await;
     let (control_plane, worker) = (place.host("cp1").kube, place.host("w1").kube);
     let version = KubernetesVersion::new(1, 30, 4);

@@ -162,7 +162,7 @@ fn seal_shop(node: &NodeTree) {
 
 /// This test edits files in `/root`, where the upgrade cannot write.
 #[tokio::test]
-async fn agent_leaves_an_edited_protected_file_alone_if_the_upgrade_cannot_write_to_it() {
+async fn edited_protected_file_is_not_restored_if_it_was_read_only_for_the_upgrade() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();

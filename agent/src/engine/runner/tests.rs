@@ -226,9 +226,9 @@ impl Bench {
         self.run(lease).done().expect("the engine is stuck").expect("the lease has ended")
     }
 
-    /// Runs the lease until a journal append fails. The first `at` appends succeed, and the next
-    /// one fails with `fault`. Checks that the steps have made exactly `effects` changes by then.
-    /// Then continues the lease, and returns how it ended.
+    /// Runs the lease until a write to the journal fails with `fault`. The argument `at` is the
+    /// number of writes that succeed first. Checks that the number of changes that the steps have
+    /// made by then equals `effects`. Then continues the lease, and returns how it ended.
     fn ended_after_a_crash(&self, lease: &Header, at: usize, fault: AppendFault, effects: usize) -> End {
         let mut engine = self.engine(lease.clone());
         self.disk.fail_append(at, fault);

@@ -69,7 +69,7 @@ pub(super) fn xattrs(file: impl AsFd) -> Result<BTreeMap<Name, Name>> {
 }
 
 /// Sets the metadata of an open file or folder. The order matters: changing the owner clears set-id
-/// bits and capabilities, and an ACL changes bits of the mode.
+/// bits and capabilities, and setting an ACL changes the permission bits.
 pub(super) fn apply(file: impl AsFd, entry: &Entry) -> Result<()> {
     fs::fchown(&file, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
     let there = xattrs(&file)?;

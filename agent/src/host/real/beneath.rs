@@ -1,6 +1,7 @@
 //! Opens files relative to the descriptor of a folder. Follows no symbolic link, and crosses a
-//! mount only if the caller allows it. The system call `openat2` enforces both rules. Before Linux
-//! 5.6, this module opens and checks each component of the path separately.
+//! mount only if the caller allows it. The system call `openat2` enforces both rules. Kernels
+//! before Linux 5.6 lack this call. On those kernels, this module opens and checks each component
+//! of the path separately.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};

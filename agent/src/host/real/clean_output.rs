@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn output_line_is_reduced_to_the_text_after_its_last_carriage_return() {
+    fn text_before_the_last_carriage_return_of_an_output_line_is_removed() {
         assert_eq!(line(b"5%\r10%\r100% done\r"), "100% done");
         assert_eq!(line(b"red\tand \x07 plain"), "red\tand  plain");
         assert_eq!(line(b"\xff\xfe"), "\u{fffd}\u{fffd}");

@@ -48,15 +48,15 @@ impl RealCommands {
         Self { programs, units, state_dir: layout.state_dir.clone() }
     }
 
-    /// Cleans up after an earlier agent process. Stops the systemd units that the earlier process
-    /// started without a lease, and removes the files of units that no longer exist. Call this only
-    /// before the agent runs its first command.
+    /// Cleans up after a restart of the agent. Stops the leftover systemd units whose commands run
+    /// without a lease. Also removes the files of units that no longer exist. Call this only before
+    /// the agent runs its first command.
     pub async fn forget_lost_units(&self) -> HostResult<()> {
         self.units.forget_lost().await
     }
 
-    /// Restarts journald after the machine's id has changed. Until its restart, journald writes its
-    /// files under the old id, and journalctl does not show these files.
+    /// Restarts journald after the machine's id has changed. Without a restart, journald would keep
+    /// writing to the files of the old id, which journalctl does not show.
     pub async fn restart_journal(&self) -> HostResult<()> {
         self.programs.output(&argv::systemctl_restart_journal(), JOURNALD_RESTART_TIMEOUT).await.map(drop)
     }

@@ -254,8 +254,8 @@ impl RandomAccess for Opened {
 }
 
 /// A temporary file in the same folder as the target file. Its name starts with a dot, so the
-/// kubelet ignores it in the manifests folder. The name is the same for every attempt to write the
-/// target. So if a crash leaves the file behind, the next attempt replaces it.
+/// kubelet ignores it in the manifests folder. Every attempt to write the target uses the same
+/// temporary name. So the next attempt replaces a temporary file that a crash has left behind.
 struct Part {
     path: Utf8PathBuf,
     folder: OwnedFd,
@@ -425,7 +425,7 @@ pub(super) fn failed<E: Into<io::Error>>(
     move |source| HostError::File { doing, path: path.to_owned(), source: source.into() }
 }
 
-/// Opens a file for reading, but not through a symbolic link. If the file is a named pipe, this
+/// Opens a file for reading, without following a symbolic link. If the file is a named pipe, this
 /// function does not wait for a writer.
 fn open(path: &Utf8Path) -> rustix::io::Result<File> {
     fs::open(path.as_str(), tree::SOURCE, Mode::empty()).map(File::from)

@@ -63,8 +63,8 @@ mod tests {
     }
 
     proptest! {
-        /// The test generates mountinfo lines without spaces inside a field. This is realistic,
-        /// because the kernel writes a space in a path as `\040`.
+        /// The generated mountinfo fields contain no spaces. Real fields contain none either,
+        /// because the kernel escapes each space in a path as `\040`.
         #[test]
         fn every_mount_in_mountinfo_is_found_by_its_id(
             mounts in prop::collection::vec(("/[!-~]{0,9}", "/[!-~]{0,9}", "( shared:[0-9])*", "[a-z.]{1,9}", "[!-~]{0,9}"), 1..12),

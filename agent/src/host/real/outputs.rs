@@ -52,8 +52,8 @@ impl Outputs {
         Self { folder }
     }
 
-    /// Starts to store the output of a systemd unit. Stores it from the beginning, even if an
-    /// earlier agent process has already stored a part of it. Removes the oldest outputs if there
+    /// Starts recording the output of a systemd unit. Always records the whole output, even if the
+    /// agent had already recorded a part before it restarted. Removes the oldest outputs if there
     /// are too many.
     pub(super) fn begin(
         &self,
@@ -117,9 +117,9 @@ impl Outputs {
         Ok(records)
     }
 
-    /// Removes the oldest stored command outputs while there are too many, or while their total
-    /// size is too large. Keeps the outputs of running commands. Also keeps the outputs of the
-    /// newest lease, because that lease may still be active.
+    /// Removes the oldest command outputs until the stored outputs are within the limits on number
+    /// and total size. Keeps the outputs of running commands. Also keeps the outputs of the newest
+    /// lease, because that lease may still be active.
     fn make_room(&self, records: Vec<Record>, token: FencingToken) -> HostResult<()> {
         let newest = records.iter().map(|record| record.token).fold(token, Ord::max);
         let size = |record: &Record| record.text(&self.folder).metadata().map_or(0, |file| file.len());
@@ -175,8 +175,7 @@ fn write_end(folder: &Utf8Path, record: Record, how: &str, well: bool) -> HostRe
 pub(super) struct OutputRecorder {
     folder: Utf8PathBuf,
     record: Record,
-    /// The log file of the systemd unit. The field `at` is the position up to which this file has
-    /// been read.
+    /// The log file of the systemd unit. The field `at` is the current read position in this file.
     log: File,
     at: u64,
     /// The beginning of a line that is not complete yet.
@@ -184,8 +183,8 @@ pub(super) struct OutputRecorder {
     /// The file with the stored output. `None` after a write has failed, because further writes
     /// would leave a gap in the output.
     text: Option<File>,
-    /// How many bytes from the start of the command's output are stored so far. When this number
-    /// exceeds [`HEAD_BYTES`], the field `full` becomes true.
+    /// The size of the first part of the command's output, in bytes. Counts only what is already
+    /// stored. When this number exceeds [`HEAD_BYTES`], the field `full` becomes true.
     beginning: usize,
     full: bool,
     /// The last lines of a long output. Lines are collected here only after the first
@@ -193,7 +192,7 @@ pub(super) struct OutputRecorder {
     ending: VecDeque<String>,
     ending_bytes: usize,
     left_out: usize,
-    /// Whether the reader has skipped a part of the log and landed in the middle of a line.
+    /// Whether the read position is in the middle of a line because a part of the log was skipped.
     cut: bool,
 }
 

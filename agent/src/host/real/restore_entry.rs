@@ -155,8 +155,9 @@ fn special(folder: &OwnedFd, name: &[u8], entry: &Entry, kind: FileType, number:
     rename_into_place(folder, name)
 }
 
-/// Converts an error from reading a stored copy of a file. An error without an OS error code means
-/// that the copy cannot be decrypted, and becomes `EBADMSG`. Other errors stay unchanged.
+/// Converts an error that occurred while the agent read a file's backup copy. If the error has no
+/// OS error code, the copy could not be decrypted. Such an error is converted to `EBADMSG`. Other
+/// errors stay unchanged.
 fn backup_read_error(error: std::io::Error) -> std::io::Error {
     if error.raw_os_error().is_some() { error } else { Errno::BADMSG.into() }
 }

@@ -17,14 +17,14 @@ use crate::host::{HostResult, Layout};
 #[derive(Debug)]
 pub(crate) struct Scratch(Folder);
 
-/// A folder with mode 0700. Dropping this value does not remove the folder. Its content stays until
-/// a caller removes or recreates the folder.
+/// A folder with mode 0700. Dropping this value does not remove the folder. The folder's content
+/// stays until a caller removes or recreates the folder.
 #[derive(Debug, Clone)]
 pub(crate) struct Folder(Utf8PathBuf);
 
 impl Scratch {
-    /// Creates the temporary folder into which the agent extracts kubeadm without installing it.
-    /// Only one caller may use this folder at a time.
+    /// Creates a temporary folder for kubeadm. The agent extracts kubeadm into this folder to run
+    /// it without installing it. Only one caller may use this folder at a time.
     pub(crate) fn for_kubeadm(layout: &Layout) -> HostResult<Self> {
         Self::new(layout.state_dir.join("scratch"))
     }

@@ -1,8 +1,8 @@
-//! Surveys a folder: lists everything below it and computes the BLAKE3 digest of each file.
+//! Scans a folder: lists everything below it and computes the BLAKE3 digest of each file.
 //!
 //! Timestamps do not reveal every change: a file system's clock may be so coarse that two changes
-//! give a file the same timestamps. So if a file changed less than two seconds before a survey, the
-//! next survey always reads the file again.
+//! give a file the same timestamps. So if a file changed less than two seconds before a scan, the
+//! next scan always reads the file again.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -26,8 +26,8 @@ use crate::host::trees::{Depth, Entry, Kind, Listing, Moment, Name, Place, Surve
 use crate::host::{HostError, HostResult};
 
 /// The maximum number of threads that scan a folder. On a large node, this limit leaves cores free
-/// for the pods. On a smaller node, a scan uses one thread for each core, because extra threads
-/// slow the scan down. For example, on two cores with a cold cache, two threads took 3.2 s and 16
+/// for the pods. On a smaller node, a scan uses one thread for each core, because more threads
+/// would be slower. For example, on two cores with a cold cache, two threads took 3.2 s and 16
 /// threads took 4.8 s.
 const MAX_THREADS: usize = 16;
 
@@ -94,8 +94,8 @@ pub(super) fn survey(top: &Utf8Path, survey: &Survey) -> HostResult<Tree> {
 
 struct Walk<'a> {
     survey: &'a Survey,
-    /// The scan reads a file again if the file changed at or after this time. It does so even if
-    /// the file's metadata match the previous scan.
+    /// A cutoff time. If a file changed at or after this time, the scan rereads the file, even if
+    /// its metadata match the previous scan.
     settled: Moment,
     queue: Mutex<Queue>,
     changed: Condvar,
@@ -157,8 +157,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Runs the queued jobs of the folder scan until one fails or all are done. If the queue is
-    /// empty but other threads are still busy, this function waits. Their jobs may add new jobs to
-    /// the queue.
+    /// empty, waits as long as other threads are busy, because these threads may queue new jobs.
     fn work(&self) {
         let mut buffer = vec![0; CHUNK];
         let mut queue = self.lock();

@@ -1,8 +1,8 @@
 //! Copies, measures and removes whole directory trees. The operations use open descriptors instead
 //! of paths, so an operation stays in the same tree even if a folder is renamed meanwhile.
 //!
-//! The operations do not follow symbolic links or cross mount points. They do not enter a folder
-//! with a different `st_dev`; a copy contains an empty folder in its place. Sockets, pipes and
+//! The operations do not follow symbolic links or cross mount points. They do not enter a folder on
+//! another device (`st_dev`). Such a folder is copied as an empty folder. Sockets, pipes and
 //! devices have no content and are left out. Extended attributes are not copied.
 
 use std::collections::HashMap;
@@ -172,8 +172,9 @@ struct Entry<'a> {
 type Visit<'a> = dyn FnMut(&Entry<'_>) -> HostResult<()> + 'a;
 
 /// Calls `visit` for every file and folder at or below `path`. A folder is visited after its
-/// content. Does nothing if the path does not exist. With [`Mounts::Crossed`], `path` may be a
-/// mount point, and the walk also enters mounts of the same file system below `path`.
+/// content. Does nothing if the path does not exist. With [`Mounts::Crossed`], `path` itself may be
+/// a mount point. The walk then also enters the mount points below `path` that belong to the same
+/// file system.
 fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
     if !exists(path)? {
         return Ok(());
@@ -226,8 +227,8 @@ fn exists(path: &Utf8Path) -> HostResult<bool> {
 
 struct Copy {
     device: u64,
-    /// The first copy of each file that has several hard links. The key is the original file's
-    /// device and inode.
+    /// The already copied files that have several hard links. Maps the original file's device and
+    /// inode to the first copy of that file.
     links: HashMap<(u64, u64), (CopiedFile, Utf8PathBuf)>,
     files: Vec<CopiedFile>,
 }
@@ -457,8 +458,8 @@ mod tests {
         assert!(to.exists());
     }
 
-    /// Also checks that `remove_all` deletes files left over from an earlier, interrupted removal
-    /// of the same folder.
+    /// The test also checks that `remove_all` deletes files left over from an earlier, interrupted
+    /// removal of the same folder.
     // Invariant: PROTECT-2
     #[test]
     fn removing_a_folder_does_not_follow_symbolic_links() {

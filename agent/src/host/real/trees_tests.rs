@@ -339,8 +339,8 @@ async fn restoring_a_file_fails_if_its_parent_folder_was_replaced_by_a_symbolic_
 }
 
 /// Repeatedly restores a named pipe and a symbolic link. Each restore first creates a temporary
-/// file. Meanwhile another thread makes at least `swaps` attempts to replace the temporary file
-/// with a link to a file outside the restored folder.
+/// file. Meanwhile, another thread tries to replace the temporary file with a link that points
+/// outside the restored folder. `swaps` is the minimum number of these attempts.
 async fn restore_during_swaps(swaps: u64) {
     let bench = Bench::new();
     mknodat(CWD, bench.at("d/pipe").as_str(), FileType::Fifo, Mode::RUSR, 0).unwrap();
@@ -399,6 +399,6 @@ async fn restoring_a_file_is_safe_if_the_temporary_file_is_swapped_for_a_symlink
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn restoring_files_withstands_ten_million_symlink_and_hard_link_attacks() {
+async fn file_restore_is_safe_against_ten_million_symlink_and_hard_link_attacks() {
     restore_during_swaps(10_000_000).await;
 }

@@ -88,8 +88,8 @@ impl UnitLog {
         self.kept = Some(kept);
     }
 
-    /// Records how the command ended. If this fails, for example because the disk is full, the
-    /// agent only logs a warning: the command itself has not failed.
+    /// Records how the command ended. Writing the record can fail, for example on a full disk. The
+    /// agent then only logs a warning, because this is not a failure of the command.
     pub(super) async fn ended(&mut self, how: &str, well: bool) {
         if let Some(kept) = self.kept.take() {
             let how = how.to_owned();
@@ -129,8 +129,9 @@ impl UnitLog {
         Ok(self.file.metadata().map_err(failed("cannot stat", &self.path))?.len())
     }
 
-    /// Passes every complete line to `lines`, and returns whether the log has grown. Stops at the
-    /// current end of the log, so that the call returns even if a command never stops printing.
+    /// Passes each new complete line of the log to the receiver `lines`, and returns whether the
+    /// log has grown. Stops at the current end of the log, so that the call returns even if a
+    /// command never stops printing.
     pub(super) fn read(&mut self, lines: &dyn Lines) -> HostResult<bool> {
         if let Some(Err(error)) = self.kept.as_mut().map(OutputRecorder::read) {
             tracing::warn!(log = %self.path, %error, "cannot store new output of a command; `liftlock logs` may show only a part of it");
@@ -252,7 +253,7 @@ mod tests {
 
     // Invariant: CRASH-9
     #[tokio::test]
-    async fn log_reader_returns_even_if_the_command_prints_forever() {
+    async fn log_reader_does_not_hang_if_the_command_prints_forever() {
         let (file, mut log, _) = log(b"y\n");
         let echo = Echo(Mutex::new(file.reopen().unwrap()), 0.into());
         std::io::Seek::seek(&mut *echo.0.lock().unwrap(), SeekFrom::End(0)).unwrap();

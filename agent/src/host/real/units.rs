@@ -3,8 +3,8 @@
 //! The units use `Type=exec` and `append:`, which need systemd 240 (see systemd's NEWS file).
 //! `RemainAfterExit=yes` keeps the result of a successful unit until the agent has read it. A
 //! unit's name cannot be used again while the unit is loaded, even if its command has ended. So the
-//! agent makes systemd forget the unit after reading its result. A retry can then use the same
-//! name.
+//! agent reads the unit's result and then makes systemd unload the unit. A retry can then use the
+//! same name.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time between SIGTERM and SIGKILL, in seconds.
 const STOP_SECONDS: u64 = 30;
 /// The number of consecutive requests to systemd that may fail before the agent gives up. Some
-/// failures are expected: during an upgrade of its own package, systemd re-executes itself and
+/// failures are expected: when the systemd package is upgraded, systemd re-executes itself and
 /// briefly does not answer. The pause between the requests gets longer each time.
 const MAX_FAILED_REQUESTS: u32 = 10;
 /// The first pause between two polls of systemd. It is short, because systemd quickly notices that
@@ -38,7 +38,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
 /// The extension of an empty marker file next to a systemd unit's log. The marker means that the
-/// unit's command does not disturb the node, and so runs without a lease.
+/// unit's command runs without a lease. Only commands that do not disturb the node may do so.
 const UNDISTURBING: &str = "undisturbing";
 
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Result,MainPID,ExecMainCode,ExecMainStatus,\
@@ -98,11 +98,11 @@ impl Units {
         Self { programs, logs, outputs }
     }
 
-    /// Cleans up the systemd units of an earlier agent process. Stops the units whose commands need
-    /// no lease. The agent starts such a unit again later if its work is still needed.
+    /// Cleans up after a restart of the agent. Stops the leftover systemd units whose commands run
+    /// without a lease. The agent starts such a unit again later if its work is still needed.
     ///
-    /// Also removes each log that has no unit. Such a log remains if the machine was restarted, or
-    /// if the agent died between creating the log and starting the unit.
+    /// Also removes each log file whose unit does not exist. Such a file is left behind if the
+    /// machine was restarted, or if the agent died between creating the log and starting the unit.
     ///
     /// Call this function only before the agent runs its first command. A later call could remove a
     /// new log whose unit has not started yet.
@@ -174,8 +174,8 @@ impl Units {
     /// Removes the systemd unit that upgraded the agent's package, unless the unit is still
     /// running.
     ///
-    /// The agent normally removes a unit after reading its result. This unit was left behind,
-    /// because the upgrade restarted the agent.
+    /// The agent normally removes a unit as soon as it has read the unit's result. That is not
+    /// possible for the upgrade's unit, because the upgrade restarts the agent.
     pub(super) async fn forget_ended(&self, name: &str) -> HostResult<()> {
         let unit = format!("{name}.service");
         let shown = self.show(&unit).await?;
@@ -265,8 +265,8 @@ impl Units {
     /// Starts saving a command's output to a file on the node. The command runs even if its output
     /// cannot be saved.
     ///
-    /// The argument `there` is the state of the command's systemd unit when the agent first checked
-    /// it.
+    /// The argument `there` contains the initial state of the command's systemd unit, from the
+    /// agent's first query.
     async fn keep_output(
         &self,
         log: &mut UnitLog,
@@ -437,7 +437,7 @@ impl Units {
         Ok(true)
     }
 
-    /// Makes systemd forget a unit that has ended. Also stops the processes that remain in the
+    /// Makes systemd unload a unit that has ended. Also stops the processes that remain in the
     /// unit's control group.
     async fn release(&self, unit: &str, shown: &UnitProperties) -> HostResult<()> {
         match (shown.load.as_str(), shown.active.as_str()) {

@@ -107,9 +107,9 @@ fn drain_of_a_control_plane_waits_for_updated_kube_proxy_pods() {
     }
 }
 
-/// Restarts the API server of the only control plane, waits 40 s, and runs `step`. After the 40 s,
-/// everything except the Service proxy is ready. Returns the time from the restart to the end of
-/// the step.
+/// Restarts the API server of a cluster with one control plane. Then waits 40 s, so that everything
+/// except the Service proxy is ready, and runs `step`. Returns the time from the restart to the end
+/// of the step.
 fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Duration {
     let twin = Twin::new(shape(1, workers));
     if !has_kube_proxy {
@@ -125,9 +125,9 @@ fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Dur
     leased.since(restarted)
 }
 
-/// Returns the two steps that must wait after a restart of the API server, so that no pod is
-/// evicted too early. One is `drain` on a control plane. The other is `verify-node`: it evicts no
-/// pods, but the next node's drain may start right after it.
+/// Returns the two steps that must wait for the Service proxy after a restart of the API server.
+/// Without this wait, pods would be evicted too early. One is `drain` on a control plane. The other
+/// is `verify-node`: it evicts no pods, but the next node's drain may start right after it.
 fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
@@ -306,7 +306,7 @@ fn drain_survives_a_short_api_outage() {
 }
 
 #[test]
-fn drain_no_longer_counts_as_done_after_a_new_pod_arrives() {
+fn drain_step_counts_as_incomplete_again_if_a_new_pod_arrives_on_the_node() {
     let mut leased = worker(&[("app", |_| {})]);
     assert_eq!(leased.check(&drain_step()).unwrap(), Observed::Absent);
     assert_eq!(leased.carry(&drain_step()), End::Done);

@@ -1,5 +1,6 @@
-//! Runs complete leases with the real engine and its journal. Each test runs its lease many times:
-//! it injects a fault before the lease's first change, then before the second change, and so on.
+//! Runs complete leases with the real engine and its journal. Each test runs its lease many times.
+//! The first run has a fault before the first change to the node, the second run before the second
+//! change, and so on.
 
 use std::sync::Arc;
 

@@ -122,8 +122,8 @@ fn every_step_can_safely_be_undone_twice() {
     }
 }
 
-/// Runs the steps many times, and injects one fault per run. Each fault in `faults` is tried just
-/// before each change to the node.
+/// Runs the steps many times, and injects one fault per run. There is one run for each combination
+/// of a fault in `faults` and a change to the node. The fault happens just before that change.
 ///
 /// After each run, calls the closure `then` with the interrupted node, the step's index and a
 /// description of the fault.
@@ -183,7 +183,7 @@ fn node_upgrade_completes_after_a_fault_at_any_point() {
 }
 
 /// Checks that a new lease completes an interrupted upgrade. For each of the `faults`, interrupts
-/// the upgrade, discards the state that its steps have saved, and grants a new lease.
+/// the upgrade, discards the saved state of the steps, and grants a new lease.
 pub(super) fn retry_after_faults(kind: &str, leased: &Leased, faults: &[(Fault, Meanwhile)]) {
     let mut undisturbed = leased.fork();
     undisturbed.carry_all();
@@ -299,7 +299,7 @@ fn steps_change_nothing_without_a_lease() {
 }
 
 #[test]
-fn steps_report_what_they_spend_their_time_on() {
+fn steps_report_the_time_spent_on_commands_waits_and_snapshots() {
     let (_, mut leased) = one_of_each().remove(0);
     let started = leased.twin.world().now();
     leased.carry_all();

@@ -89,8 +89,8 @@ pub(super) fn shape(control_planes: usize, workers: usize) -> Shape {
     Shape { control_planes, workers, version: FROM, offered: TO }
 }
 
-/// Returns a simulated node for each kind of upgrade, such as that of the first control plane or of
-/// a worker. Each node is ready to run the steps of its lease.
+/// Returns one simulated node of each kind, such as a first control plane and a worker. Each node
+/// is ready to run the steps of its lease.
 pub(super) fn one_of_each() -> Vec<(&'static str, Leased)> {
     let twin = Twin::new(shape(3, 2));
     twin.world().cluster.add_pod("app", "w1", |_| {});
@@ -170,7 +170,7 @@ impl Leased {
         self.changes().iter().filter(|change| change.contains(part)).count()
     }
 
-    /// Asserts that a step has reported a line with this text.
+    /// Asserts that a step has logged a line that contains `part`.
     #[track_caller]
     pub(super) fn reported(&self, part: &str) {
         assert_contains_all(&self.log.lines().join("\n"), &[part]);

@@ -30,8 +30,8 @@ fn leaving(role: Role) -> Vec<Step> {
     gate.into_iter().chain([drain_step(), Step::KubeadmReset { role }]).collect()
 }
 
-/// The steps that run on a control plane after `node` has left the cluster. They delete `node`'s
-/// etcd member and its Node object.
+/// The steps that run on a control plane after `node` has left the cluster. They delete the etcd
+/// member and the Node object that belonged to `node`.
 fn ending(node: &str) -> Vec<Step> {
     let node = || node.parse().unwrap();
     vec![Step::RemoveEtcdMember { node: node() }, Step::DeleteNode { node: node(), also: vec![] }]
@@ -50,9 +50,10 @@ fn with_machine() -> Twin {
     twin
 }
 
-/// Returns six test leases in which no step has run yet. There are three cases: a node joins the
-/// cluster, a node leaves the cluster, and a control plane removes another node. Each case is
-/// tested once for a worker and once for a control plane.
+/// Returns six test leases in which no step has run yet. The leases cover three cases: a node joins
+/// the cluster, a node leaves the cluster, and a control plane deletes a node that has left. Each
+/// case has two leases: in one, the joining or leaving node is a worker, and in the other it is a
+/// control plane.
 fn one_of_each() -> Vec<(&'static str, Leased)> {
     let mut worker = lease(&with_machine(), "n1", joining(Role::Worker));
     let mut control_plane = lease(&with_machine(), "n1", joining(Role::ControlPlane));

@@ -76,7 +76,7 @@ fn no_kubeadm_patch_is_made_for_a_manifest_edit_that_was_reverted() {
 }
 
 // Invariant: HOLD-7
-/// The operator must run `liftlock retry`. Only then does the upgrade continue and overwrite the
+/// The upgrade continues only after the operator runs `liftlock retry`. kubeadm then overwrites the
 /// edit.
 #[test]
 fn upgrade_halts_instead_of_overwriting_a_manifest_that_was_edited_during_the_lease() {

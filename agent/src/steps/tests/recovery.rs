@@ -165,8 +165,8 @@ fn agent_restores_a_missing_manifest_and_waits_for_the_static_pod_to_restart() {
     }
 }
 
-/// A newly started kubelet stops no pods until it reaches an API server. So a static pod can keep
-/// running even though its manifest is gone.
+/// After a restart, the kubelet does not stop any pods until it has connected to an API server. So
+/// a static pod can keep running even though its manifest is gone.
 #[test]
 fn missing_manifest_is_restored_even_if_its_static_pod_never_stops() {
     let mut leased = first();

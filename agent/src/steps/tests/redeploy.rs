@@ -20,9 +20,9 @@ const LOG: &str = "/var/log/kubeadm-join.log";
 const SETTINGS: &str = "/srv/shop/settings/main.conf";
 const NEW: &str = "/etc/os-release";
 
-/// Two test nodes whose operating systems will be replaced. Their leases have not started. The
-/// first is a worker in a cluster whose control plane is already upgraded. The second is the only
-/// control plane of another cluster.
+/// Returns two test nodes whose operating systems will be replaced. Their leases have not started.
+/// The first is a worker in a cluster whose control plane is already upgraded. The second is the
+/// only control plane of another cluster.
 fn kinds() -> Vec<(&'static str, Leased)> {
     let twin = Twin::new(shape(1, 2));
     Leased::new(&twin, "cp1", Role::FirstControlPlane).carry_all();
@@ -162,7 +162,7 @@ fn node_still_works_if_replacing_its_operating_system_fails() {
 }
 
 /// The redeploy command succeeds, but the old operating system is still running.
-/// Only `liftlock retry` runs the command again.
+/// The agent runs the command again only after `liftlock retry`.
 #[test]
 fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
     let mut leased = worker();
@@ -304,7 +304,7 @@ fn files_are_restored_only_once_after_a_redeploy() {
 /// After a redeploy, the agent restores its exported files only if the new system has not been used
 /// yet. A system counts as used if it already has journals.
 #[test]
-fn exported_files_are_restored_only_onto_a_fresh_system() {
+fn exported_files_are_restored_only_if_the_new_operating_system_is_still_unused() {
     let leased = bare();
     bring_back(&leased, "w1").unwrap();
     let state = Utf8Path::new("/var/lib/liftlock");

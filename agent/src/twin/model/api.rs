@@ -1,8 +1,9 @@
-//! The API server's rules for evictions and for server-side apply, as far as the tests need them.
+//! Simulates the API server's rules for evictions and for server-side apply. Only the rules that
+//! the tests need are implemented.
 //!
-//! Server-side apply merges maps and replaces lists. If a field manager stops applying one of its
-//! fields, that field is removed. To change another manager's field, the caller must take ownership
-//! of the field.
+//! Server-side apply merges maps and replaces lists. If a field manager omits a field that it
+//! applied before, that field is removed. To change another manager's field, the caller must take
+//! ownership of the field.
 
 use serde_json::{Map, Value, json};
 
@@ -36,8 +37,8 @@ pub struct Managed {
     pub object: Value,
     /// The most recently applied configuration. Null if another field manager created the object.
     pub applied: Value,
-    /// The field manager, such as `kubectl`, that owns the remaining fields: those that are not in
-    /// `applied`. `None` if there is no such manager.
+    /// The field manager that owns the fields that are not in `applied`, for example `kubectl`.
+    /// `None` if there is no such manager.
     pub other: Option<String>,
 }
 
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_side_apply_removes_its_own_omitted_fields_and_keeps_fields_set_by_others() {
+    fn server_side_apply_removes_an_omitted_field_unless_another_manager_owns_it() {
         let made = apply(None, &json!({"data": {"a": "1", "b": "2"}}), false).unwrap();
         let mut foreign = made;
         foreign.object["data"]["c"] = json!("3");

@@ -128,16 +128,16 @@ pub fn registry(image: &str) -> &str {
     image.rsplit_once('/').map_or("", |(registry, _)| registry)
 }
 
-/// The uid that a kubelet of this minor version gives a static pod. The uid is a hash of all pod
-/// fields that the kubelet knows. Each minor version knows different fields, so the same manifest
-/// gets a different uid (pkg/kubelet/config/common.go, `applyDefaults`).
+/// Computes a static pod's uid in the same way as a kubelet of the version `minor`. The uid is a
+/// hash of all pod fields that the kubelet knows. Each minor version knows different fields, so the
+/// same manifest gets a different uid (pkg/kubelet/config/common.go, `applyDefaults`).
 pub fn pod_uid(manifest: &[u8], minor: u16) -> String {
     let hash = blake3::Hasher::new().update(manifest).update(&minor.to_le_bytes()).finalize();
     hash.to_hex().chars().take(32).collect()
 }
 
-/// Returns the YAML of the `ClusterConfiguration` in kubeadm-config. The argument `etcd` becomes
-/// the value of the key `etcd`, and must be a `local` or an `external` section.
+/// Returns the YAML of the `ClusterConfiguration` in kubeadm-config. The argument `etcd` is the
+/// YAML of the etcd settings: either a `local` or an `external` section.
 pub fn cluster_configuration(release: Release, etcd: &str) -> String {
     format!(
         "apiVersion: kubeadm.k8s.io/v1beta3\ncertificatesDir: /etc/kubernetes/pki\nclusterName: kubernetes\n\

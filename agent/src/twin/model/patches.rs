@@ -5,8 +5,8 @@ use serde_json::Value;
 use crate::edits::KEYS;
 
 /// Applies patches to `text`, which is a manifest or a kubelet configuration. A file in `folder` is
-/// a patch for `text` if its name starts with `target`. The patches are applied in order of their
-/// names.
+/// a patch for `text` if its name starts with `target`. The patches are applied in the order of
+/// their file names.
 pub fn patched(text: String, target: &str, folder: &[(String, Vec<u8>)]) -> String {
     let mut patches: Vec<_> = folder.iter().filter(|(name, _)| name.starts_with(target)).collect();
     if patches.is_empty() {

@@ -393,8 +393,8 @@ impl Run<'_> {
         numbers(running) > numbers(&release.image("coredns", ""))
     }
 
-    /// Applies kubeadm's add-ons. From 1.28 on, kubeadm skips them until every other control plane
-    /// has been upgraded (`cmd/kubeadm/app/cmd/phases/upgrade/addons.go`).
+    /// Applies kubeadm's add-ons. From 1.28 on, kubeadm applies them only if all other control
+    /// planes are already upgraded (`cmd/kubeadm/app/cmd/phases/upgrade/addons.go`).
     fn apply_addons(&mut self, release: Release) -> Result<(), String> {
         let Some(cluster) = &self.state.cluster else { return Ok(()) };
         let image = image("kube-apiserver", release, &self.state.configuration);

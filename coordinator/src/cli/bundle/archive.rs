@@ -52,8 +52,8 @@ impl Archive {
         self.add(name, about, &format!("{value:#}\n"))
     }
 
-    /// Adds a text file, such as a log, and masks its secrets. `starts` must return true for the
-    /// first line of each log message.
+    /// Adds a text file, such as a log, and masks its secrets. The callback `starts` must return
+    /// true if a line is the first line of a log message.
     pub(super) fn text(
         &mut self,
         name: &str,

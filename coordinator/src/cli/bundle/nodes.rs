@@ -97,7 +97,7 @@ async fn ask_agent(client: Client, node: NodeName) -> Answers {
     Answers { node: node.into(), description, commands }
 }
 
-/// Lists the commands that Liftlock ran for the steps of a node. Includes the output of the newest
+/// Lists the commands that the steps ran on a node. Includes the output of the newest
 /// commands.
 async fn commands(client: Client, node: NodeName) -> Result<String, CliError> {
     let mut source = Source { client, node, step: String::new() };

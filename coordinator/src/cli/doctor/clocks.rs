@@ -1,5 +1,6 @@
-//! Compares the clocks of machines. As in NTP, each machine reports when it got a question and when
-//! it answered. So a slow answer does not distort the comparison.
+//! Compares the clocks of machines. As in NTP, each machine reports when it received the request
+//! and when it sent the response. With these two times, a slow response does not distort the
+//! comparison.
 
 use liftlock_proto::v1::{Check, Checkup};
 

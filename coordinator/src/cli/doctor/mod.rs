@@ -61,8 +61,9 @@ pub(super) struct Examination {
     /// What the coordinator reports about itself. `None` if the coordinator does not answer, or if
     /// its version is too old to make this report.
     pub(super) coordinator: Option<CheckCoordinatorResponse>,
-    /// The exit code of `liftlock doctor` if no coordinator has answered; otherwise `None`. The
-    /// other subcommands use the same code when no coordinator answers.
+    /// The exit code for a failed connection to the coordinator, or `None` if the coordinator has
+    /// answered. `liftlock doctor` uses the same exit code for this failure as the other
+    /// subcommands.
     failure: Option<Exit>,
 }
 

@@ -75,7 +75,7 @@ mod tests {
     const PACKAGED: &str = include_str!("../../../../deploy/config/coordinator.toml");
 
     #[test]
-    fn adding_the_first_coordinator_name_replaces_the_example_name_in_the_configuration() {
+    fn first_added_coordinator_name_replaces_the_example_name_in_the_configuration() {
         let text = with_name(PACKAGED, "lift.example").unwrap();
         assert!(text.contains("\nnames = [\"lift.example\"]\n"), "{text}");
         assert!(is_set(&text).unwrap() && !is_set(PACKAGED).unwrap());

@@ -23,12 +23,12 @@ const BAR: usize = 10;
 /// longer explanation is cut off; `liftlock status` shows all of it.
 const REASON: usize = 5;
 
-/// The number of lines reserved below the table of nodes for command output and events. If fewer
-/// than 20 lines are available, half of them are reserved, and command output takes precedence over
-/// events.
+/// The number of lines reserved below the table of nodes for command output and events. If the page
+/// has fewer than 20 lines, half of them are reserved instead. Command output then has priority
+/// over events.
 const DETAILS: usize = 10;
 
-/// This line marks a text that was cut off for lack of room.
+/// The line that is shown at the end of a truncated text.
 const MORE: &str = "…";
 
 /// Draws the view into the whole terminal.
@@ -59,8 +59,8 @@ fn screen(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Lin
     screen
 }
 
-/// Draws the top of the screen: what the rollout waits for, its progress, and its expected end. If
-/// these parts together need more than `most` lines, the last parts are left out.
+/// Draws the top of the screen: what the rollout waits for, its progress, and its expected end.
+/// `most` is the maximum number of lines. If the parts do not fit, the last ones are left out.
 fn head(rollout: &RolloutView, now: Timestamp, paint: Paint, most: usize) -> Vec<Line<'static>> {
     let mut head = Vec::new();
     if let Some(mut standstill) = rollout.standstill(now) {
@@ -81,8 +81,8 @@ fn head(rollout: &RolloutView, now: Timestamp, paint: Paint, most: usize) -> Vec
     head
 }
 
-/// Shortens `lines` to at most `most` lines. If any were removed, `mark` replaces the last
-/// remaining line. A single remaining line is never replaced.
+/// Truncates `lines`. `most` is the maximum number of lines to keep. If lines were removed, the
+/// last kept line is replaced with `mark`, unless it is the only line.
 fn cut(lines: &mut Vec<Line<'static>>, most: usize, mark: &'static str) {
     if lines.len() > most {
         lines.truncate(most);
@@ -141,8 +141,8 @@ fn fits(text: &str, paint: Paint) -> bool {
 }
 
 /// Returns the line with the keyboard shortcuts that are available now. If the line is too wide for
-/// the terminal, the selected node's name is left out. If it is still too wide, shortcuts are left
-/// out, starting with the first.
+/// the terminal, the selected node's name is left out. If the line is still too wide, shortcuts are
+/// removed from its beginning.
 fn keys(model: &Model, paint: Paint) -> String {
     let rollout = &model.rollout;
     let mut keys = Vec::new();
@@ -214,8 +214,8 @@ fn table(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Line
 }
 
 /// Chooses the `count` most important nodes, and returns their positions, counted from 1. The
-/// selected node is chosen first, then nodes that are changing or have failed, then the neighbours
-/// of the selected node.
+/// selected node has the highest priority. Next come the nodes that are changing or have failed.
+/// Last come the nodes next to the selected node in the table.
 fn most_urgent(rollout: &RolloutView, selected: usize, count: usize) -> BTreeSet<usize> {
     let urgency = |(number, node): &(usize, &RolloutNodeView)| {
         let distance = number.abs_diff(selected);

@@ -145,8 +145,8 @@ async fn show(desk: &CliContext, client: Client, rollout: RolloutView) -> Result
     }
 }
 
-/// Tells the tasks in [`reader`] which node is selected and when the rollout last made progress.
-/// The tasks then read that node's output and any new events.
+/// Sends two values to the tasks in [`reader`]: the selected node, and the time of the rollout's
+/// last progress. The tasks then fetch that node's command output and any new events.
 fn update_reader(
     model: &Model,
     node: &watch::Sender<Option<NodeName>>,

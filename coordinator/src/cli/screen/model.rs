@@ -1,5 +1,5 @@
-//! The state of the full-screen view, and how messages and keys change it. This module does no I/O
-//! and reads no clock.
+//! Holds the state of the full-screen view, and updates it for each message and key press. This
+//! module does no I/O and reads no clock.
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp};
@@ -86,7 +86,8 @@ pub(super) enum Page {
         /// screen.
         below: usize,
     },
-    /// A preview of what an operator's command will do. The operator must confirm the command.
+    /// The confirmation page. It shows what an operator's command will do, and asks the operator to
+    /// confirm.
     Question {
         /// What the operator wants to do, such as retry a node.
         order: Order,

@@ -24,12 +24,12 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// one screen.
 const EVENTS: u32 = 100;
 
-/// A plan's id, and the time at which the plan's rollout last made progress. When this time
+/// A plan's id, and the time of the most recent progress in that plan's rollout. When this time
 /// changes, the view reads the plan's new events.
 pub(super) type Progress = (String, Option<Timestamp>);
 
-/// Returns a stream that yields the newest events of a plan whenever the plan's rollout makes
-/// progress. Each list of events is in chronological order.
+/// Returns a stream of event lists. Whenever the rollout makes progress, the stream yields the
+/// plan's newest events. Each list of events is in chronological order.
 pub(super) fn events(
     client: Client,
     mut progress: watch::Receiver<Progress>,

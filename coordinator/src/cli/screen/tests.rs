@@ -197,7 +197,7 @@ fn retry_is_sent_only_after_the_operator_has_confirmed_it() {
 }
 
 #[test]
-fn pausing_the_rollout_or_pressing_ctrl_c_needs_no_confirmation() {
+fn pause_and_ctrl_c_need_no_confirmation() {
     let mut model = model(RolloutPhase::Running, vec![at("w1", "drain")]);
     assert_eq!(press(&mut model, KeyCode::Char('p')), Some(Effect::Send(Request::Pause)));
     let ctrl_c = || Message::Key(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL));

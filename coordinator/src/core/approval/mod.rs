@@ -20,13 +20,15 @@ use crate::core::rollout::membership::rollback_steps;
 /// because every node receives all digests along with its signed steps.
 pub const MAX_DIGESTS: usize = 256;
 
-/// The timestamp of a plan's first signature may be at most this many milliseconds in the future.
+/// How far in the future a plan's timestamp may be, in milliseconds. The timestamp is the time of
+/// the plan's first signature.
 ///
 /// After a node has run a plan, it refuses all plans with an earlier timestamp. Without this limit,
 /// a plan with a future timestamp would block all new plans until that time.
 const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
 
-/// What operators sign: the plans of a path, and the values that apply to all of these plans.
+/// The data that operators sign. It consists of all plans of an upgrade path, and the values that
+/// these plans share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Proposal {
@@ -54,8 +56,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Whether the time of the first signature is too far in the future, compared with `now_ms`. If
-    /// so, a clock must be wrong.
+    /// Whether the timestamp of the first signature is too far ahead of `now_ms`. Such a timestamp
+    /// shows that a machine's clock is wrong.
     pub fn is_from_the_future(&self, now_ms: u64) -> bool {
         self.proposed_at_ms > now_ms.saturating_add(CLOCK_SKEW_MS)
     }
@@ -166,8 +168,9 @@ impl Approved {
     /// Returns the index of `plan` in the proposal. A proposal is the list of plans that operators
     /// are asked to sign. `rollout` is the number of the plan's rollout.
     ///
-    /// Returns `None` if the proposal has a different plan for this rollout, or none at all. The
-    /// plans differ, for example, if a node has left the cluster since the proposal was made.
+    /// Returns `None` if the proposal has no plan for this rollout, or if its plan differs from
+    /// `plan`. For example, the plans differ if a node has left the cluster since the proposal was
+    /// made.
     pub fn stop_of(&self, rollout: u64, plan: &Plan) -> Option<usize> {
         let stop = usize::try_from(rollout.checked_sub(self.first_rollout)?).ok()?;
         (self.proposal.plans.get(stop)?.hash == plan.hash).then_some(stop)

@@ -106,12 +106,12 @@ pub struct RewrittenFile {
 }
 
 impl RewrittenFile {
-    /// Returns the settings that the upgrade would overwrite, except those that `earlier` already
-    /// lists. `earlier` is a previous report on this file.
+    /// Compares this report with `earlier`, a previous report on the same file. Returns the
+    /// settings that the upgrade would overwrite and that `earlier` does not list yet.
     ///
-    /// Returns an empty list if the file has not changed since `earlier`. In that case nobody has
-    /// edited the file, so any new entry in `self.lost` comes from a change in the cluster's
-    /// configuration.
+    /// Returns an empty list if the file has not changed since `earlier`. `self.lost` can still
+    /// have new entries in that case, but they come from a change in the cluster's configuration,
+    /// not from an operator's edit of the file.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

@@ -7,9 +7,9 @@ use liftlock_proto::version::KubernetesVersion;
 use crate::core::cluster::Addons;
 use crate::core::plan::situation::{Candidate, Situation};
 
-/// Returns the name of the add-on set to apply. Looks first for a set named after the full target
-/// version (`v1.31.2`), then after its minor version (`v1.31`). Returns `None` if no control plane
-/// has either set, or if the plan upgrades no control plane.
+/// Returns the name of the add-on set to apply. The function prefers a set whose name is the full
+/// target version (`v1.31.2`). Otherwise it uses the set whose name is the minor version (`v1.31`).
+/// Returns `None` if no control plane has either set, or if the plan upgrades no control plane.
 pub fn set_of(situation: &Situation<'_>) -> Option<String> {
     let raises = situation.to_raise().any(Candidate::control_plane);
     let target = situation.target;

@@ -34,8 +34,8 @@ pub fn batches(plan: &Plan) -> Vec<&[PlannedNode]> {
 }
 
 /// For each pool with canaries, returns the first node that is upgraded after the canaries, and the
-/// soak time in milliseconds. The rollout waits for the soak time before it upgrades this node, and
-/// upgrades no other node meanwhile.
+/// soak time in milliseconds. The soak time is a pause before this node's upgrade. No node is
+/// upgraded during this pause.
 pub fn soaks(plan: &Plan) -> impl Iterator<Item = (&PlannedNode, u64)> {
     plan.pools.iter().filter_map(move |pool| {
         let canary = pool.canary?;

@@ -11,14 +11,15 @@ use crate::core::plan::gates;
 use crate::core::plan::refusal::Refusal;
 use crate::core::plan::situation::{Candidate, Situation};
 
-/// Decides what happens if the drain of `node` is blocked. The first of these settings that exists
-/// applies:
+/// Decides what happens if the drain of `node` is blocked. The most specific setting wins, in this
+/// order:
 /// 1. the plan's setting for this node
 /// 2. the Node's annotation
 /// 3. the pool's setting
 /// 4. the plan's setting for all workers
 ///
-/// A control plane always gets [`OnBlocked::Pause`], because other nodes depend on it.
+/// For a control plane, the result is always [`OnBlocked::Pause`], because other nodes depend on
+/// control planes.
 pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>) -> OnBlocked {
     if node.control_plane() {
         return OnBlocked::Pause;

@@ -15,10 +15,10 @@
 //! release = "3.5.28"
 //! ```
 //!
-//! Before etcd can be upgraded to some minor versions, every member must run a recent patch release
-//! of the previous minor. If a member is too old, Liftlock first installs such a patch release. An
-//! `[[etcd]]` entry says which one, so you can choose a release that your image mirror has. A
-//! catalogue that has only `[[etcd]]` entries allows every Kubernetes version.
+//! Some minor versions of etcd have a prerequisite: every member must already run a recent patch
+//! release of the previous minor version. If a member is too old, Liftlock first installs such a
+//! patch release. An `[[etcd]]` entry selects this release, so you can choose one that your image
+//! mirror has. A catalogue that has only `[[etcd]]` entries allows every Kubernetes version.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -20,7 +20,7 @@ use crate::core::plan::minors::minors;
 pub struct EtcdMinor {
     /// The first release of this etcd minor, such as 3.6.0.
     pub first: EtcdRelease,
-    /// The Kubernetes minor version in which kubeadm installs this etcd minor version.
+    /// The first Kubernetes minor version whose kubeadm installs this version of etcd.
     comes_with: u16,
     /// The oldest release from which a member can be upgraded to this minor version of etcd.
     pub wants: EtcdRelease,
@@ -66,8 +66,8 @@ static MINORS: [EtcdMinor; 2] = [
 ];
 
 impl EtcdMinor {
-    /// The newest etcd minor version in `MINORS` that was introduced in or before this Kubernetes
-    /// version. `None` if there is none.
+    /// Returns the newest entry of `MINORS` that comes with the given Kubernetes version or with an
+    /// earlier one. `None` if there is none.
     pub fn of(version: KubernetesVersion) -> Option<&'static Self> {
         MINORS.iter().rev().find(|minor| minor.comes_with <= version.minor)
     }
@@ -122,8 +122,8 @@ pub fn due(
     incomplete.or_else(|| members_too_old_for(cluster, target).map(|(minor, _)| catalogue.etcd_before(minor)))
 }
 
-/// Returns an error message if kubeadm-config pins an etcd release that is too old for kubeadm at
-/// version `target`. The message says what to do.
+/// Returns an error message if the etcd release that is pinned in kubeadm-config is too old for the
+/// kubeadm version `target`. The message says what to do.
 pub fn pin_that_breaks(cluster: &ControlPlaneReport, target: KubernetesVersion) -> Option<String> {
     let pinned = pinned(cluster)?;
     let refuses = |minor: &&EtcdMinor| {

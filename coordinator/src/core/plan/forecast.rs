@@ -3,10 +3,11 @@
 //!
 //! Nodes are drained in the order that the plans specify. Nodes that can hold a lease at the same
 //! time are drained together. A pod moves to a node that has room for it. The simulation does not
-//! know the scheduler's preferences, so its choice of node is a guess. But when it finds that no
-//! node has room for a pod, that result is certain. A pod that was ready counts as ready again on
-//! its new node. A blocked drain leaves its pods on the node, or deletes them if the plan says so.
-//! The simulation then continues with the next drain.
+//! know the scheduler's preferences, so its choice of node is a guess. But a finding that a pod
+//! fits on no node does not depend on such preferences, and is certain. If a pod was ready before
+//! it moved, the simulation assumes that it becomes ready on its new node. If a drain is blocked,
+//! the blocked pods stay on the node, unless the plan says to delete them. The simulation then
+//! continues with the next drain.
 //!
 //! If new machines replace nodes, pods can move to the machines that have joined. If a node leaves
 //! the cluster, the simulation moves all of its pods, including pods that an operator would have to
@@ -168,7 +169,7 @@ pub struct Finding {
 pub enum FindingKind {
     /// The drain waits because a `PodDisruptionBudget` does not allow an eviction.
     Blocked {
-        /// What the agent does when the drain's time limit is reached.
+        /// What the agent does if the drain is still blocked at its time limit.
         on_blocked: OnBlocked,
         /// The disruption budgets of the blocked pods, as predicted for the time of the drain. A
         /// pod with two budgets is always blocked, because the API server refuses to evict it.
@@ -221,8 +222,8 @@ pub enum UnschedulableReason {
     /// No other node is suitable. A suitable node is schedulable, has the required labels, and has
     /// only taints that the pod tolerates.
     Node,
-    /// A volume or a scheduling rule restricts the pods to certain nodes. None of these nodes can
-    /// take the pods, because each is either being drained or unschedulable.
+    /// A volume or a scheduling rule restricts the pods to certain nodes. Each of these nodes is
+    /// either unschedulable or being drained.
     Bound,
     /// No two pods of the workload may run on the same node, and every suitable node already runs a
     /// pod of this workload.

@@ -17,8 +17,8 @@ use crate::core::lists::listed;
 pub struct Membership {
     /// The machines that join.
     pub joins: Vec<NodeName>,
-    /// The nodes that this plan only drains. They stay in the cluster until the next plan removes
-    /// them.
+    /// The nodes that this plan drains but does not remove. They stay in the cluster until the next
+    /// plan removes them.
     pub empties: Vec<NodeName>,
     /// The nodes that leave the cluster. A node whose agent is not connected cannot be reset, but
     /// it is still in this list.

@@ -35,8 +35,8 @@ pub struct Minor {
     /// The flags, APIs and other features that were removed in this minor version.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// The kinds of features, such as kubelet flags, that have no removals in this minor version.
-    /// Each entry has a URL as evidence.
+    /// The categories in which this minor version removes nothing, for example kubelet flags. Each
+    /// entry has a URL as evidence.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
     /// Flag values that are valid in the previous minor version but invalid in this one.
@@ -54,7 +54,7 @@ pub struct Minor {
 pub struct Incomplete {
     /// The last pre-release that the table covers, such as `v1.38.0-beta.0`.
     pub after: String,
-    /// The announced changes in this minor version that are not checked by any gate.
+    /// Changes that Kubernetes has announced for this minor version, but that no gate checks.
     pub announced: String,
     /// The source of the information in `announced`.
     pub source: String,
@@ -90,11 +90,12 @@ pub struct Removal {
     pub source: String,
 }
 
-/// Lists the kinds of features, such as kubelet flags, that had no removals in a minor version.
+/// Records that a minor version removes nothing in certain categories, for example no kubelet
+/// flags.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
-    /// The kinds of features, such as kubelet flags, that had no removals in this minor version.
+    /// The categories in which this minor version removes nothing, for example kubelet flags.
     pub what: Vec<Removed>,
     /// A URL with evidence that this minor version removed no such features. One example is a diff
     /// of two release branches.
@@ -212,8 +213,9 @@ impl Minors {
         self.rows.iter().filter(move |row| from < row.minor && row.minor <= to)
     }
 
-    /// The removed features of the kind `what`, each with the minor version that removes it. Covers
-    /// the minor versions after `from`, up to and including `to`.
+    /// Returns the removed features in the category `what`, such as kubelet flags. Each feature is
+    /// paired with the minor version that removes it. Covers the minor versions after `from`, up to
+    /// and including `to`.
     pub fn removed(&self, from: u16, to: u16, what: Removed) -> impl Iterator<Item = (u16, &Removal)> {
         let entered = self.entered(from, to);
         entered
@@ -244,9 +246,9 @@ mod tests {
 
     use super::*;
 
-    /// From this minor version on, the tests look for missing entries in minors.toml. They compare
-    /// each version with the previous and the next one. For example, if 1.32 and 1.34 both remove
-    /// kubelet flags, 1.33 also needs an entry about kubelet flags.
+    /// The oldest minor version for which the tests look for missing entries in minors.toml. They
+    /// compare each version with the previous and the next one. For example, if 1.32 and 1.34 both
+    /// remove kubelet flags, 1.33 also needs an entry about kubelet flags.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {
@@ -264,7 +266,7 @@ mod tests {
     /// versions N-1 and N+1 both removed kubelet flags, version N probably did too. So the entry
     /// for N must either list removed kubelet flags or state that there are none.
     #[test]
-    fn version_table_omits_no_kind_of_removal_that_both_adjacent_versions_list() {
+    fn version_table_covers_a_kind_of_removal_if_the_previous_and_next_versions_both_list_it() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {
@@ -345,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_minor_version_changes_only_in_kubernetes_1_22_and_1_34_and_1_37() {
+    fn only_kubernetes_1_22_and_1_34_and_1_37_install_a_new_etcd_minor_version() {
         let table = read();
         let etcd = |minor| table.of(minor).and_then(Minor::etcd_minor);
         let changes: Vec<u16> = (20..=38).filter(|&minor| etcd(minor) != etcd(minor - 1)).collect();

@@ -5,10 +5,10 @@
 //! version. The stop is the newest usable patch release of that minor version. A release is usable
 //! if the catalogue approves it and every node's package repositories offer it.
 //!
-//! The catalogue can also require a stop at a certain version. An intermediate minor version with
-//! such a required stop gets no second stop, because that would drain every node again for nothing.
-//! If etcd is too old for the next minor version, the path first gets an extra stop that upgrades
-//! only etcd.
+//! The catalogue can also require a stop at a certain version. If this required stop is in an
+//! intermediate minor version, it is the only stop in that minor version. A second stop would drain
+//! every node again for no benefit. If etcd is too old for the next minor version, the path first
+//! gets an extra stop that upgrades only etcd.
 //!
 //! The first plan is made from the cluster's current state. Each later plan is made from the state
 //! that the previous plan is expected to produce.
@@ -16,8 +16,8 @@
 //! A worker skips a stop if the policy allows this and the worker's kubelet is new enough for the
 //! next stop. A worker never skips a required stop, because the catalogue requires it for every
 //! node. kubeadm before 1.29 allows kubelets to be only one minor version behind. So a worker can
-//! skip a minor version only if the next stop is 1.29 or later. If a node is already too old for
-//! the next stop, the node is first upgraded to the control plane's current version.
+//! skip a minor version only if the next stop is 1.29 or later. If a node's kubelet is already too
+//! old for the next stop, the node is first upgraded to the control plane's current version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,8 +94,8 @@ impl Path {
 ///
 /// # Errors
 ///
-/// Returns a refusal for each closed gate that the operator did not accept. Each refusal is
-/// reported only for the first stop to which it applies.
+/// Returns a refusal for each closed gate that the operator did not accept. If a refusal applies to
+/// several stops, it is reported only for the first of them.
 pub fn make_path(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -206,13 +206,12 @@ pub fn make_etcd_stop(
 /// Checks every gate at every stop on the way to a target. Returns each gate with its worst verdict
 /// and its findings.
 ///
-/// This function reports every closed gate that [`make_path`] reports, and sometimes more. This
-/// happens if a stop is impossible, for example because its release is not available. `make_path`
-/// then reports only why the stop is impossible, but this function also checks the gates at that
-/// stop.
+/// This function reports every closed gate that [`make_path`] reports. It can report more gates if
+/// a stop is impossible, for example because the stop's release is not available. `make_path` then
+/// reports only why the stop is impossible, but this function also checks the gates at that stop.
 ///
-/// If `make_path` refuses the path before it checks a gate, the gate can have the verdict `Unknown`
-/// and no findings. This happens, for example, if no control plane has reported.
+/// A gate can have the verdict `Unknown` and no findings if `make_path` refuses the path without
+/// checking that gate. This happens, for example, if no control plane has reported.
 pub fn gates_on_the_way(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -300,11 +299,12 @@ impl PredictedStop<'_> {
         if self.number == 1 { situation } else { situation.predicted() }
     }
 
-    /// If this stop is impossible, returns the [`Situation`] for a direct upgrade to `target`, the
-    /// path's final version. Otherwise returns `None`.
+    /// Returns a [`Situation`] that skips all intermediate stops and goes directly to `target`, the
+    /// path's final version. Returns `None` unless this stop is impossible.
     ///
-    /// The result lets the gate `unknown-minor` check `target` even though the path cannot reach
-    /// it. The other gates cannot check `target`, because they depend on the stops in between.
+    /// With this `Situation`, the gate `unknown-minor` can check the target version even though the
+    /// path ends early. No other gate can use it, because the other gates depend on the
+    /// intermediate stops.
     fn direct_upgrade_situation(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
         self.missing.as_ref().map(|_| Situation::new(&self.report, target))
     }
@@ -528,8 +528,7 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
 }
 
 /// Returns the error message to show if the catalogue approves no available release of the minor
-/// version `minor`. `for_all` contains the releases of this minor version that every node can
-/// install.
+/// version `minor`. `for_all` lists the available releases: those that every node can install.
 fn not_approved(
     for_all: &BTreeSet<KubernetesVersion>,
     catalogue: &Catalogue,

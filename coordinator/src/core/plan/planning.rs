@@ -296,9 +296,9 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     refusals
 }
 
-/// The version that the plan starts from. This is the lowest kubelet version, or the version in
-/// kubeadm-config if that is lower. If the plan upgrades a control plane, the workers' kubelets are
-/// ignored, because a worker may be several minor versions behind.
+/// The version that the plan starts from. This is the lowest version among the kubelets and
+/// kubeadm-config. If the plan upgrades a control plane, the workers' kubelets are ignored, because
+/// a worker may be several minor versions behind.
 fn lowest_version(
     situation: &Situation<'_>,
     cluster: &ControlPlaneReport,

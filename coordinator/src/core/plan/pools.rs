@@ -48,8 +48,8 @@ pub(super) struct Arrangement<'a> {
 }
 
 /// The sort key that gives a node its position in the upgrade order. Control planes come first,
-/// then workers by pool, zone and name. The node that runs the coordinator comes last among the
-/// control planes, or last among the workers.
+/// then workers by pool, zone and name. If the coordinator runs on a node, that node comes last
+/// among the nodes with the same role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank<'a> {
     worker: bool,
@@ -120,8 +120,8 @@ impl<'a> Arrangement<'a> {
     }
 }
 
-/// Creates the plan's entry for a pool. If the pool does not set `maxUnavailable` or canaries, the
-/// setting for all workers applies.
+/// Creates the plan's entry for a pool. The pool's `maxUnavailable` and canaries default to the
+/// policy's settings for all workers.
 fn planned(workers: &Workers, pool: Option<&Pool>, name: &str, size: usize) -> PlannedPool {
     let share = pool.and_then(|pool| pool.max_unavailable).or(workers.max_unavailable);
     let canary = pool.and_then(|pool| pool.canary).or(workers.canary);

@@ -25,8 +25,8 @@ pub struct Candidate<'a> {
     pub name: &'a NodeName,
     /// Whether the plan leaves this node at its current version.
     pub spared: bool,
-    /// Whether the rollout itself may have made the node unavailable. If so, the gates ignore the
-    /// state of this node.
+    /// Whether the gates ignore the state of this node. They ignore it if the rollout itself may
+    /// have made the node unavailable.
     pub excused: bool,
     node: &'a NodeReport,
 }

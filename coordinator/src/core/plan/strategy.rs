@@ -25,9 +25,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// Returns the refusal for a path on which the workers would skip `version`, although the catalogue
-/// requires every node to stop there. This happens if the strategy replaces the workers, because
-/// they are replaced only after the last stop.
+/// Returns the refusal for a path on which the workers would skip a required stop. `version` is the
+/// stop that the catalogue requires for every node. Workers skip it if the strategy replaces them,
+/// because the replacement happens only after the last stop.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,

@@ -27,7 +27,8 @@ pub enum Tools {
 
 impl Tools {
     /// Chooses whether to run etcd's tools from the node's installation or from its etcd image.
-    /// Prefers the installed tools, unless only the image's tools support `--bump-revision`.
+    /// Prefers the installed tools. Uses the image instead if its tools support `--bump-revision`
+    /// and the installed tools do not.
     ///
     /// `program` is the installed program that restores snapshots. `image` is the node's etcd
     /// image, and `etcd` is its etcd version. Each argument is empty if the node has no such value.

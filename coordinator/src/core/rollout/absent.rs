@@ -14,10 +14,12 @@ use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 const MAX_LISTED_NODES: usize = 3;
 
 impl Rollout {
-    /// Explains why the rollout is waiting for disconnected agents. Returns `None` if it is not.
+    /// Explains why the rollout is waiting for disconnected agents. Returns `None` if the rollout
+    /// is not waiting for any.
     ///
-    /// The rollout waits in three cases: a disconnected node holds a lease, a disconnected node has
-    /// not finished its preparations, or every candidate for the next lease is disconnected.
+    /// The rollout waits for a disconnected node that holds a lease or has not finished its
+    /// preparation steps. It also waits if all nodes that could get the next lease are
+    /// disconnected.
     ///
     /// `is_revoked` says whether an agent's certificate was revoked. `now_ms` is in milliseconds
     /// since the Unix epoch.
@@ -60,9 +62,9 @@ impl Rollout {
         )
     }
 
-    /// Whether a rollback is stuck: its next node cannot be rolled back. An operator may abort a
-    /// stuck rollback. `is_stuck` returns true if a node's rollback cannot start, for example
-    /// because the node is lost.
+    /// Whether a rollback is stuck because the next node in it cannot be rolled back. An operator
+    /// may abort a stuck rollback. `is_stuck` returns true if a node's rollback cannot start, for
+    /// example because the node is lost.
     pub fn rollback_is_stuck(&self, is_stuck: impl Fn(&NodeName) -> bool) -> bool {
         // Pass 0 to `due` as the current time. The time does not affect which node is rolled back
         // next.
@@ -109,8 +111,8 @@ pub fn enrol_again(node: &str) -> String {
 /// to do about it. Returns `None` if `nodes` is empty. If the certificate of a node was revoked,
 /// the message is only about that node.
 ///
-/// The arguments `one` and `several` are the singular and plural forms of a phrase that says why
-/// the rollout needs the nodes. An example is `is next` and `are next`.
+/// The message contains a phrase that says why the rollout needs the nodes. `one` is the phrase for
+/// a single node, such as `is next`. `several` is the phrase for more nodes, such as `are next`.
 fn not_connected_message<'a>(
     nodes: impl Iterator<Item = &'a PlannedNode>,
     [one, several]: [&str; 2],

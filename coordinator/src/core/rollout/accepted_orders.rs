@@ -100,8 +100,8 @@ impl Rollout {
             && !self.is_rolling_back()
     }
 
-    /// Whether the rollout will finish although it is paused. This happens if its last nodes
-    /// already hold their leases.
+    /// Whether the rollout will finish although it is paused. This happens if all remaining nodes
+    /// already hold leases, because a pause only prevents new leases.
     pub fn finishes_despite_pause(&self) -> bool {
         let needs_no_new_lease =
             |state: &NodeState| state.is_raised() || state.lease().is_some() || *state == NodeState::Gone;

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::core::lists::{listed, listed_if_any};
 use crate::core::plan::gates::alerts::ALERTS_GATE;
 
-/// The severity of alerts that always fire. Such alerts prove that alerting works. An example is
-/// `Watchdog` of kube-prometheus
+/// The value of the label `severity` in alerts that fire permanently by design, to prove that
+/// alerting works. An example is `Watchdog` of kube-prometheus
 /// (<https://runbooks.prometheus-operator.dev/runbooks/general/watchdog/>).
 const SEVERITY_NONE: &str = "none";
 

@@ -4,10 +4,10 @@
 //! same pool and the same zone may hold leases together, up to the pool's budget. The canaries of a
 //! pool go first, one at a time.
 //!
-//! [`Rollout::after`](super::Rollout::after) refuses a lease that would exceed the budget. It
-//! counts only the leases and failures that the rollout itself records. The agents' last reports
-//! may show that further nodes are unavailable. Such reports can lead to fewer leases, but never to
-//! more.
+//! [`Rollout::after`](super::Rollout::after) refuses a lease that would exceed the budget. This
+//! check counts only the leases and failures that the rollout itself has recorded. If the agents
+//! report that other nodes are unavailable too, the coordinator may grant fewer leases. A report
+//! never allows more leases than the budget.
 //!
 //! A failed canary halts the rollout regardless of the failure budget, because canaries exist to
 //! find failures.
@@ -47,7 +47,7 @@ pub enum Wait {
         /// The remaining soak time, in milliseconds.
         left_ms: u64,
     },
-    /// The next node waits for a reason that has no variant of its own. The string says what the
+    /// Any other reason why the next node must wait. The string says what the
     /// node waits for.
     #[error("{0}")]
     For(String),
@@ -203,13 +203,14 @@ impl Rollout {
         }
     }
 
-    /// Finds a node to retry before `planned` is upgraded. This node must be in the same pool as
-    /// `planned`, and in the same zone as all nodes that hold a lease now. The zone of `planned`
-    /// does not matter.
+    /// Finds a node whose retry must run before the upgrade of `planned`. The returned node is in
+    /// the same pool as `planned`, but may be in another zone. If any nodes hold leases now, the
+    /// returned node is in their zone.
     ///
-    /// A node that waits for a retry counts against `maxUnavailable`, so it can block `planned`.
-    /// Retrying it first avoids this deadlock. The retry does not reduce availability, because the
-    /// node is already unavailable.
+    /// A node that waits for a retry counts against `maxUnavailable`. So `planned` could wait
+    /// forever for that node, while the node waits for its turn after `planned`. Running the retry
+    /// first avoids this deadlock. The retry does not reduce availability, because the node is
+    /// already unavailable.
     fn node_to_retry_first(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -278,8 +279,8 @@ impl Rollout {
         canaries.map(|(_, _, ended_at_ms)| ended_at_ms).or_else(|| self.new_nodes_since_ms())
     }
 
-    /// Whether the rollout may have to wait for a soak time. If so, the next lease can become due
-    /// just because time passes, without any event.
+    /// Whether the rollout may have to wait for a soak time. If so, the caller cannot rely on
+    /// events alone: a node can get the next lease as soon as the soak time ends.
     pub fn may_soak(&self) -> bool {
         !self.is_final()
             && (moves_pods_first(&self.plan) || self.plan.pools.iter().any(|pool| pool.canary.is_some()))
@@ -303,8 +304,9 @@ impl Rollout {
     }
 
     /// Finds the first failure that must halt the rollout, and returns its node and error. The
-    /// failure budget allows a number of workers to fail without halting the rollout. It never
-    /// covers a control plane, a canary, or a node whose certificate was revoked during its lease.
+    /// failure budget allows a number of workers to fail without halting the rollout. A failure
+    /// always halts the rollout if the node is a control plane or a canary, or if its certificate
+    /// was revoked during its lease.
     pub(super) fn beyond_the_failure_budget(&self) -> Option<(&PlannedNode, &str)> {
         let budget = usize::try_from(self.plan.policy.workers.failure_budget).unwrap_or(usize::MAX);
         let covered = budget > 0 && self.budgeted_failures().count() <= budget;
@@ -326,8 +328,8 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Returns a reason to halt the rollout, or `None` if there is none. The rollout halts if some
-    /// workers have failed and no other node can get a lease.
+    /// Checks whether the rollout must halt because some workers have failed and no other node can
+    /// get a lease. If so, returns the reason for the halt.
     ///
     /// Only the failures that count against the failure budget are considered.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {

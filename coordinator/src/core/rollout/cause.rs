@@ -1,4 +1,5 @@
-//! Why a rollout makes no progress, as one word. Metrics, alerts and notifications use these words.
+//! Short labels for the reasons why a rollout makes no progress. Metrics, alerts and notifications
+//! use these labels.
 
 use liftlock_proto::named;
 

@@ -1,9 +1,9 @@
 //! The maintenance windows, alerts and hooks of a rollout. These settings decide when a node's
 //! upgrade may start.
 //!
-//! They are not part of the plan or its hash. An operator approves the plan, which says what is
-//! done to each node. These settings can only delay a node's upgrade, so an operator may change
-//! them during the rollout.
+//! The settings are not part of the plan or its hash, so an operator may change them during the
+//! rollout. This is safe because they can only delay a node's upgrade. They cannot change the steps
+//! that the operator has approved in the plan.
 
 use serde::{Deserialize, Serialize};
 

@@ -15,12 +15,13 @@ use crate::core::rollout::{NodeState, Rollout};
 /// The expected duration of a path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// The expected lease durations for this path, one for each combination of node role and kind
-    /// of work. A combination is omitted if it has never occurred in this cluster.
+    /// The expected lease durations for this path. There is one entry for each node role and each
+    /// kind of work, such as upgrading or joining. An entry is omitted if this cluster has had no
+    /// such lease before.
     pub roles: Vec<RoleDuration>,
     /// The expected duration of the whole upgrade, including all soak times, in milliseconds. The
     /// estimate assumes that each pool upgrades as many workers at once as its budget allows.
-    /// `None` if a required duration is missing from the field `roles`.
+    /// `None` if the field `roles` has no duration for one of the path's leases.
     pub total_ms: Option<u64>,
 }
 
@@ -38,9 +39,10 @@ pub struct RoleDuration {
     pub leases: u32,
 }
 
-/// The assumed duration of a lease in milliseconds, not counting the drain. It is used until a node
-/// with the same role has been upgraded. The value is deliberately longer than any observed lease.
-/// This keeps the first node's upgrade from starting in a maintenance window that is too short.
+/// The assumed duration of a lease in milliseconds, not counting the drain. The value is used if no
+/// node with the same role has been upgraded yet, so no measurement exists. It is deliberately
+/// longer than any observed lease. Otherwise the first node's upgrade could start in a maintenance
+/// window that is too short.
 const ASSUMED_MS: u64 = 30 * 60 * 1000;
 
 /// How long the next lease of a node is expected to take, for each node role.

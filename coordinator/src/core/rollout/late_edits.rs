@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn edited_file_is_still_reported_in_the_upgrade_to_the_next_minor_version() {
+    fn file_edited_during_one_stop_is_still_reported_at_the_next_stop() {
         let mut report = cluster();
         let first = ready(upgrade(31)).with_file_baseline(&report, None);
         edited(&mut report, "cp3", MANIFEST, "b", &["--controllers=*", "--v=4"]);

@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn started_stop_keeps_its_stored_name() {
+    fn stored_phase_begun_is_parsed_as_started() {
         assert_eq!(serde_json::from_str::<Next>(r#"{"phase": "begun"}"#).unwrap(), Next::Started);
     }
 }

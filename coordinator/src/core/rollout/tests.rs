@@ -463,7 +463,7 @@ fn at_the_stop() -> Rollout {
 }
 
 #[test]
-fn rollout_to_an_intermediate_version_ends_when_the_next_rollout_begins() {
+fn rollout_of_one_stop_ends_when_the_next_stop_starts() {
     let continued = after(&at_the_stop(), &[Event::NextStopStarted { at_ms: 12 }]);
     assert_eq!((continued.phase(), continued.ended_at_ms), (Phase::Raised, Some(12)));
     assert!(matches!(

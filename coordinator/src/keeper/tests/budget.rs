@@ -94,7 +94,7 @@ fn restarted_coordinator_resends_existing_leases_and_grants_no_new_ones() {
 }
 
 #[test]
-fn coordinator_identifies_the_node_it_runs_on_by_machine_id_or_by_configured_name() {
+fn coordinator_finds_its_own_node_by_machine_id_or_by_a_configured_name() {
     let marked = Some(CoordinatorHost::Marked("0123".to_owned()));
     let named = Some(CoordinatorHost::Node("cp2".parse().unwrap()));
     for (on, first) in [(marked, "cp2"), (named, "cp1"), (None, "cp1")] {

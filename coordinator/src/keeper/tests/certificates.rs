@@ -56,7 +56,7 @@ fn certificate_issued_right_after_a_revocation_becomes_valid_one_second_later() 
 }
 
 #[test]
-fn revoking_an_operator_lists_that_operators_remaining_tokens() {
+fn revoking_an_operator_lists_the_tokens_that_may_still_give_the_operator_access() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let token = |name: &str, creator| {
         let user = Subject::requested(v1::Subject::Operator, name).unwrap();

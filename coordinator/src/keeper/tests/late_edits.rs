@@ -68,7 +68,7 @@ fn node_waits_if_its_upgrade_would_overwrite_a_recent_manual_edit() {
 /// A worker gets its lease only after it has reported the current state of its kubeadm-managed
 /// files.
 #[test]
-fn worker_gets_no_lease_until_it_has_reported_which_files_kubeadm_would_overwrite() {
+fn worker_gets_no_lease_until_it_reports_the_files_that_kubeadm_would_overwrite() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);

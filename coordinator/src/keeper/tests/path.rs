@@ -256,7 +256,7 @@ fn multi_stop_upgrade_halts_if_the_plan_for_the_next_stop_has_changed() {
 }
 
 #[test]
-fn pause_does_not_change_the_time_of_a_halt() {
+fn pausing_a_halted_rollout_does_not_change_its_halt_timestamp() {
     let mut journey = Journey::waiting();
     journey.unready = Some("w1");
     journey.all_speak();
@@ -273,7 +273,7 @@ fn pause_does_not_change_the_time_of_a_halt() {
 }
 
 #[test]
-fn repeated_pause_does_not_change_the_time_of_the_pause() {
+fn pausing_a_paused_rollout_does_not_change_its_pause_timestamp() {
     let mut journey = Journey::waiting();
     journey.order(&Order::Pause);
     let paused_at_ms = journey.coordinator.rollout().progressed_at_ms;
@@ -323,7 +323,7 @@ fn pause_and_abort_also_work_between_two_stops() {
 }
 
 #[test]
-fn aborting_while_the_last_node_is_upgraded_cancels_the_remaining_version_upgrades() {
+fn abort_during_the_last_node_upgrade_of_a_stop_cancels_the_remaining_stops() {
     let Journey { coordinator, mut agents, .. } = Journey::new();
     coordinator.apply();
     for agent in agents.values() {

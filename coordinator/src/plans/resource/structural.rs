@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_a_structural_schema_cannot_express_are_left_out() {
+    fn schema_rules_are_omitted_if_a_structural_schema_cannot_express_them() {
         for schema in [
             json!(true),
             json!({}),

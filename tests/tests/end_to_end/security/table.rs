@@ -64,7 +64,7 @@ macro_rules! rows {
             use super::{Goal, Taken, check};
 
             #[tokio::test]
-            async fn security_md_correctly_says_whether_this_attacker_can_get_join_credentials() {
+            async fn attacker_can_get_join_credentials_only_if_the_table_in_security_md_says_so() {
                 check($row, $signatures, $taken, Goal::Join, $refusal).await;
             }
 
@@ -74,7 +74,7 @@ macro_rules! rows {
             }
 
             #[tokio::test]
-            async fn security_md_correctly_says_whether_this_attacker_can_reset_a_node() {
+            async fn attacker_can_reset_a_node_only_if_the_table_in_security_md_says_so() {
                 check($row, $signatures, $taken, Goal::Remove, $refusal).await;
             }
         })+

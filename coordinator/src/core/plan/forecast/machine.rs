@@ -37,14 +37,14 @@ pub struct Machine {
 impl Machine {
     /// Predicts how much room for pods this machine will have after it has joined in this role.
     ///
-    /// The forecast subtracts two amounts from the machine's resources. The first is the kubelet's
-    /// default reserve. The second is the resource requests of pods that a drain does not evict,
-    /// such as `DaemonSet` pods. These requests are not known yet for the new machine. So the
-    /// forecast uses the highest values among the nodes that leave the cluster (`goers`).
+    /// The forecast subtracts the kubelet's default reserve from the machine's resources. It also
+    /// subtracts the resource requests of pods that a drain does not evict, such as `DaemonSet`
+    /// pods. The new machine runs no such pods yet, so the forecast estimates their requests. It
+    /// uses the highest values among `goers`, the nodes that leave the cluster.
     ///
-    /// A new control plane gets the taints of the old one. If the old one has none, the forecast
-    /// adds a taint, because kubeadm taints every new control plane. In the forecast, no pod
-    /// tolerates this added taint.
+    /// A new control plane gets the taints of the control plane that it replaces. If that node has
+    /// no taints, the forecast adds one, because kubeadm taints every new control plane. In the
+    /// forecast, no pod tolerates this added taint.
     pub(super) fn room<'a>(
         &self,
         name: &NodeName,

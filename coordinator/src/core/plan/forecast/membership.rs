@@ -25,7 +25,7 @@ pub(super) fn unmeasured(path: &Path, workloads: &Workloads) -> Vec<NodeName> {
 }
 
 /// Simulates one plan that replaces nodes with new machines, and returns what happens during the
-/// drains. `number` is the position of the plan on the path, counted from 0.
+/// drains. `number` is the plan's index in the upgrade path.
 pub(super) fn replaced<'a>(
     simulation: &mut Simulation<'a>,
     path: &'a Path,

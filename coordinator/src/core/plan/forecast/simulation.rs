@@ -138,9 +138,10 @@ impl<'a> Simulation<'a> {
         self.sites.values().filter(|site| site.cpu_m < 0 || site.memory_bytes < 0 || site.pods < 0).count()
     }
 
-    /// Simulates leases that run at the same time: cordons all `nodes`, drains them one by one, and
-    /// uncordons them again. Returns what happens during each drain. The result does not include
-    /// downtime that would occur only if two drains overlapped.
+    /// Simulates nodes that are upgraded at the same time. The function cordons all `nodes`, drains
+    /// them one by one, and then uncordons them. Returns the findings of each drain. The simulated
+    /// drains never overlap, so the findings omit any downtime that only overlapping drains would
+    /// cause.
     pub(super) fn drain<'n>(
         &mut self,
         nodes: impl Iterator<Item = (&'n NodeName, OnBlocked)>,
@@ -285,7 +286,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// For each workload that owns a pod in `pods`, returns the total number of its ready pods.
+    /// Finds the workloads that own the pods in `pods`. Returns how many ready pods each of these
+    /// workloads has in the whole cluster.
     fn ready_before(&self, pods: &[usize]) -> BTreeMap<&'a str, u32> {
         let of_these = |id: &usize| {
             let workload = self.group(*id)?.workload.as_str();

@@ -27,9 +27,9 @@ pub(super) static UNREADABLE: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade if the control planes have different add-ons. Only the last control plane to
-/// be upgraded applies its add-ons. With different add-ons, the result would depend on which
-/// control plane is last.
+/// Refuses an upgrade if the control planes have different add-ons. Liftlock applies the add-ons
+/// from the control plane that it upgrades last. If the add-ons differed, the result would depend
+/// on the order of the control planes.
 pub(super) static DIFFER: Gate = Gate {
     name: "addons-differ",
     about: "every control plane has the same add-ons for the target version",

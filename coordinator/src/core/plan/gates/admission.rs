@@ -44,9 +44,9 @@ pub(super) static JOB: Gate = Gate {
     }),
 };
 
-/// Refuses to drain a node if all pods of an admission webhook run on that node, and the API server
-/// calls this webhook for every new pod. After the drain, the webhook would not answer. So no pod
-/// could be created, not even a new pod of the webhook.
+/// Refuses to drain a node that runs all pods of an admission webhook. The gate applies only if the
+/// API server calls this webhook for every new pod. After the drain, the webhook would not answer.
+/// So no pod could be created, not even a new pod of the webhook.
 pub(super) static LONE_WEBHOOK: Gate = Gate {
     name: "lone-webhook",
     about: "every webhook that must approve its own pods runs on at least two nodes",

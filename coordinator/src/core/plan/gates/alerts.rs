@@ -6,9 +6,10 @@ use super::{Acceptable, Gate, GateCheck, When};
 /// The name that an operator passes to `--accept` to ignore all firing alerts.
 pub(crate) const ALERTS_GATE: &str = "alerts-firing";
 
-/// The gate for firing alerts. This gate checks nothing and never refuses a plan: agents do not
-/// report alerts, and each rollout has its own alert filter. Instead, the coordinator checks the
-/// alerts before each node is upgraded (see [`crate::core::rollout::hold`]).
+/// The gate for firing alerts. This gate has no check of its own and never refuses a plan. Instead,
+/// the coordinator checks the alerts before each node is upgraded (see
+/// [`crate::core::rollout::hold`]). The check cannot be part of the gate, because agents do not
+/// report alerts, and each rollout has its own alert filter.
 pub(super) static FIRING: Gate = Gate {
     name: ALERTS_GATE,
     about: "no alert is firing in the Prometheus server that coordinator.toml names (checked before each \

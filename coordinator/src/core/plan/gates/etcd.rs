@@ -36,8 +36,8 @@ pub(super) static EXTERNAL: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade while an etcd member is not healthy. The upgrade stops each member once, and
-/// meanwhile the other members must keep the quorum.
+/// Refuses an upgrade while an etcd member is not healthy. The upgrade restarts the members one at
+/// a time. While a member is down, the others must keep the quorum.
 pub(super) static QUORUM: Gate = Gate {
     name: "quorum",
     about: "every etcd member is healthy",
@@ -110,7 +110,8 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
 ///
 /// - The etcd members run at most two different versions, which are at most one minor version
 ///   apart.
-/// - Every member is new enough for an upgrade to the etcd of the target Kubernetes version.
+/// - Every member is new enough to be upgraded to the etcd release that comes with the target
+///   Kubernetes version.
 /// - If the operator has pinned an etcd version, the new kubeadm can start that version.
 pub(super) static VERSION: Gate = Gate {
     name: "etcd-version",

@@ -3,10 +3,10 @@
 //! kubeadm is stricter than the version skew policy of Kubernetes. Before 1.29, kubeadm refuses to
 //! upgrade a control plane while any kubelet is more than one minor version behind.
 //!
-//! Through a load balancer, a kubelet may reach an older API server. This is known to break
-//! kubelets during the upgrade to 1.31, so a gate checks for it in that upgrade only. A check in
-//! every upgrade would always fail, because kubeadm before 1.33 makes every kubelet use the load
-//! balancer.
+//! A load balancer can connect an upgraded kubelet to an older API server. This is known to break
+//! kubelets during the upgrade to 1.31. So in that upgrade, a gate checks whether the kubelets of
+//! the control planes use a load balancer. Other upgrades skip this check. It would always fail
+//! there, because kubeadm before 1.33 makes every kubelet use the load balancer.
 
 use liftlock_proto::version::KubernetesVersion;
 
@@ -99,10 +99,10 @@ fn kubernetes_allows(kubelet: KubernetesVersion) -> u16 {
     if kubelet.minor >= 25 { 3 } else { 2 }
 }
 
-/// How many minor versions a kubelet may be behind `target` when kubeadm upgrades the control plane
-/// to `target`. The limit is three if `target` is 1.29 or later, and one otherwise
-/// (`detectTooOldKubelets` in kubeadm's `phases/upgrade/policy.go`;
-/// <https://github.com/kubernetes/kubernetes/pull/120825>).
+/// Returns kubeadm's version skew limit for an upgrade of the control plane to `target`. The limit
+/// is the number of minor versions that a kubelet may be behind `target`. The limit is three if
+/// `target` is 1.29 or later, and one otherwise (`detectTooOldKubelets` in kubeadm's
+/// `phases/upgrade/policy.go`; <https://github.com/kubernetes/kubernetes/pull/120825>).
 fn kubeadm_allows(target: KubernetesVersion) -> u16 {
     if target.minor >= 29 { 3 } else { 1 }
 }
@@ -112,7 +112,8 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
     target.minor.saturating_sub(kubelet.minor) > kubernetes_allows(kubelet).min(kubeadm_allows(target))
 }
 
-/// Refuses an upgrade if a control plane's new kubelet would fail against an older API server.
+/// Refuses an upgrade if the new kubelet of a control plane could connect to an older API server
+/// that it cannot work with.
 ///
 /// Each control plane's kubelet is upgraded right after that node's API server. The other API
 /// servers are still older, and a load balancer can connect the kubelet to them. This always

@@ -184,9 +184,9 @@ pub(crate) fn cannot_join_on_cgroup_v1(
     })
 }
 
-/// Refuses to upgrade a node if swap is on but the kubelet's configuration forbids swap. Such a
-/// kubelet can still be running, if swap was turned on after it started. But it would fail when the
-/// upgrade restarts it.
+/// Refuses to upgrade a node if swap is on but the kubelet's configuration forbids swap. If swap
+/// was turned on after the kubelet started, the kubelet is still running. But it would fail to
+/// start when the upgrade restarts it.
 pub(super) static SWAP: Gate = Gate {
     name: "swap",
     about: "swap is off on every node whose kubelet requires this",

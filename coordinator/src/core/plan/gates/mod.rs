@@ -6,8 +6,8 @@
 //! is *unknown* if no agent could determine it. A gate never passes if a fact that it needs is
 //! unknown.
 //!
-//! An operator can accept a finding about an unknown fact, because the operator can check the fact
-//! by hand. An operator cannot accept a problem that is certain to make the upgrade fail.
+//! If a fact is unknown, an operator can check it by hand and then override the gate with
+//! `--accept`. `--accept` does not work for a problem that is certain to make the upgrade fail.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ pub enum When {
     /// The gate is checked only before the rollout starts.
     Before,
     /// The gate is checked before the rollout starts, and again before each node is upgraded. Use
-    /// this variant for a condition that can fail and then recover during a rollout.
+    /// this variant for a condition that can be false temporarily during a rollout.
     Between,
     /// The gate is checked before the rollout starts, and again before each worker is upgraded. Its
     /// condition does not matter for the upgrade of control planes.
@@ -98,8 +98,8 @@ impl When {
 
 /// What a gate checks.
 enum GateCheck {
-    /// The gate needs no report about the cluster. The gate checks only what agents report about
-    /// their own machines, or what the coordinator knows without asking an agent.
+    /// The gate checks only the agents' reports about their own machines, or the coordinator's own
+    /// data. It does not need a control plane's report about the cluster.
     Machines(fn(&Situation<'_>) -> Vec<Finding>),
     /// The gate checks what agents report about their machines and about the cluster. Its result is
     /// unknown until a control plane has reported.
@@ -199,8 +199,8 @@ pub enum Verdict {
     Refused,
 }
 
-/// All gates except [`LAST`]. A gate comes earlier in the list if its problem would stop an upgrade
-/// sooner.
+/// All gates except [`LAST`]. The gates are listed in the order in which their problems would make
+/// an upgrade fail.
 pub static GATES: [&Gate; 51] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
@@ -268,7 +268,8 @@ pub fn acceptable_names() -> impl Iterator<Item = &'static str> {
     all().filter(|gate| gate.acceptable != Acceptable::Never).map(|gate| gate.name)
 }
 
-/// The minimum similarity, from 0 to 1, at which a known name is suggested for a mistyped name.
+/// A known name is suggested for a mistyped name only if their similarity is at least this value.
+/// The scale is from 0 to 1.
 const SIMILAR: f64 = 0.6;
 
 /// A mistyped name with at least this many bytes is not compared with the known names, because the
@@ -306,12 +307,12 @@ impl Gate {
         }
     }
 
-    /// Turns this gate's findings into refusals, even if the operator has accepted the findings.
-    /// Nodes with the same problem share one refusal.
+    /// Converts this gate's findings into refusals. Findings that the operator has accepted are
+    /// included. Nodes with the same problem share one refusal.
     ///
-    /// One problem can prevent several gates from being checked. The first of these gates explains
-    /// the problem, and the later gates refer to it. If the problem is an unreadable file, only the
-    /// gate `unreadable-file` reports it.
+    /// One problem can prevent the checks of several gates. Only the first of these gates explains
+    /// the problem, and the others refer to that gate. If the problem is an unreadable file, only
+    /// the gate `unreadable-file` reports it.
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));

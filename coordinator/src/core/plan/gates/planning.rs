@@ -1,6 +1,7 @@
-//! Gates that have no check of their own. The planner checks their conditions, and refuses the plan
-//! if a condition is not met. [`gates_on_the_way`](crate::core::plan::path::gates_on_the_way) turns
-//! each such refusal into a finding of the matching gate.
+//! Gates that have no check of their own. The code that makes the plan checks their conditions, and
+//! refuses the plan if a condition is not met.
+//! [`gates_on_the_way`](crate::core::plan::path::gates_on_the_way) turns each such refusal into a
+//! finding of the matching gate.
 
 use super::{Acceptable, Gate, GateCheck, When};
 use crate::core::plan::refusal;

@@ -6,9 +6,9 @@ use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::core::cluster::{Replicas, Workload};
 use crate::core::lists::listed_if_any;
 
-/// The last minor version in which kubeadm waits for a ready `CoreDNS` pod before it removes
-/// kube-dns. If no pod is ready, kubeadm prints nothing and waits until it times out (seen on a
-/// real cluster). Later versions no longer support kube-dns
+/// The last minor version in which kubeadm waits for a ready `CoreDNS` pod. kubeadm waits because
+/// it removes kube-dns next. If no pod becomes ready, kubeadm hangs without output until its
+/// timeout (seen on a real cluster). Later versions no longer support kube-dns
 /// (<https://github.com/kubernetes/kubernetes/pull/99646>).
 const LAST_TO_WAIT_FOR_COREDNS: u16 = 20;
 
@@ -81,9 +81,10 @@ pub(super) static PODS: Gate = Gate {
 /// Delays the upgrade of workers while Kubernetes replaces the kube-proxy pods.
 ///
 /// kubeadm changes the template of kube-proxy's `DaemonSet` when it upgrades the last control plane
-/// (before 1.28, the first control plane). Kubernetes then replaces the pods one by one. A node
-/// without a kube-proxy pod keeps routing the traffic of Services to the old addresses of pods. A
-/// drain gives pods new addresses, so the drain of a worker must wait.
+/// (before 1.28, the first control plane). Kubernetes then replaces the pods one by one. While a
+/// node has no kube-proxy pod, its routing rules for Services are not updated. A drain moves pods
+/// to new addresses, and such a node would keep sending traffic to the old ones. So the drain of a
+/// worker must wait.
 pub(super) static KUBE_PROXIES: Gate = Gate {
     name: "kube-proxy-rolling",
     about: "every node runs the current kube-proxy (checked only if there are at most 10 nodes)",

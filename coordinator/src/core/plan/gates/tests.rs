@@ -269,7 +269,7 @@ fn error_for_an_unavailable_target_version_suggests_adding_a_repository() {
 
 // Invariant: HOLD-2
 #[test]
-fn removed_kubelet_flag_blocks_the_upgrade_even_if_its_gate_is_accepted() {
+fn removed_kubelet_flag_blocks_the_upgrade_even_if_the_operator_accepts_the_gate() {
     let mut report = cluster_at(23);
     report.kubelet_mut("w1").flags = vec![flag("--network-plugin", "/etc/default/kubelet")];
     report.agent_mut("w2").findings.kubelet = Err("permission denied".to_owned());

@@ -339,10 +339,10 @@ proptest! {
         }
     }
 
-    /// A stop must get the same plan in both cases: when it is planned as part of the whole path,
-    /// and when it is later planned alone.
+    /// A stop is first planned as part of the whole path, and later planned again on its own. Both
+    /// plans must be equal.
     #[test]
-    fn each_stop_gets_the_same_plan_whether_planned_alone_or_with_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
+    fn planning_one_stop_gives_the_same_plan_as_planning_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
         let mut now = report(3, 3, minor(from, 2));
         let policy = Policy { workers_skip_stops: skips, ..Policy::default() };
         let path = make_path(&now, minor(from + distance, 7), &policy, &OPEN).unwrap();

@@ -122,8 +122,8 @@ fn windows_worker_is_left_out_of_the_plan() {
     assert!(refused(&report, TO).contains(&"kubelet-skew"), "a Windows kubelet can also be too old");
 }
 
-/// A small cluster has two risks during an upgrade. The Kubernetes API may become unavailable, and
-/// the only node that runs workloads may be drained.
+/// Upgrading a small cluster has two risks. First, the Kubernetes API may become unavailable.
+/// Second, the upgrade may drain the only node that runs workloads.
 #[test]
 fn operator_must_accept_the_risks_of_upgrading_a_small_cluster() {
     assert_eq!(refused(&report(1, 1), TO), [API_OUTAGE, DRAIN_ONLY_NODE]);
@@ -157,8 +157,8 @@ fn nodes_that_run_the_target_version_are_left_out_of_the_plan() {
     }
 }
 
-/// If at least one `CoreDNS` pod is ready, the operator can accept the gate `coredns-degraded` and
-/// upgrade although the other pods are not ready.
+/// If at least one `CoreDNS` pod is ready, the operator can start the upgrade with `--accept
+/// coredns-degraded`. The other `CoreDNS` pods need not be ready.
 #[test]
 fn upgrade_with_an_old_kubeadm_is_refused_if_no_coredns_pod_is_ready() {
     let with = |dns| {

@@ -105,7 +105,7 @@ fn pool_uses_the_general_worker_settings_as_defaults() {
 
 // Invariant: LEASE-7
 #[test]
-fn node_that_runs_the_coordinator_is_upgraded_after_all_other_nodes_with_the_same_role() {
+fn coordinators_node_is_upgraded_after_all_other_nodes_with_the_same_role() {
     let mut report = report();
     report.coordinator_on = [name("w1")].into();
     let by_name = made(&report, &Policy::default());

@@ -1,15 +1,15 @@
 //! Makes a plan in which one machine replaces a node.
 //!
-//! The new node joins first, so that the cluster never has too few nodes. For a control plane, this
-//! order is safe only if every etcd member is healthy. For example, adding a fourth member raises
-//! the quorum from two to three. If the three old members are healthy, they form a quorum even if
-//! the fourth fails. If one of them is dead, etcd has no quorum until the fourth has started. So a
-//! dead member is removed before the new one is added
+//! The new node joins before the old node leaves, so that the cluster never has too few nodes. For
+//! a control plane, this order is safe only if every etcd member is healthy. For example, adding a
+//! fourth member increases the quorum from two to three. If the three old members are healthy, they
+//! form a quorum even if the fourth fails. If one of them is dead, etcd has no quorum until the
+//! fourth has started. So a dead member is removed before the new one is added
 //! (<https://etcd.io/docs/v3.5/faq/#should-i-add-a-member-before-removing-an-unhealthy-member>).
 //!
-//! The old node drains and resets itself under its own lease. Only an agent with the
-//! administrator's credentials can remove the old node's etcd member and Node object. So a control
-//! plane that stays in the cluster removes them, under a separate lease.
+//! The old node's agent gets a lease to drain and reset that node. Removing the old node's etcd
+//! member and Node object requires the administrator's credentials. So one of the remaining control
+//! planes gets a separate lease to remove them.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Policy, Replacement, Role};
@@ -330,9 +330,9 @@ pub fn closed_before(
 /// Returns the reason why no etcd member may be added or removed now, or `None` if etcd allows the
 /// change.
 ///
-/// An unhealthy member that the plan will remove does not block removals. But a joining machine
-/// must wait until that member is removed. Otherwise etcd would count both the unhealthy member and
-/// the new member for its quorum.
+/// If the plan will remove an unhealthy member, removals are still allowed. But no member may be
+/// added until the unhealthy member is gone. Otherwise both the unhealthy member and the new member
+/// would count towards the size of the quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,
@@ -375,8 +375,8 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
     })
 }
 
-/// Checks that every new machine can take over pods from the node `planned`. If a machine cannot,
-/// returns the reason.
+/// Checks that every new machine can take over pods from the old node (`planned`). If a machine
+/// cannot, returns the reason.
 ///
 /// This is the only check that runs before a failed node is retried. The other checks in
 /// [`closed_before`] could report problems that the failed node itself has caused.

@@ -2,19 +2,21 @@
 //! leave. [`control_planes`] makes the plans that replace control planes.
 //!
 //! First, the control planes are upgraded in place, stop by stop, while the workers keep their
-//! version. The path is refused if the workers would become too old for the control planes.
+//! version. The path is refused if the workers' kubelets would fall too far behind the control
+//! planes.
 //!
 //! The path then continues with plans at the target version. In each plan, some machines join and
 //! the same number of workers leave. The path specifies in advance which machine replaces which
 //! worker:
 //!
-//! - Workers leave in the order of an in-place upgrade.
-//! - Machines join in the operator's order, or else in the order of their names.
+//! - Workers leave in the order in which an in-place upgrade would upgrade them.
+//! - Machines join in the order in which the operator has listed them. If there is no such list,
+//!   they are sorted by name.
 //! - The machine of a replaced worker may join again to replace the next worker.
 //!
-//! With [`Strategy::BlueGreen`], there are two such plans, with a soak time between them. In the
-//! first, all machines join and all pods move to them. In the second, all old workers leave. Until
-//! the old workers leave, everything can be rolled back.
+//! With [`Strategy::BlueGreen`], the replacement consists of exactly two plans, with a soak time
+//! between them. In the first plan, all machines join and all pods move to them. In the second
+//! plan, all old workers leave. Until the old workers leave, everything can be rolled back.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -110,9 +112,9 @@ fn to_replace(report: &ClusterReport, version: KubernetesVersion, workers: &Work
     old.into_iter().map(|node| node.name.clone()).collect()
 }
 
-/// Returns the machines that replace the workers in `old`, in order. If `workers.with` names
-/// machines, uses those. Otherwise takes the available machines, sorted by name, at most one per
-/// worker.
+/// Returns the machines that replace the workers in `old`, in order. If `workers.with` lists
+/// machines, returns those machines. Otherwise returns the available machines in the order of their
+/// names, but no more machines than there are workers.
 fn machines(
     report: &ClusterReport,
     old: &[NodeName],

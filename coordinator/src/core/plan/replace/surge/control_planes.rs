@@ -6,10 +6,10 @@
 //! target version, it replaces them one by one. The new etcd member joins first. The old member
 //! leaves once every member is healthy.
 //!
-//! The policy lists all control planes that the cluster will have at the end. The new machines on
-//! this list join in the order of the list. The control planes that are not on the list leave in
-//! the order of their names. If the coordinator runs on a control plane that must leave, that
-//! control plane leaves last.
+//! The policy lists all control planes that the cluster will have at the end. New machines join in
+//! the order of this list. Any current control plane that is not on the list must leave. These
+//! control planes leave in the order of their names, except that the one that runs the coordinator
+//! leaves last.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};
