@@ -10,8 +10,8 @@ use crate::config::Settings;
 #[derive(Debug, Parser)]
 #[command(name = "liftlock-agent", version = liftlock_proto::VERSION)]
 pub struct Cli {
-    /// The format of the log on standard error. `LIFTLOCK_LOG` sets the level, such as `info` or
-    /// `liftlock_agent=debug`.
+    /// The format of the log on standard error. `LIFTLOCK_LOG` sets the log level, such as `info`
+    /// or `liftlock_agent=debug`.
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormat::Text, global = true)]
     pub log_format: LogFormat,
     /// The subcommand, such as `run`.
@@ -34,8 +34,8 @@ pub enum Verb {
     /// Connects to the coordinator and carries out its orders until SIGTERM. Enrols the node first
     /// if it is not enrolled yet.
     Run {
-        /// The socket of `liftlock-agent network`. Without this option, `liftlock-agent run`
-        /// connects directly to the coordinator, as root.
+        /// Reach the coordinator through this socket, on which `liftlock-agent network` listens.
+        /// Without this option, `liftlock-agent run` connects directly to the coordinator, as root.
         #[arg(long, value_name = "SOCKET")]
         network_socket: Option<Utf8PathBuf>,
         /// Options of every subcommand that works on this node.
@@ -60,9 +60,9 @@ pub enum Verb {
     /// Prints the facts about this node as JSON. On a control plane, also prints the facts about
     /// the cluster. Changes nothing and needs no coordinator.
     Facts(NodeArgs),
-    /// Prints what you should check before you sign a plan: the public key with which this machine
-    /// joins a cluster, the hash of the cluster's CA, and the operators' keys that this agent
-    /// accepts.
+    /// Prints the keys that you should check before you sign a plan. These are this machine's
+    /// public key for joining a cluster, the hash of the cluster's CA, and the operators' keys that
+    /// this agent accepts.
     Keys(NodeArgs),
     /// Restores this node's saved files after its operating system was replaced.
     #[command(subcommand)]
@@ -83,8 +83,8 @@ pub enum RedeployVerb {
     /// if the files are already restored. If the command is interrupted, run it again.
     Import {
         /// The folder with the saved files. Without this option, the command uses the setting
-        /// `store` under [redeploy] in the configuration file. If that setting is missing too, the
-        /// command does nothing.
+        /// `store` under [redeploy] in the configuration file. If neither is set, the command does
+        /// nothing.
         #[arg(long, value_name = "DIR")]
         store: Option<Utf8PathBuf>,
         /// The file with the age key that decrypts the saved files. Without this option, the
@@ -115,8 +115,8 @@ pub struct NodeArgs {
     /// The configuration file. The default is /etc/liftlock/agent.toml, if that file exists.
     #[arg(long, value_name = "FILE")]
     pub config: Option<Utf8PathBuf>,
-    /// The file with the join token. It is removed after use. By default, `join` reads the token
-    /// from standard input, and the other commands read it from /etc/liftlock/join-token.
+    /// The file with the join token. The file is deleted after use. By default, `join` reads the
+    /// token from standard input, and the other commands read it from /etc/liftlock/join-token.
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<Utf8PathBuf>,
     /// Settings that override the configuration file.

@@ -50,9 +50,9 @@ pub struct Settings {
     /// address that it has stored.
     #[arg(long, value_name = "https://HOST:7443")]
     pub coordinator: Option<CoordinatorUrl>,
-    /// This node's name in the cluster. The default is the name in the agent's certificate. Before
-    /// the agent has enrolled, the default is the kubelet's node name, or the host name if the
-    /// kubelet has none.
+    /// This node's name in the cluster. By default, an enrolled agent uses the name in its
+    /// certificate. An agent that has not enrolled yet uses the kubelet's node name, or else the
+    /// host name.
     #[arg(long)]
     pub node: Option<NodeName>,
     /// The folder for the agent's own data, such as its journal and its certificate. It must
@@ -63,12 +63,12 @@ pub struct Settings {
     #[arg(long, value_name = "DIR")]
     pub root: Option<Utf8PathBuf>,
     /// A folder in which the agent looks for programs such as kubeadm. Repeatable. By default, the
-    /// usual folders, such as /usr/bin.
+    /// agent looks in the usual folders, such as /usr/bin.
     #[arg(long, value_name = "DIR")]
     #[serde(default, deserialize_with = "optional_list")]
     pub path: Option<Vec<Utf8PathBuf>>,
-    /// The container runtime's socket, such as /run/containerd/containerd.sock. By default, the one
-    /// that the kubelet uses.
+    /// The container runtime's socket, such as /run/containerd/containerd.sock. The default is the
+    /// socket that the kubelet uses.
     #[arg(long, value_name = "SOCKET")]
     pub runtime_endpoint: Option<String>,
     /// The URL of this node's etcd, such as `https://127.0.0.1:2379`. The default comes from
@@ -89,7 +89,8 @@ pub struct Settings {
     #[arg(long, value_name = "BOOL")]
     pub delete_outdated_mirror_pods: Option<bool>,
     /// During an upgrade, set the phase of a new static pod to Running as soon as its containers
-    /// run. kubeadm then need not wait until the kubelet reports this phase. The default is true.
+    /// run. This saves time, because kubeadm does not have to wait for the kubelet to report the
+    /// phase. The default is true.
     #[arg(long, value_name = "BOOL")]
     pub report_running_static_pods: Option<bool>,
     /// After a successful rollout, keep at most this many complete backups. The default is 3.
@@ -124,7 +125,7 @@ pub struct Settings {
     /// configuration file.
     #[arg(skip)]
     pub hooks: Option<HookCommands>,
-    /// The operators who must sign a plan. This setting is allowed only in the configuration file.
+    /// The operators who must sign a plan. They can be set only in the configuration file.
     #[arg(skip)]
     pub signing: Option<Signing>,
 }

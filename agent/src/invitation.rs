@@ -80,7 +80,8 @@ impl Invitations for NoInvitations {
             what: format!(
                 "cannot get the credentials with which this machine joins the cluster (plan {plan})"
             ),
-            why: "the agent can request them only while it is connected to the coordinator".to_owned(),
+            why: "the agent can request these credentials only while it is connected to the coordinator"
+                .to_owned(),
         })
     }
 }

@@ -38,7 +38,10 @@ use tracing_subscriber::prelude::*;
 const PREVIOUS_EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn main() -> ExitCode {
-    let Cli { log_format, verb } = Cli::parse();
+    let Cli { log_format, verb } = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => return print_usage(&error),
+    };
     // Ignore the error: it can only mean that a TLS provider is already installed. That provider
     // must be `ring`, because no other provider is compiled in.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -60,6 +63,22 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
+}
+
+/// Prints a usage error, the help or the version. Unlike [`clap::Error::exit`], this function fails
+/// if the help or the version cannot be written.
+fn print_usage(error: &clap::Error) -> ExitCode {
+    if error.use_stderr() {
+        error.exit();
+    }
+    match error.print() {
+        Err(cause) if cause.kind() != std::io::ErrorKind::BrokenPipe => {
+            log(LogFormat::Text);
+            tracing::error!("cannot write the output: {cause}");
+            ExitCode::FAILURE
+        }
+        _ => ExitCode::SUCCESS,
+    }
 }
 
 /// Runs `work` on a single-threaded runtime.
@@ -101,7 +120,7 @@ impl Start {
             None => (String::new(), "liftlock-agent".to_owned()),
         };
         bail!(
-            "another agent already runs on this node{process}: `systemctl status {shown}` shows it. Stop that \
+            "another agent already runs on this node{process}: see `systemctl status {shown}`. Stop that \
              agent before you start another one"
         );
     }
@@ -357,7 +376,7 @@ async fn keys(args: NodeArgs) -> Result<()> {
     })?;
     let cluster = cluster_ca::own(&liftlock_agent::real_host::host(&config)?).await?;
     let cluster = if cluster.is_empty() {
-        "none; this machine is in no cluster".to_owned()
+        "none; this machine does not belong to a cluster".to_owned()
     } else {
         cluster.join(", ")
     };
@@ -367,7 +386,7 @@ async fn keys(args: NodeArgs) -> Result<()> {
     );
     writeln!(
         io::stdout(),
-        "Key for a join: {}\nCluster CA: {cluster}\nRequired signatures: {signers}",
+        "Key for joining a cluster: {}\nCluster CA: {cluster}\nRequired signatures: {signers}",
         key.recipient()
     )
     .context("cannot write to the standard output")
@@ -423,8 +442,8 @@ fn stop_signal() -> Result<watch::Receiver<bool>> {
             _ = interrupt.recv() => {}
         }
         tracing::info!(
-            "the agent is stopping; if a step's command is running, it continues, and the restarted agent \
-             will wait for it"
+            "the agent is stopping; any running command of a step continues, and the agent will wait for \
+             that command after a restart"
         );
         let _ = stop.send(true);
     });

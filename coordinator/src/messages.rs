@@ -39,9 +39,9 @@ pub struct Live {
     pub progressed_at_ms: u64,
 }
 
-/// The maximum number of findings in the gRPC message for a forecast. Findings about blocked and
-/// refused drains are always sent, and do not count towards this limit. The limit exists because
-/// most gRPC clients accept only 4 MiB, and the same message also contains the plans.
+/// The maximum number of findings in the gRPC message for a forecast. Most gRPC clients accept
+/// messages of at most 4 MiB, and this message must also hold the plans. Findings about blocked and
+/// refused drains are always sent, and do not count towards the limit.
 const FINDINGS: usize = 1000;
 
 /// Converts a gate and the result of its check to a gRPC message.

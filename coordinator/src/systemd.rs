@@ -22,8 +22,8 @@ pub(crate) enum ServiceError {
     Failed { verb: &'static str, why: String },
 }
 
-/// Starts the service now and at every boot. If the service runs already, it is restarted only if
-/// `restart` is true. Returns when the coordinator is ready.
+/// Starts the service, and enables it to start at boot. If the service is already running, it is
+/// restarted only if `restart` is true. Returns when the coordinator is ready.
 pub(crate) async fn start(restart: bool) -> Result<(), ServiceError> {
     systemctl("enable").await?;
     systemctl(if restart { "restart" } else { "start" }).await

@@ -133,6 +133,17 @@ async fn man_subcommand_prints_the_manual_without_writing_a_file() {
     assert!(!Utf8Path::new("liftlock.1").exists(), "`liftlock man` wrote to the current folder");
 }
 
+#[tokio::test]
+async fn help_fails_if_its_output_cannot_be_written() {
+    let binaries = Binaries::find().unwrap();
+    for program in [&binaries.liftlock, &binaries.agent] {
+        let arguments = ["-c", r#""$0" --help > /dev/full"#, program.as_str()];
+        let output = process::run(Utf8Path::new("/bin/sh"), &arguments, &[]).await.unwrap();
+        assert_eq!(output.code, 1, "{program}");
+        assert!(output.stderr.contains("No space left on device"), "{}", output.stderr);
+    }
+}
+
 /// Runs a command and compares its output with a golden file.
 async fn once(fleet: &Fleet, name: &str, arguments: &[&str]) {
     golden(name, &transcript(arguments, &fleet.cli(arguments).await.unwrap()));

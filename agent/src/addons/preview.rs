@@ -86,7 +86,8 @@ async fn preview_object(
         let (kind, why) = if set.defines(&name.api_version, &name.kind) {
             (
                 AddonChangeKind::Created,
-                "Liftlock first creates the object's CustomResourceDefinition".to_owned(),
+                "Liftlock creates this object after it has created the object's CustomResourceDefinition"
+                    .to_owned(),
             )
         } else {
             let ObjectName { kind, api_version, .. } = name;
@@ -122,7 +123,12 @@ async fn preview_object(
         Applied::Refused { code: 404, .. }
             if resource.namespace_of(name).is_some_and(|namespace| set.makes_namespace(namespace)) =>
         {
-            new_change(AddonChangeKind::Created, "Liftlock first creates the object's namespace".to_owned())
+            new_change(
+                AddonChangeKind::Created,
+                "Liftlock creates this object after it has created the \
+                 object's namespace"
+                    .to_owned(),
+            )
         }
         Applied::Refused { code: 400, why } if why.contains("dry run") => {
             new_change(AddonChangeKind::Unknown, why)

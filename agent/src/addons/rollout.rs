@@ -26,7 +26,7 @@ pub fn incomplete_reason(object: &Value) -> Option<String> {
         _ => return None,
     };
     if !seen {
-        return Some("its controller has not processed the change yet".to_owned());
+        return Some("the object's controller has not processed the change yet".to_owned());
     }
     if updated < wanted || available < wanted {
         return Some(format!(

@@ -54,7 +54,7 @@ pub fn contents(file: &mut dyn RandomAccess) -> Result<Contents, String> {
     let root = |name: &str| {
         buckets
             .get(name.as_bytes())
-            .ok_or_else(|| format!("it has no bucket \"{name}\", so it is not an etcd database"))
+            .ok_or_else(|| format!("the file has no bucket \"{name}\", so it is not an etcd database"))
     };
     let (key, meta) = (root("key")?.clone(), root("meta")?.clone());
     database.walk(&key, &mut |key, value, _| store.revision(key, value))?;
@@ -165,7 +165,7 @@ impl<'a> Database<'a> {
             Meta::read(page.get(PAGE_HEADER..)?)
         });
         let newest = metas.max_by_key(|meta| meta.transaction);
-        let meta = newest.ok_or("it has no valid meta page, so it is not a bbolt database")?;
+        let meta = newest.ok_or("the file has no valid meta page, so it is not a bbolt database")?;
         let (size, needed) = (file.size(), meta.end.saturating_mul(meta.page_size));
         if size < needed {
             return Err(format!(
@@ -219,10 +219,10 @@ impl<'a> Database<'a> {
                 }
                 Ok(())
             }
-            kind => {
-                Err(page
-                    .flaw(&format!("its type is {kind:#x}, but a branch page or a leaf page was expected")))
-            }
+            kind => Err(page.flaw(&format!(
+                "the page has the type {kind:#x}, but a branch page or a leaf page was \
+                         expected"
+            ))),
         }
     }
 
@@ -231,7 +231,7 @@ impl<'a> Database<'a> {
         let flaw = |why: &str| format!("page {id}: {why}");
         if id < 2 || id >= self.end {
             return Err(flaw(&format!(
-                "this page is not a data page of the database, which has {} pages",
+                "this number does not refer to a data page (the database has {} pages)",
                 self.end
             )));
         }
@@ -357,7 +357,7 @@ pub(crate) fn fnv_1a(bytes: &[u8]) -> u64 {
 
 fn array<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N], String> {
     let found = bytes.get(at..).and_then(|rest| rest.first_chunk());
-    found.copied().ok_or_else(|| "it ends in the middle of a number".to_owned())
+    found.copied().ok_or_else(|| "the data is truncated in the middle of a number".to_owned())
 }
 
 #[cfg(test)]

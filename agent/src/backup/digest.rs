@@ -42,7 +42,7 @@ impl FileDigest {
     /// (`listed`).
     pub(super) fn describe_mismatch(&self, listed: &Self) -> String {
         format!(
-            "it has {} bytes and SHA-256 {}, but the index lists {} bytes and SHA-256 {}",
+            "the file has {} bytes and SHA-256 {}, but the index lists {} bytes and SHA-256 {}",
             self.size, self.sha256, listed.size, listed.sha256
         )
     }

@@ -136,10 +136,10 @@ fn malformed(folder: &Folder, why: &str) -> HostError {
     HostError::Malformed {
         what: format!("the index of the backup {}", folder.path()),
         why: format!(
-            "{why}. Restore this folder from a copy. If there is no copy, the node can no longer be rolled back, but \
-             you can continue its upgrade: move this folder away, then run `liftlock retry` for this node. If the \
-             node's rollback has already started, run `liftlock abort` and `liftlock apply VERSION` instead of \
-             `liftlock retry`. In both cases, the agent makes a new backup"
+            "{why}. Restore this folder from a copy. Without a copy, the node can no longer be rolled back, \
+             but you can still upgrade it. To do so, move this folder away. Then run `liftlock retry` for \
+             this node or, if a rollback of the node has already started, `liftlock abort` and `liftlock \
+             apply VERSION`. The agent then makes a new backup"
         ),
     }
 }

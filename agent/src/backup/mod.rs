@@ -133,7 +133,7 @@ impl Folder {
         } else {
             Err(HostError::Malformed {
                 what: format!("the backup folder \"{name}\""),
-                why: format!("its name is not a valid backup name for node {} and plan {}", cx.node, cx.plan),
+                why: format!("the name is not a valid backup name for node {} and plan {}", cx.node, cx.plan),
             })
         }
     }

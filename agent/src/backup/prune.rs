@@ -68,10 +68,9 @@ fn surplus(backups: &[Stored], retention: Retention, now_ms: u64) -> Vec<PrunedB
         } else if let Some(age) = retention.age.filter(|age| age_ms > age.0.as_millis()) {
             Some(format!("older than {age}"))
         } else {
-            retention
-                .size
-                .filter(|Size(most)| with_it > *most)
-                .map(|size| format!("this backup and the newer ones together exceed {size}"))
+            retention.size.filter(|Size(most)| with_it > *most).map(|size| {
+                format!("this backup and the newer ones together exceed the size limit of {size}")
+            })
         };
         if let Some(reason) = reason {
             surplus.push(PrunedBackup { name: backup.name.to_string(), bytes: backup.bytes, reason });

@@ -149,7 +149,8 @@ impl Tool {
                 program,
                 version,
                 ?etcd,
-                "{program} {version} cannot restore snapshots of this node's etcd, so the agent does not use {program}"
+                "{program} {version} cannot restore snapshots of this node's etcd, so the agent does not \
+                 use {program} for trial restores"
             );
         }
         None

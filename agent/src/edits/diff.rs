@@ -36,8 +36,8 @@ pub struct Difference {
 pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
     (kubeadm.minor != running.minor).then(|| {
         format!(
-            "its kubeadm is {kubeadm}, but its API server runs {running}. To find changes in the manifests, kubeadm \
-             must have the same minor version as the API server: install kubeadm {} again, or check \
+            "the node has kubeadm {kubeadm}, but its API server runs {running}. Liftlock can find edits in \
+             the manifests only if both have the same minor version: install kubeadm {} again, or check \
              /etc/kubernetes/manifests on this node yourself",
             running.minor_name()
         )
@@ -72,8 +72,8 @@ async fn missing_cri_socket_error(host: &Host) -> HostResult<HostError> {
     Ok(HostError::Malformed {
         what: format!("the Node {node}"),
         why: format!(
-            "it has no annotation with the socket of the container runtime, but this kubeadm needs one; run `kubectl \
-             annotate node {node} {CRI_SOCKET}={runtime}`"
+            "it has no annotation with the socket of the container runtime, but the installed kubeadm needs \
+             this annotation; run `kubectl annotate node {node} {CRI_SOCKET}={runtime}`"
         ),
     })
 }
@@ -126,7 +126,7 @@ mod tests {
     fn manifests_are_not_compared_if_kubeadm_and_the_api_server_differ_in_minor_version() {
         let [older, newer] = ["v1.30.4", "v1.31.2"].map(|version| version.parse().unwrap());
         let why = uncheckable_reason(newer, older).unwrap();
-        for part in ["its kubeadm is v1.31.2", "runs v1.30.4", "install kubeadm v1.30 again"] {
+        for part in ["the node has kubeadm v1.31.2", "runs v1.30.4", "install kubeadm v1.30 again"] {
             assert!(why.contains(part), "{part}: {why}");
         }
         assert_eq!(uncheckable_reason(newer, KubernetesVersion::new(1, 31, 0)), None);

@@ -272,8 +272,8 @@ fn scan(
     let format: Format = serde_json::from_slice(payload).map_err(|error| damaged(0, &error))?;
     if format.format != FORMAT {
         let why = format!(
-            "it has format {}, but this agent supports only format {FORMAT}. Install the version of liftlock-agent \
-             that started this lease, and let that version finish the lease",
+            "the journal has format {}, but this agent supports only format {FORMAT}. Install the version \
+             of liftlock-agent that started this lease, and let that version finish the lease",
             format.format
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });
@@ -298,9 +298,9 @@ struct Format {
 fn start(path: &Utf8Path, header: &Header) -> Result<State, JournalError> {
     if header.step_list != STEP_LIST_VERSION {
         let why = format!(
-            "it was created with version {} of the list of steps, but this agent supports only version \
-             {STEP_LIST_VERSION}. Install the version of liftlock-agent that started this lease, and let that \
-             version finish the lease",
+            "the journal was created with version {} of the list of steps, but this agent supports only \
+             version {STEP_LIST_VERSION}. Install the version of liftlock-agent that started this lease, \
+             and let that version finish the lease",
             header.step_list
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });

@@ -229,8 +229,8 @@ impl Journals {
     fn check_ownership(&self, entry: &Entry, header: &Header) -> Result<(), JournalError> {
         if header.node != self.node {
             let why = format!(
-                "it was written on node {0}, but this is node {1}: move the journals of {0} to another folder and \
-                 restart liftlock-agent",
+                "the journal was written on node {0}, but this is node {1}: move the journals of {0} to \
+                 another folder and restart liftlock-agent",
                 header.node, self.node
             );
             return Err(self.foreign(entry, why));

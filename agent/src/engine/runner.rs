@@ -184,8 +184,8 @@ impl Engine {
         let cut_off = started.saturating_sub(failed);
         if cut_off >= MAX_INTERRUPTIONS {
             let why = format!(
-                "it was interrupted {cut_off} times, because the agent or the machine stopped: find out why, then \
-                 run `liftlock retry {}`",
+                "the step was interrupted {cut_off} times, because the agent or the machine stopped: find \
+                 out why, then run `liftlock retry {}`",
                 cx.node
             );
             return Err(StepFailure::Unproven(why).into());
@@ -307,8 +307,8 @@ async fn run_and_verify(runner: &dyn StepRunner, cx: &Context, pre: &PreState) -
     runner.run(cx, pre).await?;
     let why = match runner.check(cx).await? {
         Observed::Done => return Ok(()),
-        Observed::Partial => "it ran, but is only partly complete",
-        Observed::Absent => "it ran, but had no effect",
+        Observed::Partial => "the step ran, but is only partly complete",
+        Observed::Absent => "the step ran, but had no effect",
     };
     Err(StepFailure::Unproven(why.to_owned()).into())
 }

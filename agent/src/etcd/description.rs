@@ -48,7 +48,8 @@ async fn required(host: &Host, pod: &str) -> HostResult<StaticPod> {
     found.ok_or_else(|| HostError::Malformed {
         what: host.layout.manifests().join(format!("{pod}.yaml")).to_string(),
         why: format!(
-            "it is missing, so the agent cannot find out how this node starts {pod}; restore this file first"
+            "the file is missing, so the agent cannot find out how this node starts {pod}; restore this \
+             file first"
         ),
     })
 }

@@ -127,8 +127,8 @@ impl RealEtcd {
         }
         Err(HostError::Malformed {
             what: format!("etcd at {servers} (address from {path})"),
-            why: "it does not run on this control plane (external etcd), so Liftlock does not check it or back it \
-                 up. Take a snapshot of this etcd yourself"
+            why: "this is an external etcd (it does not run on this control plane), so Liftlock does not check \
+                 it or back it up. Take a snapshot of this etcd yourself"
                 .to_owned(),
         })
     }

@@ -30,12 +30,12 @@ async fn find(host: &Host) -> HostResult<CertificateFacts> {
     found.extend(authorities(host).await?.into_iter().map(of_authority));
     found.extend(leaves(host).await?.into_iter().filter_map(|leaf| {
         let why = format!(
-            "the key of its CA, {}, is not on this node, so kubeadm cannot renew the certificate",
+            "the CA's key {} is not on this node, so kubeadm cannot renew the certificate",
             leaf.missing_key?
         );
         Some((leaf.path, leaf.ends, why))
     }));
-    let why = "the kubelet should have renewed it already; check `journalctl -u kubelet`";
+    let why = "the kubelet should have renewed this certificate already; check `journalctl -u kubelet`";
     let of_kubelet = read_expiry(host, Utf8Path::new(KUBELET_CLIENT)).await?;
     found.extend(of_kubelet.map(|ends| (KUBELET_CLIENT.into(), ends, why.to_owned())));
     let now = i64::try_from(host.clock.unix_ms() / 1000).unwrap_or(i64::MAX);

@@ -107,7 +107,7 @@ impl Lease {
 fn ensure_held(token: FencingToken, state: &Mutex<State>, clock: &dyn Clock) -> Result<(), LeaseLost> {
     let why = match &*lock(state) {
         State::Held { deadline } if clock.monotonic() < *deadline => return Ok(()),
-        State::Held { .. } => "it could not be renewed in time".to_owned(),
+        State::Held { .. } => "the lease could not be renewed in time".to_owned(),
         State::Lost { why } => why.clone(),
     };
     Err(LeaseLost { token, why })

@@ -83,7 +83,10 @@ impl StaticPod {
     pub fn required(&self, flag: &str) -> Result<&str, HostError> {
         self.flag(flag).ok_or_else(|| HostError::Malformed {
             what: path(&self.name),
-            why: format!("it has no --{flag}, although kubeadm always writes this flag; add the flag again"),
+            why: format!(
+                "the manifest has no --{flag}, although kubeadm always writes this flag; add the \
+                 flag again"
+            ),
         })
     }
 }

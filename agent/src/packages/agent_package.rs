@@ -104,9 +104,9 @@ impl InstalledPackage {
         };
         let version = versions.remove(NAME).ok_or_else(|| {
             malformed(
-                "its installation is incomplete. Make sure that no package manager is still running on \
-                 this node, then complete the installation yourself; on a node with apt, run `dpkg \
-                 --configure -a`",
+                "the package's installation is incomplete. Make sure that no package manager is still \
+                 running on this node, then complete the installation yourself; on a node with apt, run \
+                 `dpkg --configure -a`",
             )
         })?;
         Ok(Self { commands, installer, version })

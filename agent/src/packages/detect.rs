@@ -237,7 +237,9 @@ impl Packages for NodePackages {
             Some(directory) => directory.take_file(archive).await,
             None => Err(HostError::Malformed {
                 what: format!("the archive {archive}"),
-                why: "the agent cannot use it, because this node gets its images from registries and not from archives".to_owned(),
+                why: "the agent cannot use this archive, because this node gets its images from registries \
+                     and not from archives"
+                    .to_owned(),
             }),
         }
     }

@@ -307,7 +307,8 @@ impl Directory {
 fn no_list(list: &Utf8Path) -> HostError {
     HostError::Malformed {
         what: format!("the list {list}"),
-        why: "it is missing; put packages and images into the folder, then create the list with `sha256sum`"
+        why: "this list of checksums is missing; put packages and images into the folder, then create the \
+             list with `sha256sum`"
             .to_owned(),
     }
 }

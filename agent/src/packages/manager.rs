@@ -115,9 +115,9 @@ pub(super) struct Change<'a> {
 pub(super) fn no_directory() -> HostError {
     HostError::Malformed {
         what: "the programs of Kubernetes on this node".to_owned(),
-        why: "they cannot be upgraded, because no package owns them and the agent's configuration names no folder with \
-            newer programs; set `directory = \"…\"` under [packages] in /etc/liftlock/agent.toml and restart \
-            liftlock-agent"
+        why: "they cannot be upgraded, because they were not installed from packages and no folder with \
+             newer versions is configured; set `directory = \"…\"` under [packages] in \
+             /etc/liftlock/agent.toml and restart liftlock-agent"
             .to_owned(),
     }
 }

@@ -61,8 +61,8 @@ impl PlainFiles {
                 return Err(HostError::Malformed {
                     what: format!("the program {place}"),
                     why: format!(
-                        "it is a symbolic link to {target}, and the agent does not replace links; put the \
-                         folder of the real program first in `path` in /etc/liftlock/agent.toml, and \
+                        "it is a symbolic link to {target}, and the agent does not replace links; make the \
+                         real program's folder the first entry of `path` in /etc/liftlock/agent.toml, and \
                          restart liftlock-agent"
                     ),
                 });

@@ -134,7 +134,10 @@ impl Manifest {
         }
         let manifest: Self = serde_json::from_slice(&json).map_err(|error| malformed(error.to_string()))?;
         if manifest.format != FORMAT {
-            let why = format!("its format is {}, but this agent supports only {FORMAT}", manifest.format);
+            let why = format!(
+                "the file has format {}, but this agent supports only format {FORMAT}",
+                manifest.format
+            );
             return Err(malformed(why));
         }
         Ok(Some(manifest))

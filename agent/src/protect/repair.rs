@@ -62,15 +62,16 @@ fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
     }
     let kept = if restored.iter().any(Finding::is_kept_aside) {
         format!(
-            "; the changed files are in {aside} on {}. If a person or a network add-on has changed them on purpose, copy \
-             them back",
+            "; the changed files are in {aside} on {}. If the changes were intended (made by a person or a \
+             network add-on), copy these files back",
             cx.node
         )
     } else {
         String::new()
     };
     let restored: Vec<&Finding> = restored.iter().collect();
-    let what = "protected files were changed during the upgrade, and their earlier state was restored";
+    let what = "protected files were changed during the upgrade, and the agent has restored their earlier \
+         state";
     cx.reporter.warn(cx.step, &format!("{what}: {}{kept}", named(&restored)));
 }
 
@@ -106,7 +107,8 @@ pub fn report_others(cx: &Context, findings: &[Finding]) {
         tracing::warn!(%finding, "something other than the upgrade changed a protected path; the agent \
             does not undo this change");
     }
-    let what = "something other than the upgrade changed protected paths, and the agent keeps these changes";
+    let what = "something other than the upgrade changed protected paths, and the agent does not undo these \
+         changes";
     cx.reporter.remark(cx.step, &format!("{what}: {}", named(&theirs)));
 }
 

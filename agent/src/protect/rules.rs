@@ -229,8 +229,8 @@ fn class(class_name: &str) -> Result<Class, String> {
         "live" => Ok(Class::Live),
         "except" => Ok(Class::Except),
         "managed" => Err(format!(
-            "only {KUBERNETES} can have the class `managed`, and that folder already has this \
-            class by default"
+            "you cannot set the class `managed`: it is reserved for {KUBERNETES}, which has this class by \
+             default"
         )),
         other => Err(format!(
             "{other:?} is not a protection class; write `sealed`, `live` or `except` before the path, or \
@@ -311,7 +311,7 @@ mod tests {
             ("/srv/\tx", "control characters"),
             ("live srv/x", "is not an absolute path"),
             ("frozen /srv/x", "\"frozen\" is not a protection class"),
-            ("managed /srv/x", "only /etc/kubernetes can have the class `managed`"),
+            ("managed /srv/x", "it is reserved for /etc/kubernetes"),
             ("/var/lib/liftlock/journal", "Liftlock writes there itself"),
             ("live /etc/kubernetes/tmp", "Liftlock writes there itself"),
         ] {

@@ -45,8 +45,8 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     };
     if key.is_none() {
         let text = format!(
-            "the files that are saved in {store} contain this node's secrets and are not encrypted: set `key-file` under \
-             [redeploy] in /etc/liftlock/agent.toml"
+            "the files that are saved in {store} contain this node's secrets and are not encrypted: to \
+             encrypt them, set `key-file` under [redeploy] in /etc/liftlock/agent.toml"
         );
         cx.reporter.warn(cx.step, &text);
     }

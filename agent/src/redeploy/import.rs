@@ -168,8 +168,8 @@ pub async fn import(
     };
     if let Some(seen) = seen_since(host, export, fence.as_deref()).await? {
         return Ok(Imported::Nothing(format!(
-            "this system is not new: it has already had lease {seen}, so it does not need the files in {}, which were \
-             saved during lease {}",
+            "this system is not new: it has already received lease {seen}. So it does not need the files in \
+             {}, which were saved during lease {}",
             export.folder, export.token
         )));
     }
@@ -183,7 +183,7 @@ pub async fn import(
     let index = Index::read(host, &export.folder, key.as_ref()).await?;
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
-            "the index in this folder describes other files, which were saved during lease {} on {}; \
+            "the index in this folder belongs to a different set of saved files (lease {} on node {}); \
              replace the folder with an intact copy",
             index.token, index.node
         );

@@ -116,7 +116,10 @@ impl Index {
         let Sealed { index, sha256 } =
             serde_json::from_slice(&json).map_err(|error| malformed(error.to_string()))?;
         if index.format != FORMAT {
-            let why = format!("its format is {}, but this agent supports only {FORMAT}", index.format);
+            let why = format!(
+                "the index has format {}, but this agent supports only format {FORMAT}",
+                index.format
+            );
             return Err(malformed(why));
         }
         if index.sha256().map_err(|error| malformed(error.to_string()))? != sha256 {

@@ -28,8 +28,9 @@ pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> 
     let path = host.layout.at(path.as_str());
     let unusable =
         |why: String| HostError::Malformed { what: format!("the key {path} for the saved files"), why };
-    let missing =
-        || unusable("it is missing; the old and the new system must both have this file".to_owned());
+    let missing = || {
+        unusable("it is missing; the old and the new operating system must both have this file".to_owned())
+    };
     let bytes = host.files.read(&path).await?.ok_or_else(missing)?;
     if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, &path).await? {
         return Err(unusable(why));

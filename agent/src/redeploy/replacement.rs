@@ -165,10 +165,10 @@ impl Replacement {
         let state = host.layout.on_node(&host.layout.state_dir);
         if self.outlives(host, &state).await? {
             return Ok(Some(format!(
-                "the agent's state {state} would survive the replacement, so the agent could not recognize \
-                 the new system as new. If `keeps` in /etc/liftlock/agent.toml lists {state}, remove it \
-                 there. If {state} is on the same mount as {store} (the folder for the saved files), put \
-                 {store} on a separate file system"
+                "the agent's state folder {state} would survive the replacement of the operating system, so \
+                 the agent could not detect that the system was replaced. If `keeps` in \
+                 /etc/liftlock/agent.toml lists {state}, remove that entry. If {state} is on the same mount \
+                 as {store} (the folder for the saved files), put {store} on a separate file system"
             )));
         }
         Ok(None)

@@ -293,7 +293,8 @@ fn pinned(place: &AgentContext, lease: &Header) -> Result<Vec<String>, Refused> 
 fn read<T: DeserializeOwned>(place: &AgentContext, name: &str) -> Result<Option<T>, Refused> {
     let path = place.host.layout.state_dir.join(name);
     let parse = |json: Vec<u8>| {
-        let damaged = |error| io::Error::other(format!("it is damaged ({error}): remove it, and try again"));
+        let damaged =
+            |error| io::Error::other(format!("the file is damaged ({error}): remove it, and try again"));
         serde_json::from_slice(&json).map_err(damaged)
     };
     let read = place.disk.read(&path).and_then(|json| json.map(parse).transpose());

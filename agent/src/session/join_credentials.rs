@@ -84,7 +84,9 @@ impl Invitations for CredentialRequests {
                     return Invitation::open(invitation, self.key.as_ref(), &self.cluster_ca);
                 }
                 Either::Left((Some(Outcome::Failure(why)), _)) => last = why,
-                Either::Left((None, _)) => "an answer that cannot be parsed".clone_into(&mut last),
+                Either::Left((None, _)) => {
+                    "the agent received an answer that it cannot parse".clone_into(&mut last)
+                }
                 Either::Right(_) => continue,
             }
             self.clock.sleep(PAUSE).await;

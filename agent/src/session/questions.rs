@@ -170,7 +170,7 @@ async fn reply(
         Kind::CompareProtectedPaths(_) => {
             let verdict = report::verify(host, node).await?.ok_or_else(|| {
                 NoReply::Refused(format!(
-                    "the protected paths of {node} have not been recorded yet: Liftlock records them \
+                    "the protected paths of {node} have not been recorded yet: Liftlock will record them \
                      during the next upgrade, before it changes the node"
                 ))
             })?;

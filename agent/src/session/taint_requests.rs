@@ -78,7 +78,7 @@ async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
         Either::Left((marked, _)) => marked?,
         Either::Right(((), _)) => {
             return Err(HostError::Timeout {
-                what: "an update of the Nodes' taints".to_owned(),
+                what: "the Nodes' taints to be updated".to_owned(),
                 limit: LIMIT,
                 seen: "the API server had not finished the changes".to_owned(),
             });

@@ -191,8 +191,8 @@ async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, S
         Applied::Refused { code, why } => (code, why),
     };
     let what_to_do = if code == 409 {
-        "remove the conflicting fields from the manifest, or let Liftlock take them over: set take-over = true in \
-         [addons] of agent.toml on every control plane. Then make a new plan"
+        "remove the conflicting fields from the manifest, or let Liftlock take over these fields by setting \
+         take-over = true under [addons] in agent.toml on every control plane. Then make a new plan"
             .to_owned()
     } else {
         format!(
@@ -228,7 +228,7 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
             let served = !crd::is_definition(&object) || crd::is_established(&object);
             let missing = match rollout::incomplete_reason(&object) {
                 None if served => return Ok(()),
-                None => "the API server does not serve its kind yet".to_owned(),
+                None => "the API server does not yet serve the kind that this object defines".to_owned(),
                 Some(missing) => missing,
             };
             if cx.host.clock.monotonic() >= started + ROLLOUT {

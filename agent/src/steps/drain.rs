@@ -116,8 +116,9 @@ impl Drain {
         let nodes = match retry_transient(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "the agent cannot check whether another node can take the pods, because this node \
-                     cannot list Nodes ({why}). The coordinator made this check when it created the plan"
+                    "the agent cannot check whether another node can take the pods, because the agent \
+                     cannot list Nodes ({why}). The coordinator already checked this when it created the \
+                     plan"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());

@@ -238,7 +238,7 @@ pub(super) mod tests {
                 let mut members = members(n);
                 breaks(members.last_mut().unwrap());
                 let Err(StepFailure::Unproven(why)) = judge(&members, &[], true) else {
-                    panic!("the gate is open with {n} members")
+                    panic!("the quorum check passed; etcd has {n} members")
                 };
                 assert!(why.contains(&format!("cp{n}")), "{why}");
             }

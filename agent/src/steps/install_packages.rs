@@ -71,7 +71,7 @@ impl StepRunner for InstallPackages {
                 installed.iter().map(|(name, found)| format!("{name} {found}")).collect();
             let listed = |each: &[String]| if each.is_empty() { "none".to_owned() } else { each.join(", ") };
             let line = format!(
-                "the packages do not all have version {version}, or the set of held packages has changed. \
+                "either a package is not at version {version}, or the list of packages on hold has changed. \
                  Installed: {}. On hold: {}",
                 listed(&installed),
                 listed(&held)

@@ -149,7 +149,7 @@ async fn too_full(host: &Host, needs: Vec<Need>) -> HostResult<Vec<String>> {
             let parts: Vec<String> =
                 needs.iter().map(|need| format!("{} MiB for {}", mebibytes(need.bytes), need.path)).collect();
             findings.push(format!(
-                "{} MiB are needed on one file system ({}), but only {} MiB are free",
+                "{} MiB are needed ({}), but only {} MiB are free on that file system",
                 mebibytes(total),
                 parts.join(", "),
                 free / MIB

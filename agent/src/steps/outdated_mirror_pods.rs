@@ -52,8 +52,10 @@ struct Old {
 pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     for old in find(cx).await? {
         if old.wait_until_stopped(cx).await? {
-            let text =
-                format!("deleting the mirror pod of the old {}, so that the new one starts", old.component);
+            let text = format!(
+                "deleting the mirror pod of the old {}, so that the new pod can start",
+                old.component
+            );
             cx.reporter.line(cx.step, &text);
             // Delete the pod without a grace period. Otherwise the API server would first mark the
             // pod as terminating. This change to the pod crashes kubelet 1.35 if the feature gate

@@ -118,7 +118,8 @@ async fn has_room_to_pull(cx: &PrepareContext, images: &[String]) -> Result<(), 
     };
     let bytes = images.iter().map(of_before).fold(0, u64::saturating_add).saturating_mul(UNPACKED);
     let path = folder.unwrap_or_else(|| cx.host.layout.at(CONTAINERD));
-    let action = format!("pull {} (estimated from the images already on the node)", images.join(", "));
+    let action =
+        format!("pull {} (the size is estimated from the images already on the node)", images.join(", "));
     require_space(cx, vec![Need { path, bytes }], &action).await
 }
 

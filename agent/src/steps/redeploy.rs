@@ -81,8 +81,8 @@ impl StepRunner for Redeploy {
                 return Ok(());
             }
             return Err(StepFailure::Refused(format!(
-                "the new operating system of {0} does not have Kubernetes {1}: {2}; install {3} there \
-                 yourself, then run `liftlock retry {0}`",
+                "the new operating system of {0} does not have Kubernetes {1}: {2}; install the correct \
+                 version of {3} on that system yourself, then run `liftlock retry {0}`",
                 cx.node,
                 self.version,
                 wrong.join(", "),
@@ -166,7 +166,9 @@ impl Redeploy {
                     return Err(self.not_replaced_error(cx, "the command has succeeded"));
                 }
                 Some(earlier) if earlier.seen.get(BOOT) != mark.seen.get(BOOT) => {
-                    return Err(self.not_replaced_error(cx, "the machine has rebooted since then"));
+                    return Err(
+                        self.not_replaced_error(cx, "the machine has rebooted since the command started")
+                    );
                 }
                 // Do not export again: the redeploy command may already have started to remove the
                 // host's files.

@@ -34,8 +34,7 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = useless_api_server::stop_when_useless(cx, backup).await
         {
             let text = format!(
-                "cannot stop this node's old API server to speed up kubeadm; the upgrade \
-                    continues, but takes longer: {error}"
+                "cannot stop this node's old API server early (harmless, but kubeadm will take longer): {error}"
             );
             cx.reporter.line(cx.step, &text);
         }
@@ -44,8 +43,10 @@ pub(super) async fn taken_during<T>(
         if allowed.delete_outdated_mirror_pods
             && let Err(error) = outdated_mirror_pods::delete_each(cx).await
         {
-            let text =
-                format!("cannot delete an outdated mirror pod; this only makes kubeadm slower: {error}");
+            let text = format!(
+                "cannot delete an outdated mirror pod (harmless, but kubeadm will take longer): \
+                     {error}"
+            );
             cx.reporter.line(cx.step, &text);
         }
     };

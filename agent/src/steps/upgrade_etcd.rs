@@ -61,7 +61,7 @@ impl UpgradeEtcd {
             )
         } else if kubeadm.minor != planned.minor {
             format!(
-                "the plan is for Kubernetes {planned}, but on {node}, kubeadm is {kubeadm}. Install kubeadm \
+                "the plan is for Kubernetes {planned}, but {node} has kubeadm {kubeadm}. Install kubeadm \
                  {planned}, then run `liftlock retry {node}`"
             )
         } else {

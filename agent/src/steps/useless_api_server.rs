@@ -132,8 +132,8 @@ fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Dur
 async fn stop_api_server(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "this API server cannot answer without etcd, and the kubelet waits for its answer before it \
-             starts the new etcd",
+            "the kubelet starts the new etcd only after a request to this API server has ended. That \
+             request hangs, because the old etcd has stopped",
             Duration::ZERO,
         ),
         Useless::Replaced => ("the new API server starts only after the old one has stopped", GRACE),

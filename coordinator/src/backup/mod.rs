@@ -21,7 +21,7 @@ pub enum BackupError {
     Missing(PathBuf),
     /// The file is not a backup of a coordinator.
     #[error(
-        "{} is not a backup of a coordinator: give a file that `liftlock backup --output FILE` has made",
+        "{} is not a backup of a coordinator: specify a file created by `liftlock backup --output FILE`",
         .0.display()
     )]
     Foreign(PathBuf),

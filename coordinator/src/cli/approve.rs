@@ -37,7 +37,7 @@ pub(super) struct SignArgs {
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
     /// How long the signature is valid, from 1m (one minute) to 90d (90 days). If the signature
-    /// expires, the next node waits until you sign again.
+    /// expires, no other node is upgraded until you sign again.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity, requires = "sign")]
     valid_for: u32,
 }
@@ -231,7 +231,7 @@ impl Signer {
 pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
     let is_early = proposal.terms.is_from_the_future(SystemClock.unix_ms());
     let early =
-        is_early.then(|| "the time of its first signature is in the future; check the clocks".to_owned());
+        is_early.then(|| "the plan's first signature is dated in the future; check the clocks".to_owned());
     match proposal.flaw().or(early) {
         None => Ok(()),
         Some(why) => Err(CliError::Refused(format!("this plan cannot be signed: {why}"))),

@@ -24,7 +24,7 @@ pub struct BackupsArgs {
 
 #[derive(Debug, Subcommand)]
 enum BackupsVerb {
-    /// List the backups of a node, and the backup folders that kubeadm itself made.
+    /// List the backups of a node, and the backup folders that kubeadm has left there.
     List(NodeArgs),
     /// Check whether the files in a node's backups are complete and unchanged.
     Verify(VerifyArgs),

@@ -26,7 +26,7 @@ impl ConfirmArgs {
         if self.dry_run || self.yes {
             return Ok(());
         }
-        can_confirm("check the result of --dry-run, then give --yes")
+        can_confirm("review the output of --dry-run, then run the command with --yes")
     }
 }
 

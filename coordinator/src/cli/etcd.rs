@@ -28,9 +28,9 @@ pub struct EtcdArgs {
 enum EtcdVerb {
     /// Show the commands that restore etcd from a backup.
     ///
-    /// The commands are only printed, not run. First, the agent on the backup's node verifies the
-    /// backup and makes a trial restore. A restore loses everything that was written to etcd after
-    /// the backup. Accept this loss with `--accept data-loss`.
+    /// The commands are only printed, not run. Before they are printed, the agent that has the
+    /// backup verifies it and tests that it can be restored. A restore loses everything that was
+    /// written to etcd after the backup. Accept this loss with `--accept data-loss`.
     Restore(RestoreArgs),
 }
 
@@ -56,8 +56,8 @@ struct RestoreArgs {
 #[group(required = true, multiple = false)]
 struct Scope {
     /// Print the commands that remove the etcd member on NODE and add it again. No backup is
-    /// needed, because the member copies its data from the other members. If they have no quorum,
-    /// use --cluster.
+    /// needed, because the member copies its data from the other members. If the other members have
+    /// no quorum, use --cluster instead.
     #[arg(long, value_name = "NODE")]
     node: Option<NodeName>,
     /// Print the commands that restore every etcd member from one snapshot.
@@ -101,8 +101,8 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
         let stages = situation.replace(node).unwrap_or_default();
         desk.show(&RestorationView::replacement(node, stages), args.output)?;
         let why = format!(
-            "the other members are healthy and have newer data. Remove the member on {node} and add it again, as shown: the \
-             new member copies the data of the others"
+            "the other members are healthy and have newer data. Remove the member on {node} and add it \
+             again with the printed commands. The new member then copies the data from the other members"
         );
         if args.from.is_some() || args.backup.is_some() || !args.accept.is_empty() {
             return Err(CliError::Refused(why));
@@ -137,12 +137,12 @@ fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
         ),
         Loss::RestoredSince => format!(
             "The restore loses everything that was written after the snapshot (revision {revision}, \
-             {taken_at}). Liftlock cannot count these writes, because an earlier restore has changed the \
-             revision numbers."
+             {taken_at}). Liftlock cannot count these writes, because etcd's revision number jumped ahead \
+             when etcd was last restored."
         ),
         Loss::Unknown => format!(
-            "The restore loses everything that was written after the snapshot (revision {revision}, {taken_at}). The amount \
-             is unknown, because no etcd member answers."
+            "The restore loses everything that was written after the snapshot (revision {revision}, \
+             {taken_at}). Liftlock cannot count these writes, because no etcd member answers."
         ),
     }
 }

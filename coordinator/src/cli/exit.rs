@@ -65,23 +65,28 @@ impl Exit {
     /// The description of this exit code, as shown in `--help` and the manual pages.
     pub const fn meaning(self) -> &'static str {
         match self {
-            Self::Done => "success; for `liftlock apply`: every node runs the target version",
+            Self::Done => {
+                "the command succeeded. For `liftlock apply`, this means that every node runs the \
+                 target version"
+            }
             Self::Error | Self::Different => {
-                "an error that has no exit code of its own; for `liftlock diff`: there are differences"
+                "an error occurred that has no exit code of its own. `liftlock diff` uses this code only if \
+                 it finds differences"
             }
             Self::Usage => "the command line or the document is invalid",
             Self::Refused => {
-                "the command was refused and changed nothing, for example because a gate is closed; for \
-                 `liftlock doctor`: a problem was found"
+                "the command was refused and changed nothing, for example because a gate is closed. \
+                 `liftlock doctor` uses this code if it finds a problem"
             }
             Self::NotRaised => {
-                "the rollout halted, was aborted or was rolled back; for `liftlock verify`: a backup or a \
-                 protected path has changed"
+                "the rollout halted, was aborted or was rolled back. `liftlock backups verify` and \
+                 `liftlock protect verify` use this code if a backup or a protected path has changed"
             }
             Self::Unreachable => "the coordinator does not answer",
             Self::NotPermitted => "your certificate has expired or does not permit this command",
             Self::NotCompared => {
-                "for `liftlock diff`: an error that has no exit code of its own (other commands exit with 1)"
+                "`liftlock diff` failed with an error that has no exit code of its own (other commands exit \
+                 with 1 in this case)"
             }
             Self::StoppedFollowing => "you pressed Ctrl-C while following a rollout; the rollout continues",
         }

@@ -3,7 +3,7 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::io::{Write as _, stderr};
+use std::io::{self, Write as _, stderr};
 use std::path::Path;
 use std::process;
 use std::slice;
@@ -12,14 +12,20 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 use clap::{Command, CommandFactory as _, FromArgMatches as _};
 
-use crate::cli::{Cli, output, upgrade_options};
+use crate::cli::error::CliError;
+use crate::cli::{Cli, output, print_error, upgrade_options};
+use crate::view::paint::Paint;
 use crate::view::wrap::wrapped;
 
 /// Subcommands that other tools have but `liftlock` does not. Each entry has the hint that
 /// `liftlock` prints if a user types that name. If `liftlock` has exactly one equivalent
 /// subcommand, do not list the name here. Add an alias instead.
 const SUBCOMMAND_HINTS: [(&str, &str); 5] = [
-    ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
+    (
+        "stop",
+        "`liftlock pause` stops the rollout until you run `liftlock resume`; `liftlock abort` ends the \
+         rollout",
+    ),
     (
         "describe",
         "`liftlock status` shows the progress, `liftlock get` shows the whole plan, and `liftlock nodes` lists the nodes",
@@ -78,8 +84,21 @@ fn parsed(arguments: &[OsString]) -> Result<Cli, Error> {
 
 /// Prints the error and ends the program, as [`Error::exit`] does. This function also wraps the
 /// long lines of the error, because clap wraps only help texts.
+///
+/// clap reports `--help` and `--version` as errors too. If their output cannot be written, the
+/// program fails.
 fn end(error: &Error) -> ! {
-    let Some(columns) = output::columns(stderr()).filter(|_| error.use_stderr()) else { error.exit() };
+    if !error.use_stderr() {
+        match error.print() {
+            Err(cause) if cause.kind() != io::ErrorKind::BrokenPipe => {
+                let error = CliError::Unwritable(cause.to_string());
+                print_error(&error, Paint::OFF);
+                process::exit(error.exit().code().into())
+            }
+            _ => process::exit(error.exit_code()),
+        }
+    }
+    let Some(columns) = output::columns(stderr()) else { error.exit() };
     let text = wrapped(&error.render().ansi().to_string(), columns);
     // If this fails, there is nowhere to report it.
     let _ = write!(anstream::stderr(), "{text}");

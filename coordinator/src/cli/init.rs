@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub struct InitArgs {
     /// DNS name or IP address at which the agents reach this machine [default: the name in
-    /// /etc/liftlock/coordinator.toml; if there is none, the command asks].
+    /// /etc/liftlock/coordinator.toml; if that file sets no name, the command asks for one].
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     name: Option<String>,
     /// Ask nothing. If neither --name nor the configuration file sets a name, use the host's name.

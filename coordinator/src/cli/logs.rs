@@ -32,8 +32,9 @@ pub struct LogsArgs {
     /// The node's name.
     #[arg(value_name = "NODE")]
     node: NodeName,
-    /// Show all output of this step, such as `install-kubeadm`. If several plans ran the step, show
-    /// the newest plan's output [default: only the output of the node's last command].
+    /// Show all output of this step, such as `install-kubeadm`. If the step ran in several
+    /// rollouts, show the output from the newest one [default: only the output of the node's last
+    /// command].
     #[arg(long, value_name = "STEP", default_value = "", hide_default_value = true)]
     step: String,
     /// Show new output until the upgrade or rollback of the node ends. With `-o json`, each line is
@@ -151,7 +152,7 @@ impl Following<'_> {
         let more = is_at_work || self.is_unfinished().await?;
         self.read.get_or_insert_default();
         if first && more && !is_at_work {
-            output::note(&format!("{} waits for its upgrade or rollback", self.source.node));
+            output::note(&format!("the upgrade or rollback of {} has not started yet", self.source.node));
         }
         if view.commands.is_empty() && !more {
             output::write(&output::render(&view, self.format, self.desk.paint)?)?;

@@ -19,7 +19,7 @@ use crate::cli::{command, output};
 pub struct ManArgs {
     /// The subcommand, such as `plan` or `token create` [default: show the page about liftlock
     /// itself].
-    #[arg(value_name = "VERB")]
+    #[arg(value_name = "COMMAND")]
     verb: Vec<String>,
     /// Write liftlock.1, liftlock-plan.1 and the other man pages to this folder. Creates the folder
     /// if it is missing.
@@ -44,12 +44,16 @@ pub const FILES: [(&str, &str); 5] = [
         "folder in which `liftlock login` stores your identity: the files key.pem, cert.pem and ca.pem, and \
          the coordinator's URL in the file `coordinator`",
     ),
-    (LOCAL_OPERATOR, "identity of root on the coordinator's machine, made by `liftlock serve`"),
+    (LOCAL_OPERATOR, "identity that root uses on the coordinator's machine; `liftlock serve` creates it"),
     ("/etc/liftlock/coordinator.toml", "configuration of `liftlock serve`"),
-    ("/etc/liftlock/catalogue.toml", "approved versions, if coordinator.toml names this file"),
+    (
+        "/etc/liftlock/catalogue.toml",
+        "list of approved versions; used only if coordinator.toml refers to \
+         this file",
+    ),
     (
         "/etc/liftlock/plans.kubeconfig",
-        "credentials for UpgradePlan objects, if coordinator.toml names this file",
+        "credentials for access to UpgradePlan objects; used only if coordinator.toml refers to this file",
     ),
 ];
 
@@ -86,7 +90,10 @@ pub(crate) fn run(args: &ManArgs) -> Result<Exit, CliError> {
 /// subcommand's name. If `verb` is empty, returns `program`, the top-level command.
 fn find<'a>(program: &'a Command, verb: &[String]) -> Result<&'a Command, CliError> {
     verb.iter().try_fold(program, |command, name| command.find_subcommand(name)).ok_or_else(|| {
-        CliError::Usage(format!("there is no verb `{}`: `liftlock --help` lists all verbs", verb.join(" ")))
+        CliError::Usage(format!(
+            "there is no command `{}`: `liftlock --help` lists all commands",
+            verb.join(" ")
+        ))
     })
 }
 
@@ -159,8 +166,9 @@ mod tests {
         run(&ManArgs { verb: Vec::new(), dir: Some(dir.path().to_owned()) }).unwrap();
         for verb in ["liftlock", "liftlock-plan", "liftlock-token-create"] {
             let page = files::read(&dir.path().join(format!("{verb}.1"))).unwrap().unwrap();
-            let refused = escape(Exit::Refused.meaning());
-            assert!(page.contains(".SH \"EXIT STATUS\"") && page.contains(&refused), "{page}");
+            let refused = ".TP\n\\fB3\\fR\nthe command was refused";
+            assert!(page.contains(".SH \"EXIT STATUS\"") && page.contains(refused), "{page}");
+            assert!(page.contains(r"\(galiftlock doctor\(ga"), "{page}");
         }
     }
 

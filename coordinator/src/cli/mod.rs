@@ -119,7 +119,7 @@ pub struct Globals {
     )]
     pub coordinator: Option<CoordinatorUrl>,
     /// Folder with your key, your certificate and the coordinator's CA [default: ~/.config/liftlock
-    /// if it has a certificate, otherwise /var/lib/liftlock-coordinator/operator].
+    /// if that folder contains a certificate, otherwise /var/lib/liftlock-coordinator/operator].
     #[arg(long, global = true, value_name = "DIR", env = "LIFTLOCK_IDENTITY", help_heading = "Connection")]
     pub identity: Option<PathBuf>,
     /// When to use colours; `auto` uses them on a terminal unless `NO_COLOR` is set.
@@ -159,10 +159,10 @@ pub enum OperatorVerb {
     Apply(apply::ApplyArgs),
     /// Sign the plan of the current rollout.
     ///
-    /// Nodes with [signing] in their configuration wait until enough operators have signed. Use
-    /// this command when a signature has expired, or when the plan needs a second operator's
-    /// signature. Also use it when the coordinator has started the rollout automatically from an
-    /// `UpgradePlan`.
+    /// A node with [signing] in its configuration is not upgraded until enough operators have
+    /// signed. Use this command when a signature has expired, or when the plan needs a second
+    /// operator's signature. Also use it when the coordinator has started the rollout automatically
+    /// from an `UpgradePlan`.
     Approve(approve::ApproveArgs),
     /// Show how a document differs from the current rollout.
     ///
@@ -207,8 +207,8 @@ pub enum OperatorVerb {
     /// Completed steps are not repeated. If the node's rollback failed, this command continues the
     /// rollback.
     ///
-    /// You can also retry a node that is waiting because its upgrade would overwrite settings that
-    /// you changed. The node is then upgraded, and your changes are lost.
+    /// Liftlock also holds a node back if its upgrade would overwrite settings that you changed. If
+    /// you retry such a node, it is upgraded and your changes are lost.
     Retry(orders::RetryArgs),
     /// Roll back one node, or every node that the current rollout changed.
     ///
@@ -235,7 +235,8 @@ pub enum OperatorVerb {
     /// Restore the coordinator from a backup of its state.
     ///
     /// Run this command as root on the coordinator's machine, while the coordinator does not run.
-    /// The configuration file does not change. To restore this file too, run `liftlock restore FILE
+    /// By default, the coordinator's configuration file is not restored. To restore the
+    /// configuration file, run `liftlock restore FILE
     /// --write-config`.
     #[command(args = unused_connection())]
     Restore(restore::RestoreArgs),
@@ -272,7 +273,7 @@ pub enum OperatorVerb {
     Notify(notify::NotifyArgs),
     /// Write a report of an upgrade to an HTML file.
     ///
-    /// The report shows the state of the upgrade, the time of each step, what was changed, all
+    /// The report shows the state of the upgrade, the duration of each step, what was changed, all
     /// events, and the output of steps that failed. It is one file that every browser can show.
     /// Known kinds of secrets are masked. Still, read the file before you send it to others.
     Report(report::ReportArgs),

@@ -26,7 +26,8 @@ use crate::view::rollout::RolloutView;
 /// Options of `resume`, `abort`, `retry` and `rollback`.
 #[derive(Debug, Args)]
 pub struct OrderArgs {
-    /// Do not ask for confirmation. Without a terminal, the command never asks.
+    /// Do not ask for confirmation. If there is no terminal, the command does not ask, even without
+    /// this option.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]

@@ -22,8 +22,8 @@ pub struct ReplaceArgs {
     /// The node that leaves the cluster.
     #[arg(value_name = "OLD")]
     old: NodeName,
-    /// The machine that joins the cluster. Enrol its agent first. `liftlock nodes` then lists the
-    /// machine as "not joined", because it is not in the cluster yet.
+    /// The machine that joins the cluster. Enrol its agent first. Until the machine joins,
+    /// `liftlock nodes` lists it as "not joined".
     #[arg(long, value_name = "NEW")]
     with: NodeName,
     #[command(flatten)]
@@ -57,6 +57,6 @@ pub(crate) async fn run(desk: &CliContext, args: ReplaceArgs) -> Result<Exit, Cl
         let what = format!("{} cannot replace {}", args.with, args.old);
         return plan::refuse(desk, &what, &planned.view, args.start.output);
     }
-    let question = format!("Let {} join the cluster and remove {} from it? [y/N] ", args.with, args.old);
+    let question = format!("Add {} to the cluster and remove {}? [y/N] ", args.with, args.old);
     args.start.start(desk, client, planned, question).await
 }

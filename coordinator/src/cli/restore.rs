@@ -109,13 +109,13 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
     text.push_str(
         "\nEverything that the coordinator stored after that time is lost: history, join tokens and \
          revocations of certificates. If you revoked certificates after that time, revoke them again.\nThe \
-         agents connect again by themselves. If a node has received a lease since then, no other node is \
-         upgraded until this lease has ended.",
+         agents connect again by themselves. If a node received a lease after the backup was made, no other \
+         node is upgraded until that lease has ended.",
     );
     if restored.dropped_ca {
         text.push_str(
-            "\nThe backup has a different CA from the state that it replaced. Agents and users with a \
-             certificate from the replaced CA must enrol again.",
+            "\nThe restore has replaced the coordinator's CA with a different CA from the backup. Agents \
+             and users with a certificate from the replaced CA must enrol again.",
         );
     }
     match restored.stopped {
@@ -123,23 +123,24 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
         Some(Stopped::Paused(version)) => {
             let _ = write!(
                 text,
-                "\nThe upgrade to {version} had not ended at that time, so it is paused now. Check it with `liftlock \
-                 status`, then run `liftlock resume` or `liftlock abort`."
+                "\nThe upgrade to {version} had not ended when the backup was made, so it is paused now. \
+                 Check it with `liftlock status`, then run `liftlock resume` or `liftlock abort`."
             );
         }
         Some(Stopped::Halted(version)) => {
             let _ = write!(
                 text,
-                "\nThe upgrade to {version} was halted at that time, and now it is paused, too. `liftlock \
-                 status` shows a command that resolves the halt. Run that command, then run `liftlock \
-                 resume`. To end the upgrade instead, run `liftlock abort`."
+                "\nThe upgrade to {version} was halted when the backup was made. The restore has also \
+                 paused it. To continue, first resolve the halt with the command that `liftlock status` \
+                 shows, then run `liftlock resume`. To end the upgrade instead, run `liftlock abort`."
             );
         }
         Some(Stopped::Ended(version)) => {
             let _ = write!(
                 text,
-                "\nThe upgrade to {version} was being rolled back at that time. Liftlock has ended this rollback, because the \
-                 nodes may have changed since. `liftlock status` shows what is left to do."
+                "\nThe upgrade to {version} was being rolled back when the backup was made. Liftlock will \
+                 not continue this rollback, because the nodes may have changed since then. `liftlock \
+                 status` shows what is left to do."
             );
         }
     }
@@ -201,7 +202,7 @@ mod tests {
             &[
                 "state as of 2026-01-01T12:00:00Z to /state.",
                 "is now in /state/before.",
-                "has a different CA",
+                "with a different CA from the backup",
                 "The upgrade to v1.36.2 had not ended",
                 "`liftlock resume`",
                 "run `cp a b`",
@@ -214,8 +215,7 @@ mod tests {
             &text,
             &[
                 "v1.36.2 was halted",
-                "`liftlock status` shows a command that resolves the halt. Run that command, then run \
-                 `liftlock resume`",
+                "resolve the halt with the command that `liftlock status` shows, then run `liftlock resume`",
             ],
         );
         let restored = Restored { earlier: None, stopped: None, dropped_ca: false };

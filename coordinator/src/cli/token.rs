@@ -37,8 +37,9 @@ enum TokenVerb {
     List(OutputArgs),
     /// Revoke a token.
     ///
-    /// If the token was used, all certificates of its owner are revoked too. If the owner is
-    /// another operator, the unused tokens created by that operator are also revoked.
+    /// If the token was already used, all certificates of the node or user that used it are revoked
+    /// too. If that user is an operator other than you, the unused tokens that this operator
+    /// created are also revoked.
     Revoke(RevokeArgs),
 }
 
@@ -54,9 +55,9 @@ struct CreateArgs {
     /// first connects]
     #[arg(long, value_name = "ROLE", conflicts_with_all = ["operator", "viewer", "all_nodes"])]
     role: Option<NodeRole>,
-    /// With --operator: what the operator may do. `rollouts`: upgrade existing nodes and run other
-    /// tasks on them, such as verifying a backup. `membership`: add and remove nodes. `tokens`:
-    /// manage join tokens. [default: all three]
+    /// With --operator: the operator's rights. `rollouts` allows upgrading existing nodes and
+    /// running other tasks on them, such as verifying a backup. `membership` allows adding and
+    /// removing nodes. `tokens` allows managing join tokens. [default: all three]
     #[arg(long, value_name = "RIGHT,…", value_delimiter = ',', conflicts_with_all = ["node", "nodes", "nodes_file", "all_nodes", "viewer"])]
     rights: Vec<Right>,
     /// How long the token is valid, such as 30m or 2h; at most 7 days.
@@ -100,8 +101,8 @@ struct RevokeArgs {
     #[arg(value_name = "ID")]
     id: String,
     /// Confirm that the token's node is switched off or isolated from the cluster. This option is
-    /// required if the node may still hold a lease. If it holds one, the node counts as failed, and
-    /// the rollout halts.
+    /// required if the node may still hold a lease. If the node does hold a lease, its upgrade
+    /// counts as failed, and the rollout halts.
     #[arg(long)]
     fenced: bool,
 }
@@ -152,9 +153,10 @@ async fn create_one(desk: &CliContext, args: CreateArgs) -> Result<Exit, CliErro
             format_timestamp(view.expires_at),
             match subject {
                 Subject::Node => format!(
-                    "On {name}, write it to /etc/liftlock/join-token (mode 0600) and start liftlock-agent."
+                    "On {name}, write the token to /etc/liftlock/join-token (mode 0600) and start \
+                     liftlock-agent."
                 ),
-                _ => "Use it with `liftlock login --token-file FILE --coordinator URL`.".to_owned(),
+                _ => "Use the token with `liftlock login --token-file FILE --coordinator URL`.".to_owned(),
             }
         ));
     }
@@ -194,7 +196,8 @@ async fn revoke(desk: &CliContext, args: RevokeArgs) -> Result<Exit, CliError> {
     let request = RevokeTokenRequest { id: id.clone(), fenced, unused: Vec::new() };
     let answer = desk.whereabouts.connect().await?.revoke_token(request).await?.into_inner();
     output::note(&format!(
-        "Revoked token {id}. If it was used, the certificates of its owner are revoked, too."
+        "Revoked token {id}. If an agent or a user has already used this token, their certificates are \
+         revoked, too."
     ));
     if !answer.ended.is_empty() {
         output::note(&answer.ended);

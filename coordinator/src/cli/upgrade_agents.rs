@@ -35,11 +35,10 @@ use crate::view::{View as _, counted};
 const MAX_CONCURRENT_AGENTS: usize = 32;
 
 /// The advice that is printed if no node's repositories offer a newer package of the agent.
-const NOTHING_OFFERED: &str = "The nodes found no newer package liftlock-agent in their package \
-                               repositories. Build a newer package with `deploy/package` in Liftlock's \
-                               source code, and add it to the repositories. Or copy the package to each \
-                               node, and run `apt install ./liftlock-agent_*.deb` or `dnf install \
-                               ./liftlock-agent-*.rpm` there.";
+const NOTHING_OFFERED: &str = "The nodes' package repositories have no newer version of liftlock-agent. \
+     Build a newer package with `deploy/package` in Liftlock's source code, and add it to the repositories. \
+     Or copy the package to each node, and run `apt install ./liftlock-agent_*.deb` or `dnf install \
+     ./liftlock-agent-*.rpm` there.";
 
 /// How often the command checks an agent's version while it waits for the agent to restart.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -150,9 +149,9 @@ async fn check_for_upgrade(mut client: Client, node: NodeName, wanted: String) -
         }
         Ok(package) => {
             let why = format!(
-                "the nodes' package repository offers no upgrade of the agent to version {wanted}: add \
-                 the package of this version to the repository. If the agent already has a newer version, \
-                 it is not downgraded"
+                "the nodes' package repository offers no upgrade of the agent to version {wanted}: add the \
+                 package of this version to the repository. Liftlock does not downgrade an agent that \
+                 already has a newer version"
             );
             (package.installed, AgentState::Skipped(why))
         }

@@ -63,20 +63,21 @@ struct PolicyArgs {
     #[arg(long, help_heading = "Policy")]
     redeploy: bool,
     /// In an upgrade over several minor versions, let workers skip the intermediate versions. A
-    /// worker still gets an intermediate version if the version catalogue requires it, or if its
-    /// kubelet would otherwise be too old for the control planes.
+    /// worker does not skip a version that the version catalogue requires. It also does not skip a
+    /// version if its kubelet would then be too old for the control planes.
     #[arg(long, help_heading = "Policy")]
     workers_skip_stops: bool,
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout.
-    /// With `pause`, the worker counts as failed, and --on-failure decides what happens next.
-    /// `skip` rolls the worker back and upgrades the others. `force` deletes the pods that cannot
-    /// be evicted. `w3=force` applies only to the worker w3. Repeatable. [default: pause]
+    /// `pause` stops the worker's upgrade and marks it as failed; --on-failure then applies. `skip`
+    /// rolls the worker back and upgrades the others. `force` deletes the pods that cannot be
+    /// evicted. To set the action for one worker, put its name first, as in `w3=force`. Repeatable.
+    /// [default: pause]
     #[arg(long, help_heading = "Policy", value_name = "[NODE=]WHAT")]
     on_blocked: Vec<BlockedArg>,
-    /// The control planes that the cluster should have after the upgrade. List as many as it has
-    /// now. Liftlock first upgrades the current control planes. Afterwards, it replaces each
-    /// unlisted control plane with a new machine from the list, one at a time. [default: the
-    /// current control planes]
+    /// The control planes that the cluster should have after the upgrade. The number of control
+    /// planes must stay the same. Liftlock first upgrades the current control planes. Then it
+    /// replaces those that are not in the list with the new machines in the list, one at a time.
+    /// [default: the current control planes]
     #[arg(long, help_heading = "Control planes", value_name = "NODE,…", value_delimiter = ',')]
     control_planes: Vec<String>,
     /// How many workers may be unavailable at once, such as 2 or 20%. Workers in different zones
@@ -92,7 +93,7 @@ struct PolicyArgs {
     /// blue-green: how long to observe the new nodes before the old ones leave. [default: 10m]
     #[arg(long, help_heading = "Workers", value_name = "DURATION", value_parser = parse_seconds)]
     soak: Option<u32>,
-    /// How many workers may fail. If more workers fail, the upgrade halts.
+    /// How many workers may fail without halting the upgrade.
     #[arg(
         long,
         help_heading = "Workers",

@@ -136,8 +136,9 @@ mod tests {
         Situation { started_at_ms, first_stop: true, state }
     }
 
-    /// Calls `known.news` for each item of `moments`, and returns the notification topics from each
-    /// call. An item is a pair: a time in minutes, and the rollout's state at that time.
+    /// Calls `known.take_due_topics` for each item of `moments`, and returns the notification
+    /// topics from each call. An item is a pair: a time in minutes, and the rollout's state at that
+    /// time.
     fn topics_at(known: &mut NotifiedState, moments: &[(u64, State)]) -> Vec<Vec<Topic>> {
         let news = |(minute, state): &(u64, State)| {
             known.take_due_topics(&rollout(1, *state), PATIENCE, minute * MINUTE)

@@ -31,8 +31,8 @@ pub struct WindowSpec {
     pub time_zone: Zone,
 }
 
-/// Selects which firing alerts delay the upgrade of the next node. By default, an alert is selected
-/// unless its severity is `none`.
+/// Selects which firing alerts delay the upgrade of the next node. By default, all firing alerts
+/// do, except those with the severity `none`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AlertsSpec {

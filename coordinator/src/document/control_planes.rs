@@ -14,15 +14,15 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ControlPlanesSpec {
     /// `in-place`: the control planes are upgraded and stay in the cluster. `surge`: the control
-    /// planes are upgraded first, and then replaced with new machines, one at a time. Control
-    /// planes that are listed in `nodes` are not replaced.
+    /// planes are upgraded in place first. New machines then replace them one at a time, except for
+    /// the control planes listed in `nodes`.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "in_place_or_surge")]
     // `blue-green` is not possible, because a second set of control planes would need its own etcd.
     #[schemars(with = "String", extend("enum" = [Strategy::InPlace, Strategy::Surge]))]
     pub strategy: Strategy,
     /// With `surge`: the names of all control planes that the cluster will have after the upgrade.
-    /// The number of control planes cannot change. New machines replace the current control planes
-    /// that are not in this list.
+    /// The number of control planes cannot change. If a current control plane is not in this list,
+    /// a new machine replaces it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
 }

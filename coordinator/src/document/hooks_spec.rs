@@ -50,8 +50,7 @@ pub struct HooksSpec {
 pub struct HookList(Vec<Hook>);
 
 /// The hooks that run before or after the upgrade of a node. The coordinator's hooks and the node's
-/// hooks are kept in separate lists. Each list has the hooks in the order in which they appear in
-/// the document.
+/// hooks are kept in separate lists. Both lists keep the order of the document.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Vec<HookSpec>", into = "Vec<HookSpec>")]
 #[schemars(with = "Vec<HookFields>")]
@@ -223,7 +222,7 @@ fn checked_name(name: String) -> Result<String, ValueError> {
     match check_name(&name) {
         Ok(()) => Ok(name),
         Err(why) => Err(ValueError(format!(
-            "{why}; use the name of a [hooks.NAME] section in coordinator.toml or agent.toml"
+            "{why}; use the NAME of a [hooks.NAME] section in coordinator.toml or agent.toml"
         ))),
     }
 }

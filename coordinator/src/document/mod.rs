@@ -17,10 +17,9 @@
 //! the nodes, their order and their steps. A document can set the same [`Policy`] as the
 //! command-line options, and also [windows, alerts and hooks](Conduct).
 //!
-//! A document is parsed into separate Rust types, not into a [`Policy`], because documents are
-//! checked strictly. A `Policy` cannot be that strict: it is stored in plans, and every later
-//! version of Liftlock must be able to read it. The JSON schema is generated from these separate
-//! types.
+//! A document is parsed into its own Rust types, which are validated strictly. A [`Policy`] cannot
+//! be validated as strictly, because it is stored in plans and every later version of Liftlock must
+//! be able to read it. The JSON schema is generated from the document's types.
 
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;

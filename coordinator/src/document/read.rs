@@ -13,7 +13,7 @@ use crate::printable;
 /// The maximum length of a value in an error message, in characters.
 const SHOWN: usize = 60;
 
-/// When a long error message is shortened, this many characters of its start are kept. The start
+/// The number of characters that are kept from the start of a long error message. The start
 /// names the invalid value.
 const HEAD: usize = 200;
 /// The number of characters that are kept from the end of a long error message. The end lists the

@@ -105,7 +105,8 @@ pub(super) fn time_of_day(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "string", "pattern": "^([01][0-9]|2[0-3]):[0-5][0-9]$", "examples": ["22:00"] })
 }
 
-/// Marks a field as read-only for users. The coordinator sets the field, and ignores it in input.
+/// Marks a field as read-only for users. The coordinator sets the field, and ignores any value that
+/// a user gives.
 pub(super) fn read_only(schema: &mut Schema) {
     schema.remove("writeOnly");
     schema.insert("readOnly".to_owned(), true.into());

@@ -72,8 +72,8 @@ pub struct PolicySpec {
     #[serde(deserialize_with = "values::true_or_false")]
     pub redeploy: bool,
     /// In an upgrade over several minor versions, upgrade workers directly to the final version. A
-    /// worker is upgraded to an intermediate version only if its kubelet would otherwise be too old
-    /// for the control planes, or if the catalogue of approved versions requires a stop there.
+    /// worker gets an intermediate version in only two cases: its kubelet would otherwise be too
+    /// old for the control planes, or the catalogue of approved versions requires that version.
     #[serde(deserialize_with = "values::true_or_false")]
     pub workers_skip_stops: bool,
     /// What to do when disruption budgets block the drain of a worker. Pools and single workers can

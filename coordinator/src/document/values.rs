@@ -66,8 +66,8 @@ pub struct PoolName(#[serde(deserialize_with = "pool_name")] String);
 #[schemars(with = "String", extend("examples" = ["pool=gpu"]))]
 pub struct SelectorText(#[serde(deserialize_with = "selector")] String);
 
-/// A value has one type in a document and another type in a stored policy. This macro implements
-/// `From` between the two types, in both directions.
+/// Implements `From` in both directions between two types for the same value: the type in a
+/// document, and the type in a stored policy.
 ///
 /// The conversions validate nothing, because the value was validated before it was stored. A second
 /// validation could even fail: a newer coordinator may have stored a gate name that this version

@@ -43,9 +43,9 @@ pub struct WorkersSpec {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "String", extend("enum" = Strategy::ALL))]
     pub strategy: Strategy,
-    /// With `surge`: how many machines join at a time, such as 2 or "20%" of the workers (rounded
-    /// down, at least one). After they have joined, the same number of old workers leaves. Default:
-    /// 1.
+    /// With `surge`: how many new machines join at a time. Give a number such as 2, or a percentage
+    /// of the workers such as "20%" (rounded down, at least one). After these machines have joined,
+    /// the same number of old workers leaves. Default: 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::share")]
     pub max_surge: Option<Share>,

@@ -27,13 +27,13 @@ pub const AGENT_LIFE: i64 = DAY;
 /// The lifetime of an operator's or viewer's certificate, in seconds. After the certificate
 /// expires, its owner needs a new join token.
 pub const USER_LIFE: i64 = 7 * DAY;
-/// The lifetime that older versions of Liftlock gave all certificates, in seconds. Older agents
-/// still get certificates with this lifetime, because these agents cannot replace an expired
-/// certificate.
+/// The lifetime of an older agent's certificate, in seconds. Older agents need this longer
+/// lifetime, because they cannot replace an expired certificate. Older versions of Liftlock used it
+/// for all certificates.
 pub const OLD_LIFE: i64 = 30 * DAY;
-/// The lifetime of the coordinator's own certificates, in seconds. When the coordinator starts, it
-/// renews them if half of this time is over. A shorter lifetime would not be safer: whoever can
-/// steal the keys of these certificates can also steal the CA's key.
+/// The lifetime of the coordinator's own certificates, in seconds. At startup, the coordinator
+/// renews a certificate if half of this time has passed. A shorter lifetime would not be safer:
+/// anyone who can steal the keys of these certificates can also steal the CA's key.
 const OWN_LIFE: i64 = 5 * 365 * DAY;
 const CA_LIFE: i64 = 20 * 365 * DAY;
 /// The coordinator's own certificates are backdated by this many seconds, because the clock of a
@@ -119,7 +119,8 @@ fn fingerprint_of(certificate_pem: &str) -> Option<String> {
     CertificateDer::from_pem_slice(certificate_pem.as_bytes()).ok().map(|der| certificate_sha256(&der))
 }
 
-/// Writes a CA into an existing folder. Writes the key last: a folder without a key has no CA.
+/// Writes a CA into an existing folder. Writes the key last, because the CA counts as present only
+/// if its key exists.
 pub fn write_ca(folder: &Path, ca: &KeyAndCertificate) -> Result<(), FileError> {
     let (certificate, key) = ca_files(folder);
     files::write(&certificate, &ca.certificate_pem)?;
@@ -184,9 +185,9 @@ impl Authority {
         Ok(Self { issuer, certificate_pem, fingerprint, next: None })
     }
 
-    /// Fails if the folder does not contain the CA's key. Call this if the coordinator has had a CA
-    /// before. Such a coordinator must not create a new CA, because agents and operators would not
-    /// trust the new CA.
+    /// Fails if the folder does not contain the CA's key. Call this if the coordinator has created
+    /// a CA in the past. The coordinator must not replace a lost CA with a new one, because agents
+    /// and operators would not trust the new CA.
     pub fn require(folder: &Path) -> Result<(), IdentityError> {
         if files::read(&folder.join("ca-key.pem"))?.is_some() {
             return Ok(());
@@ -591,7 +592,7 @@ mod tests {
         let signed = params.signed_by(&key, &authority.issuer).unwrap();
         assert_eq!(
             Peer::of_certificate(signed.der()).unwrap_err().why,
-            "the Organization field of its subject names no role of Liftlock"
+            "the Organization field in its subject is not a Liftlock role"
         );
     }
 }

@@ -33,8 +33,8 @@ pub struct FileError {
 fn hint(source: &io::Error) -> &'static str {
     match source.kind() {
         io::ErrorKind::InvalidData => "save it as UTF-8",
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free some space on its disk",
-        _ => "the coordinator must own it and be able to read and write it",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free some space on that disk",
+        _ => "the coordinator's user must own this path and have read and write access to it",
     }
 }
 
@@ -169,8 +169,8 @@ pub fn write(path: &Path, content: &str) -> Result<(), FileError> {
 }
 
 /// Replaces a file atomically, with mode 0600. Use this function if a user has chosen the file's
-/// name. [`write()`] is unsafe in that case: to write `a.yaml`, it uses `a.new` as a temporary
-/// file, and would destroy any `a.new` that the user already has.
+/// name. [`write()`] could destroy another of the user's files. For example, it overwrites `a.new`,
+/// its temporary file, when it writes `a.yaml`.
 pub fn write_named(path: &Path, content: &[u8]) -> Result<(), FileError> {
     replace(path, &hidden(path), content, |_| Ok(()))
 }
@@ -232,7 +232,7 @@ fn replace(
 
 /// If the process runs as root, switches to the user who owns `folder`. Without this switch, the
 /// process would create files that the owner cannot read, and would follow the owner's symbolic
-/// links as root.
+/// links with root privileges.
 ///
 /// Returns false if the process runs as neither root nor the owner.
 pub fn act_as_owner(folder: &Path) -> Result<bool, FileError> {

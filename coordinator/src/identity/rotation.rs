@@ -2,9 +2,9 @@
 //! throughout.
 //!
 //! 1. [`start`] creates the new CA, called the next CA. After a restart, the coordinator trusts
-//!    both CAs and signs client certificates with the next CA. Its own certificate is still signed
-//!    by the old CA. This is necessary because a client receives the next CA only after connecting
-//!    or logging in.
+//!    both CAs and signs client certificates with the next CA. The coordinator's own certificate is
+//!    still signed by the old CA, because a client does not trust the next CA until it has
+//!    connected or logged in.
 //! 2. [`finish`] marks the rotation as finished. When the coordinator restarts again, it replaces
 //!    the old CA with the next CA ([`complete`]).
 

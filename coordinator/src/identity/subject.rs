@@ -39,7 +39,9 @@ pub struct Subject {
 
 /// The error for a client certificate that names no valid role or owner.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the client certificate names no valid role or owner ({why}): enrol again with a join token")]
+#[error(
+    "the client certificate does not contain a valid role or owner ({why}): enrol again with a join token"
+)]
 pub struct ForeignCertificate {
     /// A description of the error in the certificate.
     pub why: &'static str,
@@ -183,7 +185,7 @@ impl Peer {
         let name = only_text(subject.iter_common_name());
         let kind = organisation
             .and_then(|found| Role::ALL.into_iter().find(|role| role.organisation() == found))
-            .ok_or(foreign("the Organization field of its subject names no role of Liftlock"))?;
+            .ok_or(foreign("the Organization field in its subject is not a Liftlock role"))?;
         let name = name.ok_or(foreign("it does not have exactly one common name"))?.to_owned();
         Ok(Self {
             subject: Subject { kind, name },

@@ -1,5 +1,5 @@
-//! Join tokens. A client exchanges a join token for a certificate. A token is shown only once, at
-//! its creation. Each token is valid for only one client key.
+//! Join tokens. A client exchanges a join token for a certificate. Liftlock shows a token when it
+//! creates the token, and never again. Each token is valid for only one client key.
 
 use std::hint::black_box;
 
@@ -30,8 +30,8 @@ pub struct TokenRecord {
     pub scope: Scope,
     /// SHA-256 of the secret, lower-case hexadecimal.
     pub secret_sha256: String,
-    /// The SHA-256 fingerprint of the CA that the token tells its client to trust. `None` if an
-    /// older version of Liftlock created the token.
+    /// The SHA-256 fingerprint of the CA that is named in the token. The client trusts this CA.
+    /// `None` if an older version of Liftlock created the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_sha256: Option<String>,
     /// The time at which the token expires, in milliseconds since the Unix epoch.
@@ -158,8 +158,8 @@ impl TokenRecord {
     }
 
     /// Checks whether the token may be used to get a certificate for this key. A client may reuse
-    /// its token for the same key until the token expires. This is allowed because the client may
-    /// not have received its certificate the first time.
+    /// its token for the same key until the token expires. Reuse is allowed because the first
+    /// response, with the certificate, may have been lost.
     pub fn check_key(&self, id: &str, key_sha256: &str) -> Result<(), TokenRefused> {
         match &self.used_for {
             Some(earlier) if earlier != key_sha256 => {

@@ -5,9 +5,9 @@
 //! the new version. This rule also holds across a restart of the coordinator, because the
 //! coordinator stores the new version number before it tells the agent to upgrade.
 //!
-//! The agent's node normally gets no lease until the agent has reconnected with the new version.
-//! The node can get a lease earlier if the coordinator restarts during the agent's upgrade. Even
-//! then, the old agent runs no step of the lease while the package manager is running.
+//! A node gets no lease while its agent is being upgraded, unless the coordinator restarts during
+//! that upgrade. If the old agent does get a lease, it runs none of the lease's steps while the
+//! package manager is running.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::is_version;
@@ -89,8 +89,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Refuses a request to upgrade this node's agent if the upgrade is not allowed now. The same
-    /// applies to a request to search for a newer agent version. Other requests pass.
+    /// If this node's agent must not be upgraded now, refuses two kinds of request: to upgrade the
+    /// agent, and to search for a newer agent version. Allows all other requests.
     pub(super) fn refuse_agent_upgrade(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         let belongs_to_an_upgrade = match &asked.kind {
             Some(Asked::UpgradeAgent(_)) => true,
@@ -145,11 +145,12 @@ impl State {
         waits
     }
 
-    /// Returns whether this node's agent is being upgraded. This is the case while an upgrade
-    /// request is unanswered.
+    /// Returns whether this node's agent is being upgraded. An agent counts as being upgraded until
+    /// it answers the upgrade request.
     ///
-    /// If the upgrade fails, the agent answers with the error. If it succeeds, the agent restarts.
-    /// The keeper then drops the agent's session and the request.
+    /// If the upgrade fails, the agent answers with the error. If the upgrade succeeds, the agent
+    /// restarts without answering. The keeper then drops the agent's session and forgets the
+    /// request.
     fn upgrades_agent(&self, node: &NodeName) -> bool {
         let unanswered = self.sessions.get(node).map(|session| &session.unanswered);
         unanswered.is_some_and(|all| all.values().any(|waiting| matches!(waiting, Waiting::Upgrade(_))))

@@ -27,7 +27,7 @@ pub(super) struct Alerts {
 struct Answer {
     /// The time at which Prometheus answered, in milliseconds, as returned by `Clock::steady_ms`.
     at_ms: u64,
-    /// The fencing token of the newest lease at the time when Prometheus answered. The answer
+    /// The fencing token of the last lease that was granted before Prometheus answered. The answer
     /// becomes invalid as soon as a newer lease is granted.
     after: FencingToken,
     /// The alerts, or why Prometheus could not be asked.

@@ -22,8 +22,9 @@ use crate::core::rollout::decide::Decision;
 use crate::core::rollout::membership::rollback_steps;
 use crate::store::records::Change;
 
-/// A signature counts as expired this many milliseconds early. This margin allows for the time that
-/// a signed message needs to reach the node, and for a node's clock that is ahead.
+/// The coordinator treats a signature as expired this many milliseconds before its real expiry. The
+/// margin is needed because a signed message takes time to reach the node, and because the node's
+/// clock may be ahead.
 const MARGIN_MS: u64 = 30_000;
 
 impl Keeper {

@@ -103,7 +103,7 @@ impl Fetched {
 /// because the catalogue might list the target version as bad.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the catalogue {source_name} cannot be read ({why}), so every plan is refused: solve this problem, or \
+    "the catalogue {source_name} cannot be read ({why}), so every plan is refused: fix the cause, or \
      remove the catalogue from the coordinator's configuration"
 )]
 pub(super) struct CatalogueUnread {

@@ -22,9 +22,9 @@ use crate::identity::token::{TokenRecord, TokenRefused};
 use crate::store::records::{Change, Enrolled, Issued};
 use crate::view::time::{format_timestamp, from_unix_ms};
 
-/// An agent can exchange its certificate for a new one until the certificate is this many seconds
-/// old (30 days). The exchange also works for an expired certificate. This lets an upgrade continue
-/// without an operator after a node or the coordinator was off for a while.
+/// The maximum age of a certificate that an agent can exchange for a new one, in seconds (30 days).
+/// Even an expired certificate can be exchanged. So an upgrade can continue without an operator,
+/// even if a node or the coordinator was switched off for a while.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
 /// The coordinator issues a certificate only if it becomes valid within this many seconds.
@@ -160,8 +160,8 @@ impl Keeper {
     }
 
     /// Issues a short-lived certificate to an agent, and stores it as the agent's newest
-    /// certificate. Returns the certificate even if a full disk prevents storing it. The agent
-    /// needs the new certificate to connect, because its old certificate expires within a day.
+    /// certificate. Returns the certificate even if the disk is too full to store it. Otherwise the
+    /// agent could not connect after its old certificate expires, which happens within a day.
     fn certify_agent(
         &self,
         state: &mut State,
@@ -210,11 +210,11 @@ impl Keeper {
         Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by, was_member }))
     }
 
-    /// Fails if the certificate is revoked, or if a user's certificate has expired. TLS alone is
-    /// not enough: it checks the expiry only when a connection starts.
+    /// Fails if the certificate is revoked, or if a user's certificate has expired. This check is
+    /// needed because TLS checks the expiry only when a connection starts.
     ///
-    /// An agent's expired certificate is accepted, because the agent's open connection still uses
-    /// the old certificate after a renewal.
+    /// An agent's expired certificate is accepted, because an open connection keeps using the old
+    /// certificate even after the agent has renewed it.
     ///
     /// This function never waits for the disk.
     pub fn check_peer(&self, peer: &Peer) -> Result<()> {
@@ -281,7 +281,7 @@ impl Keeper {
         }
     }
 
-    /// Records in the history that the coordinator has replaced its CA at this start.
+    /// Adds an entry to the history that says that the coordinator replaced its CA during startup.
     pub fn record_new_ca(&self) {
         let text = format!("replaced the CA; the new CA has the SHA-256 {}", self.authority.fingerprint());
         let change =
@@ -290,8 +290,9 @@ impl Keeper {
         let _ = self.commit(&mut self.lock(), change);
     }
 
-    /// Fails between `liftlock ca finish` and the next restart. That restart revokes all unused
-    /// join tokens, so nobody should create one in this time.
+    /// Fails if an operator has run `liftlock ca finish` and the coordinator has not restarted yet.
+    /// The restart revokes all unused join tokens, so nobody should create a token before the
+    /// restart.
     pub(super) fn require_lasting_ca(&self) -> Result<()> {
         let Some(installation) = &self.installation else { return Ok(()) };
         if rotation::is_finished(&installation.state_dir.join("ca")).map_err(IdentityError::from)? {

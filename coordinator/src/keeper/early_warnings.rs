@@ -61,8 +61,8 @@ impl State {
         let of_leases = of_leases.filter(|record| record.plan.as_ref() == Some(&rollout.plan.id));
         let paused = "the rollout is also paused, so a retry starts only after `liftlock resume`";
         let paused = rollout.is_also_paused().then(|| paused.to_owned());
-        let too_late = "the pause cannot stop this upgrade, because its last node has already started. A finished \
-                        upgrade cannot be rolled back";
+        let too_late = "the pause cannot stop this upgrade, because the last node is already being \
+             upgraded. A finished upgrade cannot be rolled back";
         let too_late = rollout.finishes_despite_pause().then(|| too_late.to_owned());
         paused
             .into_iter()

@@ -72,7 +72,7 @@ impl Keeper {
             if acted_on.is_none() {
                 return Ok(());
             }
-            let why = "the active rollout already does what this document describes";
+            let why = "the active rollout already matches this document, so there is nothing to change";
             return Err(KeeperError::NotNow(why.to_owned()));
         }
         let conduct = document.conduct();

@@ -24,7 +24,7 @@ const LIMIT: Duration = Duration::from_mins(1);
 pub(super) struct Reported {
     pub(super) facts: v1::NodeFacts,
     pub(super) at_ms: u64,
-    /// The number of the newest request for facts that the agent has answered.
+    /// The sequence number of the newest request for facts that the agent has answered.
     answered: u64,
 }
 
@@ -92,8 +92,8 @@ impl Keeper {
         Refusal::joined(silent.iter().map(|node| (node, refusal(node))))
     }
 
-    /// Waits at most `limit` for the facts that the coordinator requested from the agents when the
-    /// last lease ended.
+    /// When a lease ends, the coordinator requests new facts from the agents. This function waits
+    /// at most `limit` for the answers to the last such request.
     pub async fn facts_after_leases(&self, limit: Duration) {
         let asked = self.lock().after_leases.clone();
         self.wait_for_facts(&asked, limit).await;
@@ -136,9 +136,9 @@ impl State {
         PendingFactsRequest { number: self.ask(&nodes, refresh_packages, 0), nodes }
     }
 
-    /// Asks these agents for new facts, and returns the number of the request. Each agent puts this
-    /// number into its answer. Without the number, a late answer to an earlier request would look
-    /// like the answer to this request.
+    /// Asks these agents for new facts, and returns the request's sequence number. Each agent puts
+    /// this number into its answer. Without the number, a late answer to an earlier request would
+    /// look like the answer to this request.
     pub(super) fn ask(&mut self, nodes: &BTreeSet<NodeName>, refresh_packages: bool, pause_ms: u32) -> u64 {
         self.last_question += 1;
         let number = self.last_question;
@@ -148,8 +148,8 @@ impl State {
         number
     }
 
-    /// The number of the last request for facts that this node's agent has answered. 0 if the agent
-    /// has answered none.
+    /// The sequence number of the last request for facts that this node's agent has answered. 0 if
+    /// the agent has answered none.
     pub(super) fn facts_answer(&self, node: &NodeName) -> u64 {
         self.facts.get(node).map_or(0, |reported| reported.answered)
     }
@@ -296,7 +296,7 @@ fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// The name of the gate that is closed because of this obstacle.
+/// The name of the gate that this kind of obstacle closes.
 fn rule_of(kind: v1::ObstacleKind) -> &'static str {
     match kind {
         v1::ObstacleKind::StrayManifest => "stray-manifest",

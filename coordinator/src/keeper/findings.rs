@@ -53,7 +53,7 @@ pub(super) fn rewritten(message: &v1::RewrittenFile) -> (String, RewrittenFile) 
     (path, RewrittenFile { sha256, lost: lost.into_iter().collect() })
 }
 
-/// Makes the messages that tell a node's agent about the files that kubeadm overwrites.
+/// Converts the list of files that kubeadm overwrites to gRPC messages for a node's agent.
 pub(super) fn rewritten_files(known: &RewrittenFiles) -> Vec<v1::RewrittenFile> {
     let message = |(path, file): (&String, &RewrittenFile)| {
         let RewrittenFile { sha256, lost } = file.clone();

@@ -1,7 +1,8 @@
 //! Provides the data for a forecast: the cluster's pods, as reported by a control plane, and the
 //! durations of earlier leases.
 //!
-//! The list of pods is long, so it is not part of the agents' facts, which are read very often.
+//! The agents' facts do not include the pods, because the list of pods is long and facts are
+//! collected very often.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,8 +2,9 @@
 //! waits. When the gate opens, the rollout continues by itself.
 //!
 //! If a gate is closed, the coordinator at once asks the control planes for new facts. Their agents
-//! wait [`FACTS_INTERVAL_MS`] milliseconds before they collect the facts. This way, the coordinator
-//! needs no timer between two checks, and the code also works with the simulation's virtual time.
+//! wait [`FACTS_INTERVAL_MS`] milliseconds before they collect the facts. Because the agents do the
+//! waiting, the coordinator needs no timer. So this code also works with the simulation's virtual
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,9 +41,9 @@ pub(super) struct GateRecheck {
     asked: PendingFactsRequest,
     /// The time at which the keeper requested the facts, in milliseconds on the steady clock.
     asked_at_ms: u64,
-    /// For each worker, the ID of the last facts request that it was sent. The answer shows whether
-    /// the worker's files have changed. The coordinator asks only workers that could get the next
-    /// lease.
+    /// The ID of the last request for facts that the coordinator sent to each worker. The answer
+    /// shows whether the worker's files have changed. The coordinator asks only workers that could
+    /// get the next lease.
     workers: BTreeMap<NodeName, u64>,
 }
 
@@ -120,7 +121,7 @@ impl State {
     }
 
     /// Whether the coordinator is still waiting for this worker to report the files that kubeadm
-    /// overwrites. Requests a new report each time a lease has started or ended.
+    /// overwrites. This function requests a new report each time a lease has started or ended.
     ///
     /// The coordinator compares the report with the files that the rollout has recorded for this
     /// worker. If no files are recorded, no report is requested.
@@ -157,7 +158,7 @@ impl State {
     /// next lease.
     ///
     /// The first matching case applies:
-    /// 1. If the agent has reported since a lease last started or ended, uses its latest report.
+    /// 1. If no lease has started or ended since the agent's latest report, uses that report.
     /// 2. If the node has not had a lease yet, uses the description from the start of the rollout.
     /// 3. Otherwise returns an empty description, because the earlier one may be outdated.
     pub(super) fn files_before_lease(&self, node: &NodeName) -> RewrittenFiles {
@@ -210,9 +211,9 @@ impl State {
         (!answered || !silent.is_empty()).then_some(silent)
     }
 
-    /// Returns the machines that joined under the previous plan to replace the node `planned`.
-    /// These machines take over its pods. The list is empty if `planned` stays in the cluster, or
-    /// if any machines join under the current plan.
+    /// Returns the machines that replace the node `planned` and take over its pods. These machines
+    /// joined the cluster under the previous plan. The list is empty if `planned` stays in the
+    /// cluster, or if any machines join under the current plan.
     fn joined_before(&self, planned: &PlannedNode, membership: &Membership) -> Vec<NodeName> {
         if planned.part() != Part::Leave || !membership.joins.is_empty() {
             return Vec::new();

@@ -58,9 +58,10 @@ impl State {
 
     /// Checks whether the next node may get its lease. If the node must wait, remembers the reason.
     ///
-    /// A node that has already had a lease normally gets another lease without waiting. The node
-    /// may be unhealthy, and only a new lease can repair it. There is one exception: if the node is
-    /// being replaced by a new machine, it waits until the new machine accepts pods.
+    /// A node normally waits only before its first lease. Later leases are granted at once, because
+    /// an earlier lease may have left the node unhealthy, and only a new lease can repair it. There
+    /// is one exception: if a new machine replaces the node, a retry of the drain waits until the
+    /// new machine accepts pods.
     pub(super) fn may_begin(&mut self, rollout: &Rollout, node: &NodeName, clock: &dyn Clock) -> bool {
         let Some((planned, state)) = rollout.node(node) else { return true };
         if rollout.is_retrying_drain(node) {

@@ -138,8 +138,8 @@ fn about(call: &Call, record: HistoryRecord) -> HistoryRecord {
 }
 
 impl State {
-    /// Schedules `call`, unless it is `None` or another hook call is already scheduled. Returns a
-    /// [`Hold`] that makes the next node wait for the scheduled call, or `None` if no call is
+    /// Schedules the hook call `call`, if one is given and no other call is scheduled. Returns a
+    /// [`Hold`] that makes the next node wait for the scheduled call. Returns `None` if no call is
     /// scheduled.
     pub(super) fn held_by_hook(&mut self, call: Option<Call>) -> Option<Hold> {
         if self.hook.is_none() {
@@ -186,9 +186,9 @@ impl State {
                     refusals.push(of(
                         "unknown-hook",
                         format!(
-                            "spec.hooks.{field}[{index}].name: \"{name}\" is not a hook in this coordinator's configuration: \
-                             {allowed}; add [hooks.{name}] with its command to /etc/liftlock/coordinator.toml and restart \
-                             liftlock"
+                            "spec.hooks.{field}[{index}].name: \"{name}\" is not a hook in this \
+                             coordinator's configuration: {allowed}; add a section [hooks.{name}] with the \
+                             hook's command to /etc/liftlock/coordinator.toml and restart liftlock"
                         ),
                     ));
                 }

@@ -2,8 +2,9 @@
 //! while it holds its lease. A control plane creates them, and the coordinator forwards them.
 //!
 //! The control plane encrypts the credentials with the joining machine's key, unless one of the two
-//! agents is too old for this. The coordinator never stores, logs or shows the credentials. If it
-//! restarts before it has forwarded them, they are lost and the machine asks again.
+//! agents is too old for this. The coordinator never stores, logs or shows the credentials. If the
+//! coordinator restarts before it has forwarded the credentials, they are lost. The machine then
+//! asks again.
 
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::Role;
@@ -42,9 +43,9 @@ impl State {
             )
         })?;
         let host = self.choose_credential_issuer(node).ok_or(
-            "no control plane can create the credentials to join the cluster. Only a control plane that stays in the \
-             cluster can create them, and only if its agent is connected and its API server answers; see `liftlock \
-             nodes`",
+            "no control plane can create the credentials to join the cluster. This needs a control plane \
+             that stays in the cluster, has a connected agent, and has an API server that answers; see \
+             `liftlock nodes`",
         )?;
         let invite = v1::Invite {
             node: node.to_string(),

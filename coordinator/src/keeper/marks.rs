@@ -4,7 +4,8 @@
 //! long the agent must wait before the update. This delay grows after each failure.
 //!
 //! The taint is only a hint for the scheduler. So the next node's upgrade waits only for the first
-//! answer to the order, and at most for [`TAINT_UPDATE_TIMEOUT_MS`].
+//! attempt to update the taint, even if that attempt fails. The wait lasts at most
+//! [`TAINT_UPDATE_TIMEOUT_MS`].
 
 use std::collections::BTreeSet;
 
@@ -69,15 +70,16 @@ impl TaintState {
 }
 
 impl Keeper {
-    /// Stops waiting for an agent if its taint update takes too long. Returns true in that case,
-    /// because the next node's upgrade may now be able to start.
+    /// Stops waiting for an agent if its taint update takes too long. Returns true if the wait has
+    /// timed out. The next node's upgrade may then be able to start.
     pub(super) fn time_out_taint_update(&self, state: &mut State) -> bool {
         let Some(order) = state.marks.as_mut().and_then(|marks| marks.pending.as_mut()) else { return false };
         if !order.awaited || self.clock.steady_ms().saturating_sub(order.at_ms) < TAINT_UPDATE_TIMEOUT_MS {
             return false;
         }
         tracing::warn!(
-            "the agent on {} did not update the taint {} in time: the rollout continues without waiting for it",
+            "the agent on {} did not update the taint {} in time: the rollout continues without waiting for \
+             this update",
             order.node,
             not_raised::KEY
         );
@@ -203,9 +205,9 @@ impl State {
 
     /// Chooses which connected control plane updates the taint next.
     ///
-    /// The first choice is an agent that may still be working on an earlier update. The second
-    /// choice is an agent that holds no lease and is not about to get one. If an update has failed,
-    /// the agent that failed most recently is the last choice.
+    /// Prefers an agent that may still be working on an earlier update. If there is none, prefers
+    /// an agent that holds no lease and is not about to get one. If an update has failed, the agent
+    /// that failed most recently is the last choice.
     fn choose_taint_updater(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();

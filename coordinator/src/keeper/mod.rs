@@ -7,13 +7,13 @@
 //! 2. The keeper stores this state in one batch with the history and, for a lease, the fencing
 //!    token.
 //! 3. The keeper puts the new state into memory and notifies watchers.
-//! 4. The core decides what each connected agent must get ([`decide`]), and the keeper sends each
-//!    message once to each session.
+//! 4. The core decides which messages each connected agent needs ([`decide`]). The keeper sends
+//!    each message once per session.
 //!
 //! Invariants: the keeper handles one event at a time, and holds the lock during the commit. It
-//! sends nothing before the change is durable: it sends a lease only after the commit that stores
-//! this lease. After a failed commit the state in memory is unchanged, and the keeper stores and
-//! grants nothing more.
+//! sends no message before the change is on disk. For example, it sends a lease only after it has
+//! committed the lease. If a commit fails, the state in memory stays unchanged. From then on, the
+//! keeper stores no changes and grants no leases.
 //!
 //! All methods that change something wait for the disk. Call them from threads that may block.
 
@@ -112,14 +112,14 @@ struct State {
     /// The sequence number of the coordinator's most recent question to an agent.
     last_question: u64,
     facts: BTreeMap<NodeName, facts::Reported>,
-    /// The original facts of nodes that claim to be control planes. The facts stay here until a
-    /// known control plane confirms the node's role. Until then, the coordinator uses a copy that
-    /// omits this role (see [`State::within_role`]).
+    /// The unfiltered facts of each node that claims to be a control plane. They stay in this map
+    /// until a known control plane confirms the claim. Until then, the coordinator uses a filtered
+    /// copy without the claim (see [`State::within_role`]).
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
-    /// The keeper requests new facts when a lease ends. This is the latest such request.
+    /// The request for new facts that the keeper sent when the last lease ended.
     after_leases: facts::PendingFactsRequest,
-    /// The last request for the facts that are needed to recheck the gates before each node's
-    /// upgrade. `None` if the gates are checked only before the rollout.
+    /// The last request for facts that the keeper sent to recheck the gates. It rechecks them
+    /// before each node's upgrade. `None` if the gates are checked only before the rollout.
     between: Option<gate_recheck::GateRecheck>,
     /// The machine that the coordinator runs on, if it is known.
     machine: Option<CoordinatorHost>,
@@ -134,13 +134,14 @@ struct State {
     hooks: Option<BTreeSet<String>>,
     /// The URLs that an `UpgradePlan` document is allowed to use as hooks.
     hook_urls: HookUrls,
-    /// A message that says which node is waiting for signatures. Set if the node's agent requires
-    /// more signatures than the plan has. The keeper then sends no order to this agent.
+    /// A message that names the node that is waiting for signatures. This field is set if the plan
+    /// has fewer signatures than the node's agent requires. The keeper then sends no order to this
+    /// agent.
     unsigned: Option<String>,
     /// The next hook to call. The rollout waits until this hook has succeeded.
     hook: Option<Call>,
-    /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
-    /// does not manage this taint.
+    /// The state of Liftlock's taint, which marks the nodes that are not upgraded yet. `None` if
+    /// the coordinator does not manage this taint.
     marks: Option<marks::TaintState>,
     /// The last time that the coordinator asked a control plane whether the disconnected nodes have
     /// left the cluster. The time is in milliseconds on the monotonic clock.
@@ -260,7 +261,7 @@ impl Keeper {
     }
 
     /// Sets the machine that the coordinator runs on. If this machine is a node, it is upgraded
-    /// last among the nodes of its role (control plane or worker).
+    /// after all other nodes with the same role (control plane or worker).
     #[must_use]
     pub fn with_host(self, machine: Option<CoordinatorHost>) -> Self {
         self.lock().machine = machine;
@@ -376,8 +377,8 @@ impl Keeper {
     }
 
     /// Sends each pending message, at most once per session. Grants the leases that the rollout's
-    /// rules allow, one after the other. If a stop of a path is complete, starts the rollout to the
-    /// next stop.
+    /// rules allow, one after the other. If the cluster has reached a stop of its upgrade path,
+    /// starts the rollout for the next stop.
     fn advance(&self, state: &mut State) {
         let seen = |state: &State| {
             (state.held.clone(), state.wants_alerts(), state.hook.clone(), state.unsigned.clone())

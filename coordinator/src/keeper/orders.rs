@@ -100,9 +100,9 @@ impl Keeper {
     /// Starts the rollout for a watched `UpgradePlan`. `document` is the hash of the `UpgradePlan`.
     /// Makes the same checks as [`Keeper::apply_conducted`].
     ///
-    /// The same `UpgradePlan` is applied again only if its hash has changed. An `UpgradePlan`
-    /// cannot start a rollout while another rollout is active, or while an upgrade path is between
-    /// two stops.
+    /// An `UpgradePlan` that was already applied starts a new rollout only if its hash has changed.
+    /// An `UpgradePlan` cannot start a rollout while another rollout is active, or while an upgrade
+    /// path is between two stops.
     pub fn apply_document(
         &self,
         path: &Path,
@@ -169,7 +169,7 @@ impl Keeper {
             && let Some(call) = present.hook_after()
         {
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended, but one of its hooks is unfinished (status: {}). No \
+                "the rollout of plan {} has ended, but one of its hooks has not finished ({}). No \
                  other rollout can start until this hook ends; see `liftlock status`. To stop waiting for \
                  the hook, remove it from spec.hooks of the document and run `liftlock edit`",
                 present.plan.id,
@@ -279,7 +279,7 @@ impl State {
     ///
     /// There are two special cases:
     /// - If a node is waiting because its upgrade would discard an operator's settings, `retry`
-    ///   accepts that loss.
+    ///   allows the upgrade to discard them.
     /// - If a rollback is stuck, `abort` ends it.
     fn event_of(&self, order: &Order, at_ms: u64) -> (Event, HistoryKind, String) {
         if *order == Order::Abort && self.rollback_is_stuck(at_ms) {

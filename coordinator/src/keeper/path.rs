@@ -4,10 +4,10 @@
 //! next plan. If this plan equals the one that the operator applied, the next rollout starts. The
 //! new rollout and the end of the previous one are stored in one batch.
 //!
-//! The next stop may be blocked only briefly, for example because a moved pod is not ready yet. So
-//! the coordinator keeps checking for up to [`NEXT_STOP_TIMEOUT_MS`] milliseconds before it halts
-//! the path. If an agent does not answer, the coordinator waits without a time limit. Waiting is
-//! safe, because nothing changes the cluster between two stops.
+//! A problem that blocks the next stop can be temporary. For example, an evicted pod may not be
+//! ready yet. So the coordinator keeps checking for up to [`NEXT_STOP_TIMEOUT_MS`] milliseconds,
+//! and only then halts the upgrade. If an agent does not answer, the coordinator waits without a
+//! time limit. Waiting is safe, because nothing changes the cluster between two stops.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,17 +35,16 @@ pub const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// on other nodes.
 const NEXT_STOP_TIMEOUT_MS: u64 = 5 * 60 * 1000;
 
-/// Between two stops of a path, the coordinator checks the cluster. This is the state of that
-/// check.
+/// The state of the cluster check that the coordinator runs between two stops of an upgrade path.
 pub(super) struct StopCheck {
     /// The number of the rollout that upgrades the cluster to the path's current stop.
     rollout: u64,
     /// The id of a request for new facts. Every agent must answer this request before the rollout
     /// to the next stop starts.
     asked: u64,
-    /// Set while the keeper cannot start the next rollout of the path. The first value is the time
-    /// at which the problem began, in milliseconds of the steady clock. The second value is the
-    /// reason.
+    /// The problem that keeps the path's next rollout from starting, if any. The first value is the
+    /// time at which the problem began, in milliseconds on the monotonic clock. The second value
+    /// describes the problem.
     against: Option<(u64, String)>,
 }
 
@@ -172,9 +171,9 @@ impl Keeper {
         }
         let target = reached.path.onward.last().unwrap_or(next).to_version;
         let why = format!(
-            "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start: \
-             {against}. To try again, run `liftlock resume`. To take a new path from here instead, check \
-             it with `liftlock plan {target}`, then start it with `liftlock apply {target}`",
+            "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start: {against}. \
+             To try again, run `liftlock resume`. Alternatively, plan the rest of the upgrade again with \
+             `liftlock plan {target}`, then start it with `liftlock apply {target}`",
             reached.path.stop,
             reached.path.stops(),
             reached.plan.to_version,
@@ -196,7 +195,7 @@ impl State {
         Some((number, rollout.clone(), rollout.path.ahead()?.clone()))
     }
 
-    /// Returns the nodes that this stop would upgrade but that have left the cluster.
+    /// Returns the nodes in this stop's plan that have left the cluster.
     fn gone(&self, stop: &Stop) -> BTreeSet<NodeName> {
         let has_left = self.has_left();
         stop.nodes.iter().map(|node| &node.name).filter(|node| has_left(node)).cloned().collect()

@@ -29,8 +29,8 @@ pub enum Followed {
     },
 }
 
-/// Formats the document's name for the history. A history record shows this name where it would
-/// otherwise show the operator's name.
+/// Formats the document's name for the history. A history record shows this name in place of an
+/// operator's name.
 impl fmt::Display for Followed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -41,9 +41,9 @@ impl fmt::Display for Followed {
 }
 
 impl Followed {
-    /// Returns a [`Change`] that marks this document as handled, so that it starts no further
-    /// rollout until it is edited. `document` is the document's current hash, and `rollout` is the
-    /// number of its rollout.
+    /// Returns a [`Change`] that marks this document as handled. A handled document starts no
+    /// further rollout until someone edits it. `document` is the document's current hash, and
+    /// `rollout` is the number of its rollout.
     pub(super) fn remember(&self, document: String, rollout: Option<u64>) -> Change {
         match self {
             Self::File { .. } => Change { acted_on: Some(ActedOn { document }), ..Change::default() },
@@ -56,9 +56,8 @@ impl Followed {
 }
 
 impl State {
-    /// Returns the hash that the document had when the coordinator last handled it. A document
-    /// counts as handled once the coordinator has started a rollout for it, or has found that no
-    /// upgrade is needed.
+    /// Returns the hash that the document had when the coordinator last handled it. A document is
+    /// handled if it has started a rollout or needs no upgrade.
     pub(super) fn acted_on(&self, followed: &Followed) -> Option<&str> {
         match followed {
             Followed::File { .. } => Some(self.saved.acted_on.as_ref()?.document.as_str()),
@@ -68,15 +67,15 @@ impl State {
 }
 
 impl Keeper {
-    /// Returns the hash that the document had when it was last handled. "Handled" means that it
-    /// started a rollout or needed no upgrade. The document starts no new rollout until its hash
+    /// Returns the hash that the document had when it was last handled. A document is handled if it
+    /// has started a rollout or needs no upgrade. The document starts no new rollout until its hash
     /// changes.
     pub fn acted_on(&self, followed: &Followed) -> Option<String> {
         self.lock().acted_on(followed).map(str::to_owned)
     }
 
-    /// Returns the plan ID of the newest rollout if that rollout has not ended or still has a hook
-    /// to call. Otherwise returns `None`.
+    /// Returns the plan ID of the newest rollout. Returns `None` if there is no rollout, or if that
+    /// rollout has ended and has no more hooks to call.
     pub fn unfinished(&self) -> Option<PlanId> {
         let state = self.lock();
         let goes_on = |rollout: &Rollout| !rollout.is_final() || rollout.hook_after().is_some();

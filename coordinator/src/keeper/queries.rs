@@ -195,9 +195,9 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// Returns a message for the operator: wait until the active rollout has ended, then plan
-    /// again. During a rollout, the gates would mistake unfinished changes for cluster problems.
-    /// Returns `None` if no rollout is active, or if every node has reached the current stop.
+    /// Returns a message that tells the operator to plan again after the active rollout has ended.
+    /// During a rollout, the gates would mistake unfinished changes for cluster problems. Returns
+    /// `None` if no rollout is active, or if every node has reached the current stop.
     pub(super) fn active_rollout_message(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {
@@ -307,8 +307,8 @@ impl State {
 
     /// Returns why the current rollout is blocked: a `Cause`, and a text for operators.
     ///
-    /// Returns `None` if the rollout is merely waiting for a lease to end or for an operator's
-    /// command. Always returns `None` for an older rollout (`newest` is false).
+    /// Returns `None` if the rollout is not blocked, but only waiting for a lease to end or for an
+    /// operator's command. Always returns `None` for an older rollout (`newest` is false).
     fn obstacle(&self, newest: bool, now_ms: u64) -> Option<(Cause, String)> {
         if !newest {
             return None;
@@ -318,18 +318,20 @@ impl State {
                 let left = self.last_output.get(&node).filter(|line| line.contains(LEFT_RUNNING));
                 let left = left.map(|line| format!("; on {node}, {line}")).unwrap_or_default();
                 format!(
-                    "{node} holds a lease that this coordinator never granted. This means that the coordinator's database \
-                     was restored from an old backup. No other node is upgraded until {node} has reported the end of this lease; if the \
-                     machine is lost, switch it off and revoke its join token (`liftlock token list`, `liftlock token \
-                     revoke ID --fenced`){left}"
+                    "{node} holds a lease that this coordinator never granted. This means that the \
+                     coordinator's database was restored from an old backup. No other node is upgraded \
+                     until {node} has reported the end of this lease. If the machine is lost, switch it off \
+                     and revoke its join token (`liftlock token list`, `liftlock token revoke ID \
+                     --fenced`){left}"
                 )
             })
         };
         let expected = || {
             self.node_not_yet_connected().filter(|_| self.awaits_agents(now_ms)).map(|node| {
                 format!(
-                    "the coordinator has just started, and {node}'s agent is expected to reconnect within \
-                     {MAX_RECONNECT_S} s of the start: until then no node is upgraded"
+                    "the coordinator has just started, and upgrades no node until {node}'s agent has \
+                     reconnected. The agent should reconnect within {MAX_RECONNECT_S} s of the \
+                     coordinator's start"
                 )
             })
         };

@@ -63,8 +63,9 @@ impl Keeper {
         }
     }
 
-    /// Records an agent's answer in the history, but only in two cases: the agent has removed
-    /// backups at an operator's request, or the agent was upgraded and now reports its new version.
+    /// Records two kinds of answer in the history. One reports that the agent has removed backups
+    /// at an operator's request. The other reports the agent's new version after an upgrade. Other
+    /// answers are not recorded.
     pub fn record_answer(&self, node: &NodeName, reply: &v1::Reply, operator: &str) -> Result<()> {
         if let Some(Kind::AgentPackage(package)) = &reply.kind {
             return self.agent_has_version(&mut self.lock(), node, &package.installed);
@@ -183,10 +184,7 @@ impl State {
                 self.forward_join_answer(node, &joining, token, outcome);
             }
             None => {
-                tracing::info!(
-                    question = answer.id,
-                    "ignored an answer of the agent on {node}: it came too late"
-                );
+                tracing::info!(question = answer.id, "ignored a late answer from the agent on {node}");
             }
         }
         Ok(())

@@ -10,8 +10,8 @@ use super::{Keeper, State};
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::rollout::{Event, NodeState};
 
-/// The coordinator regularly asks a control plane whether disconnected nodes have left the cluster.
-/// This is the interval, in milliseconds.
+/// The interval at which the coordinator asks a control plane whether disconnected nodes have left
+/// the cluster, in milliseconds.
 const ASK_AGAIN_MS: u64 = 30_000;
 
 impl Keeper {

@@ -3,8 +3,8 @@
 //!
 //! A node's role comes from its join token, or from the plan under which it joined. If the token
 //! names no role, the role comes from the first facts that the node reports. If these facts claim
-//! that the node is a control plane, a known control plane must confirm the claim. No confirmation
-//! is needed while no control plane is known.
+//! that the node is a control plane, a known control plane must confirm the claim. If the
+//! coordinator knows no control plane yet, it accepts the claim without confirmation.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Purpose;
@@ -57,12 +57,12 @@ impl State {
             "it was enrolled as a worker"
         } else {
             self.unconfirmed.insert(node.clone(), facts.clone());
-            "no other control plane has confirmed this"
+            "no other control plane has confirmed its role"
         };
         let mut errors = vec![format!(
-            "{node} reports that it is a control plane, but {why}, so its report about the cluster is ignored. If \
-             {node} really is a control plane, enrol it again with `liftlock token create --nodes {node} --role \
-             control-plane`"
+            "{node} reports that it is a control plane, but {why}. So the coordinator ignores this node's \
+             report about the cluster. If {node} really is a control plane, enrol it again with `liftlock \
+             token create --nodes {node} --role control-plane`"
         )];
         errors.extend(facts.errors);
         v1::NodeFacts {

@@ -1,9 +1,10 @@
 //! The sessions of agents. The coordinator turns an agent's messages into events, and sends the
 //! decisions of `core/` to the agent.
 //!
-//! A node keeps its lease even if it stops answering or the lease expires. After the expiry, the
-//! agent starts nothing new. No timeout gives the lease to another node: delaying the upgrade is
-//! safer than changing two control planes at the same time.
+//! A node keeps its lease even if it stops answering or the lease expires. If the lease expires,
+//! the agent starts no new work. The coordinator never gives the lease to another node after a
+//! timeout, because delaying the upgrade is safer than changing two control planes at the same
+//! time.
 
 use std::collections::BTreeSet;
 
@@ -34,8 +35,8 @@ use crate::store::records::{Change, Enrolled};
 /// The default time that a lease lasts without renewal, in milliseconds.
 pub const LEASE_TTL_MS: u32 = 30_000;
 
-/// An agent's fencing token may exceed the coordinator's highest known token by at most this
-/// amount. If the difference is larger, the agent's data is damaged.
+/// The maximum amount by which an agent's fencing token may exceed the highest token that the
+/// coordinator knows. If the difference is larger, the agent's data is damaged.
 const MAX_FENCING_TOKEN_GAP: u64 = 1 << 32;
 
 /// The maximum length of a text from an agent, in bytes. Longer texts are cut off.
@@ -260,7 +261,7 @@ impl Keeper {
         }
         let text = format!(
             "{node} reports lease {reported}, which is missing in the coordinator's database. This means that the \
-             database was restored from an older copy; no lease number up to {} will be used again",
+             database was restored from an older copy. New leases get numbers above {}",
             reported.max(known)
         );
         tracing::warn!("{text}");
@@ -471,8 +472,8 @@ impl State {
         self.unknown_leases.keys().next().cloned()
     }
 
-    /// Returns a node of the current rollout whose agent has not connected since this coordinator
-    /// started. The coordinator does not know whether such a node holds a lease.
+    /// Returns a node whose agent has not connected since this coordinator started. Only nodes of
+    /// the current rollout count. The coordinator does not know whether such a node holds a lease.
     pub(super) fn node_not_yet_connected(&self) -> Option<NodeName> {
         let mut names = self.rollout()?.nodes().map(|(planned, _)| &planned.name);
         names.find(|node| self.awaits_first_connection(node)).cloned()

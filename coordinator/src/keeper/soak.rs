@@ -2,8 +2,8 @@
 //! nodes.
 //!
 //! A soak time starts when a lease ends. The start is stored as a system time. The coordinator
-//! reads it once, and then measures with the monotonic clock. So changing the system time does not
-//! shorten or extend a soak time.
+//! reads this start time only once. After that, it measures the elapsed time with the monotonic
+//! clock. So changing the system time does not shorten or extend a soak time.
 
 use super::State;
 use crate::clock::Clock;

@@ -48,7 +48,7 @@ const NODES: [&str; 4] = ["cp1", "cp2", "cp3", "w1"];
 /// The Kubernetes version to which the tests upgrade the cluster.
 const TARGET: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
 
-/// A clock that the test sets. Each time it is read, it first advances by `tick`. All values are in
+/// A clock that the test sets. The clock advances by `tick` before every read. All values are in
 /// milliseconds.
 #[derive(Default)]
 struct Watch {
@@ -229,7 +229,7 @@ impl Coordinator {
     }
 }
 
-/// A request for a certificate, as an agent of the current Liftlock version sends it.
+/// A certificate request in the format that current agents send.
 fn enrolment(id: &str, secret: &str, subject: &str, csr_der: &[u8]) -> v1::EnrollRequest {
     v1::EnrollRequest {
         token_id: id.to_owned(),
@@ -327,7 +327,7 @@ impl Agent {
         coordinator.keeper.handle_message(&self.node, self.session, message)
     }
 
-    /// Sends the facts of a healthy node, after `change` has modified them.
+    /// Applies `change` to the facts of a healthy node, and sends the result.
     fn reports(&self, coordinator: &Coordinator, change: impl FnOnce(&mut v1::NodeFacts)) {
         let mut facts = facts(self.node.as_str(), "v1.30.4");
         change(&mut facts);
@@ -659,7 +659,10 @@ fn planning_error_says_how_long_to_wait_for_a_disconnected_agent() {
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
     let refusals = coordinator.keeper.plan(TARGET, &Policy::default()).unwrap_err();
     assert_eq!(refusals[0].rule, "node-without-agent");
-    assert_has(&refusals[0].message, &["w1's agent has not connected", "expected to reconnect within 60 s"]);
+    assert_has(
+        &refusals[0].message,
+        &["w1's agent has not connected", "agents normally reconnect within 60 s"],
+    );
 }
 
 #[test]
@@ -985,7 +988,7 @@ fn restarted_coordinator_waits_for_all_agents_before_granting_a_lease() {
     let mut cp2 = coordinator.connect_with("cp2", 2, None).unwrap();
     let _w1 = coordinator.connect("w1");
     assert!(cp2.grants().is_empty(), "cp3 holds lease 3, which the coordinator does not know yet");
-    assert_has(&coordinator.reason(), &["cp3's agent is expected to reconnect within 60 s"]);
+    assert_has(&coordinator.reason(), &["until cp3's agent has reconnected", "should reconnect within 60 s"]);
     coordinator.clock.pass(60_000);
     assert_has(&coordinator.reason(), &["cp3 has not connected", "more than 60 s ago", "switch it off"]);
     let cp3 = coordinator.reconnect("cp3", held(3));

@@ -120,12 +120,12 @@ impl Keeper {
     /// Revokes a join token. If the token was used, also revokes all current certificates of its
     /// subject (a node or a user).
     ///
-    /// For a node's used token, the function also ends the node's session and lease. If the node
-    /// may hold a lease, the function fails unless `fenced` is true. With `fenced`, the caller
+    /// If a node has used the token, the function also ends the node's session and lease. If the
+    /// node may hold a lease, the function fails unless `fenced` is true. With `fenced`, the caller
     /// confirms that the machine is switched off or isolated from the cluster.
     ///
-    /// For an operator's used token, the function also revokes the unused tokens that this operator
-    /// has created, unless this operator is the caller.
+    /// If an operator has used the token, the function also revokes the unused tokens that this
+    /// operator has created. It skips this if operators revoke their own token.
     ///
     /// Returns a message about the lease or the unused tokens, if there are any.
     pub fn revoke_token(&self, id: &str, fenced: bool, operator: &str) -> Result<Option<String>> {
@@ -206,8 +206,8 @@ impl Keeper {
     }
 
     /// Revokes the unused tokens that `user` has created, so that `user` cannot log in again with
-    /// one of them. Users who revoke their own certificates are exempt: they keep their tokens for
-    /// the next login.
+    /// one of them. If `user` has requested the revocation, the tokens stay valid, so that `user`
+    /// can log in again.
     ///
     /// Returns a message that lists the revoked tokens, and any tokens that may still give `user`
     /// access.
@@ -231,9 +231,8 @@ impl Keeper {
                 valid.push(id);
             }
         }
-        let revoked = listed_if_any(revoked).map(|ids| {
-            format!("These unused tokens are revoked too, because {user} has created them: {ids}.")
-        });
+        let revoked = listed_if_any(revoked)
+            .map(|ids| format!("These unused tokens are revoked too, because {user} created them: {ids}."));
         let valid = listed_if_any(valid).map(|ids| {
             format!(
                 "These tokens were created by or for {user}, and still give access: {ids}. Check them with `liftlock token \
@@ -252,8 +251,8 @@ impl Keeper {
     }
 
     /// Ends the lease of a node whose certificate was revoked. The agent can no longer renew the
-    /// lease, so it starts no more work. It cannot report the end of the lease either. The lease
-    /// counts as failed, and an operator decides what to do about the node's changes.
+    /// lease, so it starts no more work. The agent also cannot report the end of the lease. The
+    /// lease counts as failed, and an operator decides what to do about the node's changes.
     fn end_revoked_lease(&self, state: &mut State, node: &NodeName) -> Result<Option<String>> {
         let Some(Lease { token, .. }) = state.lease_of(node) else { return Ok(None) };
         let (_, rollout) = state.require_rollout()?;

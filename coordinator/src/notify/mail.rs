@@ -27,7 +27,7 @@ const CONNECT: Duration = Duration::from_secs(10);
 /// The time limit for the answer to the last SMTP command, which only ends the connection.
 const GOODBYE: Duration = Duration::from_secs(2);
 
-/// The number of bytes that Base64 encodes as one line of 76 characters.
+/// The number of input bytes for one line of Base64. Such a line has 76 characters.
 const LINE: usize = 57;
 
 /// The settings for e-mail notifications: the mail server and the recipients.
@@ -70,8 +70,9 @@ impl Mail {
     ) -> Result<Self, String> {
         let refused = || {
             format!(
-                "smtp = \"{smtp}\" is not valid: use smtps://HOST. You can also use smtp://HOST if the server encrypts \
-                 with STARTTLS or runs on this machine; add :PORT if the port is not the usual one"
+                "smtp = \"{smtp}\" is not valid: use smtps://HOST. You can also use smtp://HOST if the \
+                 server encrypts with STARTTLS or runs on this machine. Add :PORT if the port is not the \
+                 usual one"
             )
         };
         // Do not quote the value of `smtp` in this error, because it may contain a password.
@@ -157,8 +158,9 @@ impl Mail {
         parameters.build().map_err(failed)
     }
 
-    /// Makes the whole e-mail. The headers have only visible ASCII characters and spaces, and the
-    /// body is in Base64. So the content of a notification cannot add a header or a recipient.
+    /// Makes the whole e-mail. To prevent a notification's content from injecting a header or a
+    /// recipient, the body is encoded in Base64. The headers contain only visible ASCII characters
+    /// and spaces.
     fn message(&self, notice: &Notice) -> String {
         let to: Vec<String> = self.to.iter().map(ToString::to_string).collect();
         let text = notice.text.replace('\n', "\r\n");

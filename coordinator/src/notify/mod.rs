@@ -5,8 +5,8 @@
 //! keeps the pending notifications outside of the store, in one file for each destination.
 //!
 //! A notification is removed from its file when the destination has accepted it. If the coordinator
-//! stops between the destination's answer and the removal, the destination gets the notification
-//! twice, with the same id.
+//! stops after the destination has answered but before the file is updated, the notification is
+//! sent again with the same id.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -36,9 +36,9 @@ use notice::{Notice, RolloutSnapshot};
 use outbox::Outbox;
 use settings::Destination;
 
-/// The longest time that the notifier waits for a change of the rollout. The notifier must check
-/// the rollout even if nothing has changed. The rollout may have been blocked for too long, or a
-/// failed notification may need a retry.
+/// The longest time that the notifier waits for a change of the rollout. After this time, the
+/// notifier checks the rollout even if nothing has changed. The check finds a rollout that has been
+/// blocked for too long, and failed notifications that need a retry.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The pause after each check of the rollout. During an upgrade the rollout changes many times a

@@ -50,7 +50,7 @@ struct About {
     to_version: String,
     /// The phase of the rollout, as in the JSON output of `liftlock status`.
     phase: String,
-    /// One word that says why the rollout makes no progress. `null` if nothing holds it up.
+    /// One word that says why the rollout makes no progress. `null` if the rollout is not blocked.
     cause: Option<Cause>,
     /// The node that blocks the rollout, or null.
     node: Option<String>,

@@ -1,6 +1,6 @@
 //! The stored state of one notification destination: the undelivered notifications and the
-//! rollout's last observed state. Because both are stored, a coordinator restart neither loses nor
-//! repeats a notification.
+//! rollout's last observed state. With this state, a restarted coordinator does not lose or repeat
+//! notifications.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 //! browser exchanges the code for a session.
 //!
 //! A session has the same rights as the certificate that `liftlock page` used. The session ends
-//! when this certificate expires or is revoked. A restart of the coordinator also ends all codes
+//! when this certificate expires or is revoked. A restart of the coordinator invalidates all codes
 //! and sessions, because they exist only in memory.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -132,7 +132,8 @@ impl Grants {
 }
 
 /// Normalises a sign-in code that a user has typed. Removes separators such as spaces and hyphens,
-/// converts the code to upper case, and replaces `O` with `0`, and `I` and `L` with `1`.
+/// converts the code to upper case, and corrects look-alike letters: `O` becomes `0`, while `I` and
+/// `L` become `1`.
 fn normalize_code(code: &str) -> String {
     let letters = code.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_uppercase());
     letters

@@ -24,7 +24,7 @@ const SHOWN: usize = 64 * 1024;
 
 /// Reads command output from a node. If `step` is empty, reads the output of the newest command.
 /// Otherwise finds the newest plan that ran `step`, and reads the output of all commands of that
-/// step. If an output is too long for the web page, its start is cut off.
+/// step. If an output is too long for the web page, only its end is kept.
 pub(super) async fn read(keeper: &Keeper, node: &NodeName, step: &str) -> Result<LogsView, KeeperError> {
     let wanted = Asked::ListCommands(ListCommands { step: step.to_owned() });
     let Some(Answered::Commands(commands)) = answer(keeper, node, wanted).await? else {

@@ -52,8 +52,8 @@ pub(crate) struct Address {
     pub(crate) encrypted: bool,
     /// The configured URL, such as `https://upgrades.example`.
     pub(crate) url: Option<String>,
-    /// The SHA-256 fingerprint of the page's TLS certificate, in lower-case hexadecimal. Empty
-    /// unless the coordinator's own CA has signed the certificate.
+    /// The SHA-256 fingerprint of the page's TLS certificate, in lower-case hexadecimal. This field
+    /// is set only if the coordinator's own CA has signed the certificate. Otherwise it is empty.
     pub(crate) certificate_sha256: String,
 }
 
@@ -119,9 +119,9 @@ impl Address {
     /// Returns the URL of the web page. `host` is the host name that the caller uses to reach the
     /// coordinator. The first matching case applies:
     /// 1. If a URL is configured, returns that URL.
-    /// 2. If the page listens on a loopback address, or if `host` is empty, uses the listening
-    ///    address.
-    /// 3. Otherwise uses `host`.
+    /// 2. If the page listens on a loopback address, or if `host` is empty, builds the URL from the
+    ///    listening address.
+    /// 3. Otherwise builds the URL from `host`.
     fn url(&self, host: &str) -> String {
         let scheme = if self.encrypted { "https" } else { "http" };
         match &self.url {

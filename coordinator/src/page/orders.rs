@@ -112,8 +112,8 @@ fn order_of(visitor: &Visitor, name: &str, node: &str) -> Result<Order, Failure>
     read(name, node).ok_or_else(|| {
         Failure::new(
             StatusCode::NOT_FOUND,
-            "The request is not valid. The only valid requests are to pause, resume or end the upgrade, \
-             and to retry a node with a valid name.",
+            "The request is not valid. You can only pause, resume or end the upgrade, or retry a node. A \
+             retry needs a valid node name.",
         )
     })
 }
@@ -158,8 +158,8 @@ pub(super) async fn give(
 ) -> Result<Redirect, Failure> {
     let order = order_of(&visitor, &name, &node)?;
     if !same(&token, &visitor.form_token) {
-        let why = "The form belongs to an earlier sign-in, so nothing was changed: go back to the upgrade, and try \
-            again.";
+        let why = "The form belongs to an earlier sign-in, so nothing was changed: go back to the upgrade's \
+             page, and try again.";
         return Err(Failure::new(StatusCode::FORBIDDEN, why));
     }
     blocking(move || {

@@ -1,7 +1,7 @@
 //! Answers the requests of browsers.
 //!
-//! Everything except the sign-in needs a session. A request that changes something must also come
-//! from a page of this site, and contain the session's form token.
+//! Every request except the sign-in needs a session. A request that changes something must also
+//! come from a page of this site and contain the session's CSRF token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +41,9 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// The number of events on one page of the history.
 const EVENTS: usize = 100;
 
-/// The HTTP headers of every response. Do not set the referrer policy to `no-referrer`. Browsers
-/// would then hide the origin of a submitted form, which the coordinator must check.
+/// The HTTP headers of every response. Do not set the referrer policy to `no-referrer`. With that
+/// policy, browsers hide the origin of a submitted form, so the coordinator could not check the
+/// origin.
 const HEADERS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
     ("content-security-policy", frame::POLICY),

@@ -179,8 +179,7 @@ impl Upgrade {
     }
 
     /// Explains why the upgrade makes no progress. If the upgrade waits until a known time, the
-    /// text includes that time. The web page also shows how long the wait will still last; a report
-    /// does not.
+    /// text includes that time. The web page also shows the remaining time, but a report does not.
     fn why<'a>(&'a self, standstill: &'a Standstill, medium: Medium) -> &'a str {
         let reason = self.rollout.reason.as_deref().filter(|_| self.rollout.held_until.is_some());
         let reason = reason.filter(|reason| !medium.is_page() && standstill.why.starts_with(reason));

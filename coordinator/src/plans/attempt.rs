@@ -49,7 +49,8 @@ pub(super) struct Attempts {
 struct Failed {
     hash: String,
     /// The refusals that the gates returned just before the failed attempt. If the gates later
-    /// return something else, the cluster has changed, and the coordinator retries at once.
+    /// return different refusals, the coordinator knows that the cluster has changed, and retries
+    /// at once.
     known: Vec<Refusal>,
     why: NotStarted,
     at: Instant,

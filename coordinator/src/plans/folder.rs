@@ -17,7 +17,7 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 /// The reason why the documents in the folder cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FolderError {
-    #[error("{} cannot be {}: {}; the coordinator must be able to read it", .0.path.display(), .0.what, .0.source)]
+    #[error("{} cannot be {}: {}; the coordinator needs read access to this path", .0.path.display(), .0.what, .0.source)]
     File(#[from] FileError),
     /// A symbolic link points to a file outside the folder. Such links are refused, so that users
     /// who can write to the folder cannot make the coordinator read other files.
@@ -27,8 +27,8 @@ pub(super) enum FolderError {
     /// contains the name with these characters escaped.
     #[error("\"{name}\" in {} is not a valid name for a document: use visible characters only", folder.display())]
     Unseen { name: String, folder: PathBuf },
-    #[error("{} has more than {LARGEST} bytes: remove everything except the UpgradePlan, and remove its \
-        `status` field", path.display())]
+    #[error("{} has more than {LARGEST} bytes: keep only the UpgradePlan in this file, without its `status` \
+         field", path.display())]
     TooLarge { path: PathBuf },
 }
 

@@ -5,8 +5,9 @@
 //! coordinator starts the upgrade only if no other rollout is active. It also waits until it has
 //! read the same content twice in a row, so that it never uses a half-written document.
 //!
-//! The coordinator stores a hash of the document atomically with the new rollout. So an upgrade
-//! that was aborted, rolled back or completed does not start again until the document changes.
+//! The coordinator stores the document's hash and the new rollout in one atomic write. So an
+//! upgrade that was aborted, rolled back or completed does not start again until the document
+//! changes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -75,8 +76,12 @@ impl Follower {
         if let Some(plan) = self.keeper.unfinished() {
             let Wanted { file, document, hash } = &wanted;
             let edited = attempt::edit(&self.keeper, &followed, document, hash).await;
-            return edited
-                .map_err(|why| format!("{file} waits until the rollout of plan {plan} has ended: {why}"));
+            return edited.map_err(|why| {
+                format!(
+                    "{file} is not applied until the rollout of plan {plan} has ended: \
+                     {why}"
+                )
+            });
         }
         let started = self.attempts.begin(&self.keeper, &followed, &wanted.document, &wanted.hash).await;
         started.map_err(|why| format!("{} is refused: {why}", wanted.file))

@@ -533,8 +533,7 @@ fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
     refusal
 }
 
-/// Returns whether an agent must do real work to answer this question: change something on its
-/// node, or read whole backups or folders.
+/// Returns whether this question makes the agent change its node, or read whole backups or folders.
 fn starts_work(asked: &Kind) -> bool {
     match asked {
         Kind::ListBackups(_)

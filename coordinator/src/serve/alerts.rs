@@ -40,7 +40,8 @@ enum AskError {
     #[error(transparent)]
     Https(#[from] HttpsError),
     #[error(
-        "the server answered {0} instead of 200: check url and bearer-token-file in [alerts] of the coordinator's configuration"
+        "the server answered {0} instead of 200: check the settings url and bearer-token-file in [alerts] \
+         of the coordinator's configuration"
     )]
     Status(StatusCode),
     #[error(transparent)]

@@ -1,5 +1,5 @@
 //! Limits the connections of clients that have not authenticated yet. These clients are called
-//! strangers. Also closes a client's connections if its certificate is revoked.
+//! strangers. This module also closes the connections of any client whose certificate is revoked.
 //!
 //! Even a stranger's connection uses one of the coordinator's file descriptors. So the coordinator
 //! limits the number of such connections ([`MAX_UNAUTHENTICATED_CONNECTIONS`]), their duration
@@ -40,9 +40,9 @@ const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 256;
 /// enrolment needs one call.
 pub(super) const MAX_UNAUTHENTICATED_CALLS: u64 = 16;
 
-/// How often the coordinator looks for connections whose certificate was revoked. The coordinator
-/// also waits this long before it closes such a connection, so that the client can still receive
-/// the last answer.
+/// How often the coordinator looks for connections whose certificate was revoked. The same duration
+/// is also the delay before the coordinator closes such a connection, so that the client can still
+/// receive the last answer.
 const REVOKED_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the server waits if it fails to accept a connection, for example because the system has
@@ -156,8 +156,9 @@ impl Connections {
             .is_none_or(|stranger| stranger.calls.fetch_add(1, Ordering::Relaxed) < MAX_UNAUTHENTICATED_CALLS)
     }
 
-    /// Closes each connection with a revoked certificate or an expired user certificate. This also
-    /// ends all streams on that connection. Runs until the task is stopped.
+    /// Closes a connection if its client's certificate is revoked, or if the client is a user whose
+    /// certificate has expired. This also ends all streams on that connection. Runs until the task
+    /// is stopped.
     pub(super) async fn close_revoked(self, keeper: Arc<Keeper>) {
         loop {
             let revoked: Vec<Arc<Connection>> = (self.open().certified.values())

@@ -47,7 +47,7 @@ const TAIL: usize = 2000;
 const LINES: usize = 10;
 
 /// The time to wait for more output after a command has ended. The wait needs a limit because a
-/// process that the command left behind can keep the output open.
+/// background process of the command can keep the output pipe open.
 const OUTPUT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The coordinator's hook settings. They say which hooks are allowed in `UpgradePlan` documents,
@@ -134,8 +134,8 @@ fn output_suffix(output: &str) -> String {
 }
 
 impl HookTargets {
-    /// Checks the hooks that are defined in `file`. Fails if a hook is invalid, or if there are
-    /// hooks and other users can change `file`.
+    /// Checks the hooks that are defined in `file`. Fails if a hook is invalid. Also fails if
+    /// `file` defines any hook and is writable by other users.
     pub(super) fn checked(self, file: &Path) -> Result<Self, String> {
         if !self.0.is_empty()
             && let Some(why) = files::untrusted_reason(file).map_err(|error| error.to_string())?
@@ -226,7 +226,7 @@ impl HookTarget {
     }
 }
 
-/// Returns what the plan does to the node for which the hook is called. For example, the plan may
+/// Returns what the plan does to the hook's node. For example, the plan may
 /// remove the node from the cluster. `None` if the call concerns no node of the plan.
 fn part(order: &HookOrder) -> Option<Part> {
     let node = order.call.moment.node()?;
@@ -399,8 +399,8 @@ async fn call_one(keeper: &Arc<Keeper>, hooks: &Hooks, order: HookOrder) -> Resu
 }
 
 /// `liftlock run-hook`: runs the hook command that the coordinator sends. If the coordinator closes
-/// the connection, the command is killed, but its child processes keep running. They are killed
-/// when the coordinator calls the hook again.
+/// the connection, the command is killed, but its child processes keep running. These child
+/// processes are killed when the coordinator calls the hook again.
 pub(crate) async fn run_hook() -> io::Result<()> {
     hook_socket::serve(hook_socket::of_standard_input()?, run).await
 }

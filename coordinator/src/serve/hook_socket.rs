@@ -1,4 +1,5 @@
-//! Runs a hook's command as another user, who cannot read the key of the coordinator's CA.
+//! Runs a hook's command as another user, so that the command cannot read the key of the
+//! coordinator's CA.
 //!
 //! The coordinator is not allowed to switch users itself. Instead it connects to a socket, and
 //! systemd then starts `liftlock run-hook` as the user `liftlock-hook`. The coordinator sends one

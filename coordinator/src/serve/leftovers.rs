@@ -1,10 +1,10 @@
 //! Kills hook commands that an earlier coordinator process has left running. systemd normally ends
-//! such commands together with the coordinator's unit. But if the coordinator is killed while it
-//! runs outside a unit, its commands continue.
+//! such commands together with the coordinator's unit. But if the coordinator does not run as a
+//! systemd unit, its hook commands keep running after it is killed.
 //!
 //! Each hook call has an id. The hook's command and its children have this id in their environment,
-//! and the coordinator finds them by this id. It keeps no list of processes, because such a list
-//! could be incomplete after a crash.
+//! and the coordinator finds them by this id. The coordinator keeps no list of processes, because
+//! such a list could be incomplete after a crash.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -26,7 +26,7 @@ const MAX_ENVIRONMENT: u64 = 8 * 1024 * 1024;
 const KILL_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 
 /// The maximum number of times that the coordinator looks for leftover processes and kills them.
-/// Once is not enough, because new processes may start while others are killed.
+/// One round is not enough, because new processes may start while others are killed.
 const ROUNDS: usize = 10;
 
 /// The coordinator could not find or kill the leftover processes of an earlier hook call.

@@ -53,12 +53,12 @@ fn metrics(keeper: &Keeper, notifier: &Notifier, state_dir: &Path) -> Metrics {
     of_rollout(&mut metrics, rollout.as_ref(), health.last_end_ms);
     metrics.durations(
         "liftlock_lease_duration_seconds",
-        "How long node upgrades and rollbacks took. Covers the time since the coordinator started",
+        "The durations of node upgrades and rollbacks since the coordinator started",
         &keeper.measured().leases,
     );
     metrics.durations(
         "liftlock_step_duration_seconds",
-        "How long completed steps took. Covers the time since the coordinator started",
+        "The durations of the steps completed since the coordinator started",
         &keeper.measured().steps,
     );
     let ends = CERTIFICATES
@@ -95,7 +95,7 @@ fn of_rollout(metrics: &mut Metrics, rollout: Option<&RolloutView>, last_end_ms:
     let phase = rollout.map(|rollout| rollout.phase);
     metrics.gauge(
         "liftlock_rollout_phase",
-        "Whether the newest rollout is in this phase",
+        "Whether the newest rollout is in the phase that the label names",
         phases().map(|known| (with("phase", &known.name()), truth(phase == Some(known)))),
     );
     let started = rollout.and_then(|rollout| rollout.started_at).map(|at| (Labels::new(), unix(at)));
@@ -110,8 +110,18 @@ fn of_rollout(metrics: &mut Metrics, rollout: Option<&RolloutView>, last_end_ms:
     metrics.gauge("liftlock_rollout_nodes", "The number of nodes in the newest rollout", nodes);
     let standstill = rollout.and_then(|rollout| rollout.standstill(SystemClock.now()));
     for (name, help, stuck) in [
-        ("liftlock_rollout_stuck", "Whether the newest rollout is stuck for this reason", true),
-        ("liftlock_rollout_waiting", "Whether the newest rollout is on hold for this reason", false),
+        (
+            "liftlock_rollout_stuck",
+            "Whether the newest rollout is stuck and needs an operator. The label \
+             gives the reason",
+            true,
+        ),
+        (
+            "liftlock_rollout_waiting",
+            "Whether the newest rollout is waiting, for example for a maintenance \
+             window. The label gives the reason",
+            false,
+        ),
     ] {
         let found = standstill.as_ref().filter(|found| found.stuck == stuck).map(|found| found.cause);
         let causes = Cause::ALL.map(|cause| (with("reason", cause.name()), truth(found == Some(cause))));

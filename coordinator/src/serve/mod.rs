@@ -62,7 +62,7 @@ pub use settings::{DEFAULT_CONFIG, ServeOptions, StateArgs, state_dir_of};
 use settings::{PlansSource, Settings, local_url};
 
 /// The interval between keepalive pings on an idle connection, and also the timeout for each ping.
-/// If a node loses power, the coordinator therefore notices within 20 s (interval plus timeout).
+/// So the coordinator notices within 20 s (interval plus timeout) that a node has lost power.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The time limit for a client's TLS handshake.
@@ -154,7 +154,7 @@ fn listen_hint(source: &io::Error) -> &'static str {
     }
 }
 
-/// Reads the default configuration file in the same way as a starting coordinator. Fails if this
+/// Reads the default configuration file as the coordinator does at startup. Fails if this
 /// file would prevent the coordinator from starting.
 pub fn check_configuration() -> Result<(), ServeError> {
     Settings::of(ServeOptions::default()).map(drop)

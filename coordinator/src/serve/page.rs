@@ -75,8 +75,8 @@ pub(super) enum PageError {
     Certificate(String),
 }
 
-/// The coordinator's web page, as configured. Its port may not be open yet. The coordinator starts
-/// even if another process uses the port, because upgrades must not depend on the page.
+/// The coordinator's web page, as configured. Its port may not be open yet. Upgrades must not
+/// depend on the page, so the coordinator starts even if another process uses the port.
 pub(super) struct Page {
     settings: PageSettings,
     own: CertificateFiles,
@@ -269,8 +269,8 @@ async fn serve_connection(
     }
 }
 
-/// Answers a browser's requests on one connection. At first, the limits for unknown clients apply
-/// to the connection. They no longer apply once a signed-in user has sent a request.
+/// Answers a browser's requests on one connection. The limits for unauthenticated clients apply to
+/// the connection until a signed-in user sends a request on it.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,

@@ -36,8 +36,8 @@ pub struct ServeOptions {
     /// Address and port to listen on; port 0 selects a free port [default: 0.0.0.0:7443]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
-    /// Folder for the coordinator's database, its CA and a client certificate. `liftlock` uses this
-    /// certificate if you run it as root on the coordinator's machine [default:
+    /// Folder for the coordinator's database and CA. It also holds the client certificate that
+    /// `liftlock` commands use when root runs them on the coordinator's machine [default:
     /// /var/lib/liftlock-coordinator]
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
@@ -71,8 +71,8 @@ pub struct ServeOptions {
     #[arg(long, value_name = "NODE")]
     pub on_node: Option<NodeName>,
     /// Socket of a service that runs hook commands under a separate user account. The unit
-    /// liftlock.service sets this option. [default: none; hooks run as the coordinator's user and
-    /// can read the key of the CA]
+    /// liftlock.service sets this option. Without this option, hooks run as the coordinator's user
+    /// and can read the key of the CA. [default: none]
     #[arg(long, value_name = "SOCKET")]
     pub hook_socket: Option<PathBuf>,
     /// For tests: the number of seconds after which a lease expires unless it is renewed. On a slow
@@ -148,7 +148,7 @@ struct ConfigFile {
 }
 
 fn destinations<'de, D: Deserializer<'de>>(sections: D) -> Result<Vec<notify::Table>, D::Error> {
-    list(sections, "a section for each destination: write [[notify]]")
+    list(sections, "a list of destinations: write [[notify]], with double brackets, above each destination")
 }
 
 /// The source of `UpgradePlan`s.
@@ -313,9 +313,10 @@ fn catalogue_source(
     let is_path = !named.contains("://");
     match sha256 {
         None if is_path => Ok(Some(CatalogueSource::File(named.into()))),
-        Some(_) if is_path => {
-            refused("catalogue-sha256 works only with an https URL: remove it for a local file")
-        }
+        Some(_) if is_path => refused(
+            "catalogue-sha256 works only with an https URL: remove this setting if the catalogue is \
+                 a local file",
+        ),
         None => refused(
             "a catalogue from a URL needs a checksum: set catalogue-sha256 to the 64 digits that `sha256sum` \
              prints",
@@ -325,7 +326,7 @@ fn catalogue_source(
                 let copy = state_dir.join("catalogue.toml");
                 Ok(Some(CatalogueSource::Fetched(Fetched { url, sha256, copy })))
             }
-            _ => refused("set the path of a file, or a URL with https://"),
+            _ => refused("use a file path or a URL with https://"),
         },
     }
 }

@@ -119,8 +119,8 @@ fn cluster() -> v1::ClusterFacts {
     }
 }
 
-/// Simulates the agents of all nodes. Every agent answers each request for facts once. The control
-/// planes' agents refuse all other questions, for example about workloads.
+/// Simulates the agents of all nodes. Each agent sends one answer to each request for facts. The
+/// control planes' agents refuse all other questions, for example about workloads.
 fn speak(
     keeper: &Keeper,
     agents: &[(NodeName, SessionId)],

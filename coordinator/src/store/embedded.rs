@@ -1,11 +1,12 @@
 //! The default store: sled in a folder of its own, with commits that survive a power cut.
 //!
-//! sled's `flush` writes sled's log and then calls `sync_file_range`. That call neither flushes the
-//! disk's cache nor makes the file's length durable. So each commit ends with an `fdatasync` of
-//! sled's single data file, `db`. The following measures make sure that this one sync is enough:
-//! - The store writes long values and large batches in [`pieces`]. As a result, sled never moves a
-//!   page into a separate file under `blobs/`, and it reuses a freed segment only after a later
-//!   `fdatasync`.
+//! sled's `flush` writes sled's log and then calls `sync_file_range`. `sync_file_range` neither
+//! flushes the disk's cache nor makes the file's length durable. So each commit ends with an
+//! `fdatasync` of sled's single data file, `db`. The following measures make sure that this one
+//! sync is enough:
+//! - The store writes long values and large batches in [`pieces`]. Small writes have two effects.
+//!   sled never moves a page into a separate file under `blobs/`. And sled does not reuse a freed
+//!   segment until a later `fdatasync` has completed.
 //! - sled's own flush thread is off, so nothing is written outside a commit.
 //! - The store syncs the file before sled opens it. A killed process may have left data only in the
 //!   page cache, and sled's recovery relies on this data.
@@ -14,8 +15,8 @@
 //! - sled mistakes a damaged record for the end of its log, and does not report the lost commits.
 //!   So the number of commits is kept both in sled and in the [`CommitCountFile`]. If sled's number
 //!   is lower, commits were lost.
-//! - sled's writer thread keeps the file open for a short time after its last write. So when the
-//!   store is closed, it waits for this thread.
+//! - sled's writer thread keeps the file open for a short time after its last write. So closing the
+//!   store waits for this thread.
 //! - If the first start is interrupted, sled refuses to open the incomplete files. So a marker file
 //!   stays in the folder until the store has been opened for the first time. If the next start
 //!   finds the marker, it removes the incomplete files, which contain no data yet.
@@ -65,13 +66,13 @@ struct Sled {
     data: Data,
 }
 
-/// A handle to sled's data file, which sled keeps locked. This value is dropped after the sled
-/// database, and its `drop` waits until sled has released the lock.
+/// A handle to sled's data file. sled holds a lock on this file. Rust drops the sled database
+/// first, and then this handle. The handle's `drop` waits until sled has released the lock.
 ///
-/// sled can still hold the lock after the database was dropped, because one of sled's threads
-/// reports the end of a write before it releases the file. Without the wait, this process might
-/// fail to open the store again. No other process can take sled's lock during the wait, because
-/// this process still holds the lock on [`LOCK`].
+/// sled can still hold the lock after the database was dropped. The cause is a sled thread that
+/// first reports a write as finished, and only then releases the file. Without the wait, this
+/// process might fail to open the store again. No other process can take sled's lock during the
+/// wait, because this process still holds the lock on [`LOCK`].
 struct Data(File);
 
 impl Drop for Data {
@@ -212,9 +213,9 @@ fn read_counter(folder: &Path, db: &sled::Db, key: &[u8]) -> Result<Option<u64>,
     number.map(Some).map_err(|_| StoreError::Corrupt { path: folder.to_owned(), why })
 }
 
-/// Returns the number of commits that sled has stored. This number must equal the count in the
-/// [`CommitCountFile`] file, or be higher by one. It is higher by one if the last commit was stored
-/// but not acknowledged. Any other number is an error.
+/// Returns the number of commits that sled has stored. This number normally equals the count in the
+/// [`CommitCountFile`]. It may also be higher by one, if the last commit was stored but not
+/// acknowledged. Any other number is an error.
 fn verify_commit_count(folder: &Path, db: &sled::Db, witness: &CommitCountFile) -> Result<u64, StoreError> {
     let corrupt = |why: String| StoreError::Corrupt { path: folder.to_owned(), why };
     let known = read_counter(folder, db, COMMITS)?.unwrap_or(0);
@@ -268,8 +269,8 @@ pub(super) fn open_data(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Locks the store's folder with Liftlock's own lock file. sled has a lock too, but reports a
-/// conflict only in the text of an error. With its own lock, Liftlock need not parse this text.
+/// Locks the store's folder with Liftlock's own lock file. sled has a lock too, but Liftlock would
+/// have to parse sled's error message to detect that another process holds that lock.
 pub(super) fn lock(folder: &Path) -> Result<Flock<File>, StoreError> {
     let path = folder.join(LOCK);
     let file =

@@ -11,9 +11,10 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use super::StoreError;
 use super::embedded::{LOCK, lock, sync};
 
-/// Replaces the existing store with a new store, which is built in a second folder. An `StoreSwap`
+/// Replaces the existing store with a new store, which is built in a second folder. A `StoreSwap`
 /// locks the existing store, so no coordinator can open that store. Dropping the `StoreSwap`
-/// releases the lock. It also removes the second folder, unless [`Exchange::finish`] has succeeded.
+/// releases the lock. The drop also removes the second folder, unless [`StoreSwap::finish`] has
+/// succeeded.
 pub struct StoreSwap {
     present: PathBuf,
     other: PathBuf,

@@ -4,8 +4,8 @@
 //! At each start, sled writes the positions of its pages to `snap.<number>.generating`, followed by
 //! the length and the checksum of this content. sled syncs the file, renames it to `snap.<number>`,
 //! and only then removes the previous snapshot file. A kill, a power cut or a full disk can leave
-//! an incomplete file. Its name sorts after the names of the other snapshot files, so at the next
-//! start sled reads it as the newest snapshot. Then sled reports a damaged store (sled 0.34.7,
+//! an incomplete file. At the next start, sled takes the incomplete file for the newest snapshot,
+//! because the file's name sorts last. Then sled reports a damaged store (sled 0.34.7,
 //! `write_snapshot` and `read_snapshot`).
 //!
 //! Removing an incomplete file loses no data: the previous snapshot file still exists, and sled's
@@ -19,8 +19,8 @@ use std::path::Path;
 /// The suffix of a file that sled has not finished.
 const UNFINISHED: &str = ".generating";
 
-/// sled's snapshot files end with a length field and a checksum. This is the size of the length
-/// field, in bytes.
+/// The size of the length field in a snapshot file of sled, in bytes. Each such file ends with a
+/// length field and a checksum.
 const LENGTH: usize = 8;
 const CHECKSUM: usize = 4;
 

@@ -30,7 +30,7 @@ pub trait Store: Send + Sync {
     /// All records that were committed and not removed, by key.
     fn load(&self) -> Result<BTreeMap<String, Vec<u8>>, StoreError>;
 
-    /// Writes the whole batch or nothing, whatever its size. `Ok` means that the batch is on stable
+    /// Writes a batch of any size atomically. `Ok` means that the batch is on stable
     /// storage. After an error it is unknown whether the batch was written. The store then refuses
     /// every later batch, and the next start reads what is on the disk.
     fn commit(&self, batch: &Batch) -> Result<(), StoreError>;
@@ -94,9 +94,10 @@ pub enum StoreError {
     /// The data on the disk is not what was written.
     #[error(
         "the coordinator's database {} is damaged ({why}): restore a backup with `liftlock restore FILE \
-         --replace`. If you have no backup, move the database's folder away and start the coordinator \
-         with an empty database. The agents then reconnect, but the current upgrade and the history are \
-         lost. In both cases, revoked certificates may be valid again: check them, and revoke them again", path.display()
+         --replace`. If you have no backup, move the database's folder away and start the coordinator with \
+         an empty database. The agents then reconnect, but the current upgrade and the history are lost. In \
+         both cases, certificates that you had revoked may become valid again: check this, and revoke them \
+         again", path.display()
     )]
     Corrupt {
         /// The store's folder.

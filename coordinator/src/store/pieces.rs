@@ -1,10 +1,10 @@
 //! Splits records and batches into pieces that sled writes atomically.
 //!
-//! A value longer than [`MAX_PIECE`] is stored in several pieces. The key of each piece after the
-//! first consists of the record's key, a zero byte and a number. No record's key has a zero byte,
-//! so the pieces of a value are adjacent when the keys are sorted. When a record is removed or
-//! becomes shorter, its surplus pieces become empty, but their keys stay. If the keys were removed,
-//! sled could merge two of its pages into an oversized page.
+//! A value longer than [`MAX_PIECE`] is stored in several pieces. The first piece is stored under
+//! the record's key. The key of each further piece consists of the record's key, a zero byte and a
+//! number. No record's key has a zero byte, so the pieces of a value are adjacent when the keys are
+//! sorted. When a record is removed or becomes shorter, its surplus pieces become empty, but their
+//! keys stay. If the keys were removed, sled could merge two of its pages into an oversized page.
 //!
 //! A batch can be too large for one write. The store then works in three stages. First it writes
 //! the batch in portions, under temporary keys. Next it writes a commit marker. Finally it applies
@@ -29,8 +29,8 @@ pub(super) const MAX_WRITES: usize = 192 * 1024;
 /// record's key from the piece's number.
 const PIECE_SEPARATOR: char = '\0';
 
-/// The key of a counter. A large batch is first written under temporary keys. The counter says how
-/// many of these writes must still be copied to their real keys.
+/// The key that stores the number of staged writes. A staged write is a part of a large batch that
+/// is stored under a temporary key, and must still be copied to its real key.
 pub(super) const STAGED_COUNT_KEY: &[u8] = b"\xffto-take-up";
 
 /// The prefix of the temporary keys that hold a large batch. No record's key can start with this
@@ -65,15 +65,15 @@ pub(super) fn piece_key(key: &str, number: usize) -> Vec<u8> {
     if number == 0 { key.into() } else { format!("{key}{PIECE_SEPARATOR}{number:05}").into() }
 }
 
-/// A record is stored in numbered pieces. Returns the key range that covers the pieces of the
-/// record `key`, from piece `number` to the last. `number` must not be 0.
+/// Returns the range of keys for the pieces of the record `key`. The range starts at the piece with
+/// this `number`, and includes all later pieces. `number` must not be 0.
 pub(super) fn keys_from(key: &str, number: usize) -> Range<Vec<u8>> {
     piece_key(key, number)..format!("{key}\u{1}").into()
 }
 
-/// A record can be stored in several pieces. Adds one piece to its record in `records`. The caller
-/// must pass the pieces in key order. Returns false if the start of the record is missing from
-/// `records`.
+/// Reassembles a record that is stored in several pieces. Each call appends one piece to its record
+/// in `records`. The caller must pass the pieces in key order. Returns false if the start of the
+/// record is missing from `records`.
 pub(super) fn join(records: &mut BTreeMap<String, Vec<u8>>, key: String, piece: Vec<u8>) -> bool {
     if piece.is_empty() {
         return true;
@@ -89,8 +89,8 @@ pub(super) fn join(records: &mut BTreeMap<String, Vec<u8>>, key: String, piece: 
 
 /// Splits `writes` into portions that are written one after the other. If there are several
 /// portions, all writes are first stored under temporary keys. After a crash, the coordinator
-/// [applies](TO_TAKE_UP) these writes at its next start, but only if all of them were stored. So
-/// the store ends up with all of the writes or with none.
+/// [applies](STAGED_COUNT_KEY) these writes at its next start, but only if all of them were stored.
+/// So the store ends up with all of the writes or with none.
 pub(super) fn steps(writes: Vec<Write>) -> Vec<Vec<Write>> {
     let belongs = portions(writes);
     if belongs.len() == 1 {

@@ -4,9 +4,10 @@
 //! memory with every upgrade.
 //!
 //! If an agent reports a lease that the store does not know, the coordinator concludes that the
-//! store was restored from an older copy. So pruning must never make the store forget a lease. The
-//! store keeps the numbers of all granted leases ([`Granted`]). It also keeps all `fence-raised`
-//! records, which the coordinator writes when an agent reports an unknown lease.
+//! store was restored from an older copy. To prevent a false conclusion, pruning must never make
+//! the store forget a lease. So the store keeps the fencing tokens of all granted leases
+//! ([`Granted`]). It also keeps all `fence-raised` records, which the coordinator writes when an
+//! agent reports an unknown lease.
 //!
 //! The store also keeps its records of the `UpgradePlan` objects that have started a rollout.
 //! Otherwise an old object could start a second rollout.
@@ -24,10 +25,9 @@ pub(super) const GRANTED_KEY: &str = "granted";
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RetentionLimits {
     /// The limit for the total number of nodes in all stored rollouts. If the total is higher,
-    /// rollouts are removed, oldest first. The newest rollout and all other rollouts of its upgrade
-    /// path are always kept.
+    /// rollouts are removed, oldest first. All rollouts of the newest upgrade path are always kept.
     pub(super) nodes: usize,
-    /// Keep this many of the newest history records.
+    /// The number of history records to keep. The oldest records are removed first.
     pub(super) records: usize,
 }
 

@@ -42,8 +42,8 @@ use crate::identity::token::TokenRecord;
 ///
 /// - In format 1, the rollout's main record also holds the reasons why workers were skipped. A
 ///   dozen reasons make that record too large to store.
-/// - From format 2 on, these reasons are stored outside the main record.
-/// - From format 3 on, old records can be missing, because the store prunes them.
+/// - In format 2 and later, these reasons are stored outside the main record.
+/// - In format 3 and later, old records can be missing, because the store prunes them.
 pub const FORMAT: u32 = 3;
 
 /// How many nodes of a plan are written in one batch.
@@ -88,13 +88,14 @@ pub struct Saved {
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
     pub objects: BTreeMap<String, ActedOnObject>,
-    /// The newest proposal and its signatures. A proposal is what operators sign: the plans and
-    /// their related values.
+    /// The newest proposal and its signatures. A proposal contains the plans and the terms that
+    /// operators sign.
     pub approved: Option<Approved>,
 }
 
-/// A plan document that the coordinator has already processed: it started a rollout, or found that
-/// no upgrade was needed. The document comes from the folder given to `liftlock serve --plans`.
+/// An `UpgradePlan` document that the coordinator has handled. The coordinator has either started a
+/// rollout for the document, or found that no upgrade was needed. The document comes from the
+/// folder given to `liftlock serve --plans`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActedOn {
@@ -121,9 +122,9 @@ pub struct ActedOnObject {
 pub struct Enrolled {
     /// The time at which the agent enrolled, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The version of the liftlock-agent package that the node's package manager is installing. It
-    /// is reset to `None` when the agent has this version or when the installation fails. Older
-    /// versions of Liftlock ignore this field.
+    /// The version of the liftlock-agent package that the node's package manager is installing.
+    /// This field is reset to `None` when the agent runs this version, or when the installation
+    /// fails. Older versions of Liftlock ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_agent: Option<String>,
     /// The node's role. `None` if the node's join token named no role, and the node's facts have
@@ -339,7 +340,7 @@ pub struct Change {
 
 impl Saved {
     /// Stores a change durably, and then applies it to `self`. If the change cannot be stored, it
-    /// is not applied, but old records may already have been pruned.
+    /// is not applied. Even then, this call may already have pruned old records.
     pub fn commit(&mut self, store: &dyn Store, change: Change) -> Result<(), StoreError> {
         let is_new = |number: &u64| !self.rollouts.contains_key(number);
         let new: Vec<_> = change.rollouts.iter().filter(|(number, _)| is_new(number)).collect();
@@ -508,9 +509,9 @@ fn put_node(batch: &mut Batch, number: u64, rollout: &Rollout, index: usize) -> 
     batch.put(format!("{}/node/{index:05}", head_key(number)), &record)
 }
 
-/// Builds the write batches for a rollout's node lists: one list for the current plan, and one for
-/// each later stop. The lists never change. They take effect only when the rollout's main record is
-/// stored.
+/// Builds the batches that store a rollout's lists of nodes. There is one list for the current
+/// plan, and one for each later stop. The lists never change. They take effect only when the
+/// rollout's main record is stored.
 fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError> {
     let head = head_key(number);
     let mut batches = parts(&format!("{head}/plan"), &rollout.plan.nodes)?;

@@ -2,8 +2,9 @@
 //! data file, and is written after each commit.
 //!
 //! If sled finds a damaged record, it treats the record as the end of its log and silently drops
-//! everything after it. The witness file reveals this loss, because its number is then higher than
-//! the number of commits in the store. The coordinator refuses such a store at every start.
+//! everything after it. After such a loss, the number in the witness file is higher than the number
+//! of commits in the store. The coordinator checks this at every start, and refuses to use such a
+//! store.
 
 use std::fs::File;
 use std::io;

@@ -121,7 +121,7 @@ impl DoctorView {
             None if count(State::Warning) == 0 => {
                 format!("All {} passed.\n", counted(self.checks.len(), "check"))
             }
-            None => format!("No check failed, but the checks gave {warnings}.\n"),
+            None => format!("No check failed, but the checks reported {warnings}.\n"),
             Some(first) => format!(
                 "{} failed, {warnings}. {} {}: {}\n",
                 counted(count(State::Failed), "check"),
@@ -185,7 +185,7 @@ mod tests {
         assert!(
             view(vec![fine(), near])
                 .table(Paint::OFF)
-                .ends_with("\n\nNo check failed, but the checks gave 1 warning.\n")
+                .ends_with("\n\nNo check failed, but the checks reported 1 warning.\n")
         );
     }
 

@@ -72,8 +72,8 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
         );
     }
     if !joins.is_empty() && edits.iter().any(|EditView { edit, .. }| edit.is_in_a_file()) {
-        let missing = "kubeadm writes their files from kubeadm-config and kubelet-config, so they do not \
-            get the edits made on other nodes";
+        let missing = "they do not get the edits made on other nodes, because kubeadm generates their files \
+             from kubeadm-config and kubelet-config";
         let _ =
             writeln!(text, "  Machines that join ({}): {missing}", paint.paint(Tone::Notice, &named(joins)));
     }

@@ -36,11 +36,11 @@ pub struct ForecastView {
     pub leases: Vec<RoleDurationView>,
     /// The expected duration of the whole path, in seconds, including soak times. The duration of
     /// each lease is estimated from similar earlier leases: those with the same node role and the
-    /// same kind of work. Time in which leases overlap counts only once. Null if some lease has no
-    /// similar earlier lease.
+    /// same kind of work. If leases run in parallel, the shared time is counted only once. Null if
+    /// the duration of any lease cannot be estimated this way.
     pub duration_s: Option<f64>,
-    /// Says in words whether the node upgrades fit into the maintenance windows. Omitted if there
-    /// are no windows.
+    /// A sentence that says whether the node upgrades fit into the maintenance windows. Omitted if
+    /// there are no windows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub windows: Option<String>,
 }
@@ -185,7 +185,7 @@ impl ForecastView {
             None if halts => (Tone::Bad, "the rollout will halt at a drain".to_owned()),
             None if self.findings.is_empty() => (
                 Tone::Strong,
-                "every drain succeeds, no workload goes down, evicted pods fit elsewhere".to_owned(),
+                "every drain succeeds, no workload goes down, and evicted pods fit elsewhere".to_owned(),
             ),
             None => (Tone::Notice, self.summary_without_halt()),
         };

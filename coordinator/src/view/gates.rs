@@ -27,7 +27,8 @@ pub struct GateView {
     /// The condition that the gate checks.
     pub about: String,
     /// Whether an operator can accept this gate with `--accept`: `always`, `never` or `unknown`.
-    /// `unknown` means that the gate can be accepted only if its condition could not be checked.
+    /// With the value `unknown`, an operator can accept the gate only if Liftlock was unable to
+    /// check the gate's condition.
     pub consent: &'static str,
     /// Whether the gate is checked again before the upgrade of each node.
     pub between_nodes: bool,

@@ -60,8 +60,8 @@ impl From<v1::HistoryEvent> for HistoryEventView {
 
 impl HistoryView {
     /// Removes the events that happened before `start`, the time at which a rollout started. Such
-    /// events can belong to an earlier rollout of the same plan, because a plan that is applied
-    /// again keeps its id.
+    /// events can belong to an earlier rollout of the same plan, because all rollouts of a plan
+    /// have the same plan id.
     #[must_use]
     pub(crate) fn since(self, start: Option<Timestamp>) -> Self {
         // Remove old events only from the beginning of the list. Later events must stay even if

@@ -80,9 +80,8 @@ impl RolloutNodeDetails {
 }
 
 impl RolloutView {
-    /// Returns why a node failed, or `None` if it did not fail. The coordinator no longer reports
-    /// the failure of a rolled-back node. For such a node, the reason comes from this rollout's
-    /// `events`.
+    /// Returns why a node failed, or `None` if it did not fail. After a node is rolled back, its
+    /// state no longer contains the failure. The reason is then taken from this rollout's `events`.
     pub(crate) fn failure_of(&self, node: &RolloutNodeView, events: &[HistoryEventView]) -> Option<String> {
         let is_rolled_back = match node.phase {
             NodePhase::ToRollBack | NodePhase::RolledBack => true,

@@ -36,7 +36,7 @@ pub struct NodeView {
     pub in_cluster: bool,
     /// Whether the Node is Ready. Null if no control plane has reported the Node's state.
     pub ready: Option<bool>,
-    /// Whether the Node is cordoned. Null if no control plane has reported it.
+    /// Whether the Node is cordoned. Null if no control plane has reported the Node's state.
     pub unschedulable: Option<bool>,
     /// The version of the running kubelet, as the cluster reports it. If there is no such report,
     /// this is the version of the installed kubelet package.

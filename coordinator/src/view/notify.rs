@@ -33,7 +33,7 @@ pub struct DestinationView {
     /// The reason why the destination did not accept the last notification or the test message.
     /// Null if the destination accepted it.
     pub failure: Option<String>,
-    /// Whether the destination has never accepted a message.
+    /// True if the destination has not accepted any message yet.
     #[serde(skip)]
     pub is_untried: bool,
 }

@@ -72,8 +72,8 @@ mod tests {
         assert_eq!(last_lines("one\ntwo\nthree", 6), "three");
     }
 
-    /// Asks a fake agent for the last `last` bytes of a command's output. The output has 100 lines.
-    /// Like an older agent, the fake agent ignores the limit and sends all of them.
+    /// Asks a fake agent for the end of a command's output, at most `last` bytes. The output has
+    /// 100 lines. Like an older agent, the fake agent ignores the limit and sends all of them.
     async fn output(last: usize) -> String {
         let commands = Commands { commands: vec![CommandEntry::default()], fencing_token: 0 };
         let mut view = LogsView::new(&"w1".parse().unwrap(), commands, false);

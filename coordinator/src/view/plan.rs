@@ -1,5 +1,5 @@
-//! Shows a plan to operators: the order in which the nodes are upgraded, the point up to which a
-//! rollback is possible, and the commands that run on each node.
+//! Shows a plan to operators: the order in which the nodes are upgraded, the point of no return,
+//! and the commands that run on each node.
 
 use std::fmt::Write as _;
 
@@ -120,8 +120,8 @@ pub struct PolicyView {
     pub on_failure: OnFailure,
     /// Whether the upgrade replaces each node's whole operating system.
     pub redeploy: bool,
-    /// Whether workers are upgraded only at the last stop of a path. Even if this is true, a worker
-    /// is upgraded earlier if its kubelet would otherwise become too old.
+    /// Whether workers are upgraded only at the last stop of a path. There is an exception: a
+    /// worker is also upgraded at an earlier stop if its kubelet would otherwise become too old.
     pub workers_skip_stops: bool,
     /// How many workers may fail without stopping the upgrade of the other nodes; omitted if 0.
     #[serde(skip_serializing_if = "is_none")]
@@ -347,8 +347,8 @@ impl PlanAnswerView {
             return String::new();
         }
         format!(
-            "These nodes are not in the plan, because there is no agent for Windows: {}. Upgrade them by hand \
-             afterwards with `kubeadm upgrade node`.\n",
+            "These nodes are not in the plan, because they run Windows, for which Liftlock has no agent: \
+             {}. Upgrade them by hand afterwards with `kubeadm upgrade node`.\n",
             self.raised_by_hand.join(", ")
         )
     }
@@ -398,8 +398,8 @@ impl PlanAnswerView {
         way.dedup();
         let way = format!("Path: {}, {stops} stops, one after the other", way.join(" → "));
         let mut text = format!(
-            "{}\nBefore each stop, the coordinator makes the stop's plan again from the current state of the nodes. If the new plan \
-             differs from the plan below, the rollout halts.\n",
+            "{}\nBefore each stop, the coordinator plans that stop again, using the current state of the \
+             nodes. If the new plan differs from the plan below, the rollout halts.\n",
             paint.paint(Tone::Strong, &way)
         );
         for (number, plan) in (1..).zip(self.plans()) {
@@ -498,15 +498,15 @@ impl PlanView {
         if self.policy.redeploy {
             let _ = writeln!(
                 text,
-                "On each node, the command from the node's agent.toml replaces the whole operating system \
-                 (--redeploy)"
+                "The whole operating system of each node is replaced, using the command in the node's \
+                 agent.toml (--redeploy)"
             );
         }
         if !self.policy.control_planes.is_empty() && self.membership.is_none() {
             let _ = writeln!(
                 text,
-                "New machines replace control planes later. After that, the control planes will be {} \
-                 (--control-planes)",
+                "A later stop replaces control planes with new machines. After that, the control planes \
+                 will be {} (--control-planes)",
                 self.policy.control_planes.join(", ")
             );
         }
@@ -572,7 +572,7 @@ impl PlanView {
         }
     }
 
-    /// Returns a sentence that says up to which point the upgrade can be rolled back.
+    /// Returns a sentence that says when a rollback becomes impossible.
     pub(super) fn rollback_limit_text(&self, paint: Paint) -> String {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
@@ -622,9 +622,9 @@ fn why_etcd(release: EtcdRelease) -> String {
         )
     });
     format!(
-        "{why}kubeadm upgrades only etcd: Kubernetes, the kubelets and the pods do not change. During the upgrade, \
-         etcd.local.imageTag in kubeadm-config is set to the new etcd release. After the upgrade, Liftlock restores \
-         kubeadm-config.\n"
+        "{why}In this plan, kubeadm upgrades only etcd: Kubernetes, the kubelets and the pods do not \
+         change. During the upgrade, etcd.local.imageTag in kubeadm-config is set to the new etcd release. \
+         After the upgrade, Liftlock restores kubeadm-config.\n"
     )
 }
 
@@ -632,8 +632,9 @@ fn point_of_no_return_text(cause: Cause, to: KubernetesVersion) -> String {
     let minor = to.minor_name();
     match cause {
         Cause::EtcdMinor => format!(
-            "This step starts another minor version of etcd, and the old version cannot read the new data. After this step, finish the \
-             upgrade to {minor}. The only way back is to restore the snapshot, which loses all later writes"
+            "This step starts another minor version of etcd, and the old version cannot read the new data. \
+             After this step, you must finish the upgrade to {minor}. The only way back is to restore the \
+             etcd snapshot, which loses all later writes"
         ),
         Cause::Membership => "Until this step starts, `liftlock rollback --cluster` brings back the old \
             nodes. After the step has started, a machine that has left the cluster can return only by \
@@ -684,8 +685,8 @@ fn write_step(text: &mut String, number: usize, step: &StepView, undone: Option<
 }
 
 /// Quotes a command's argument if it has spaces or control characters. Some commands come from a
-/// node's configuration and cannot be trusted. An unquoted argument could look like another
-/// command, or control the terminal.
+/// node's configuration and cannot be trusted. Without quoting, an argument could look like another
+/// command, or send control sequences to the terminal.
 pub(super) fn quote_argument(argument: &str) -> String {
     let quoted = format!("{argument:?}");
     let is_plain = quoted.len() == argument.len() + 2 && !argument.contains(char::is_whitespace);
@@ -735,8 +736,8 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             format!("pulls the image of etcd {release} ({}) with the container runtime", release.image_tag())
         }
         Step::UpgradeEtcd { release, .. } => format!(
-            "sets etcd's image tag to {} in kubeadm-config, waits until etcd runs this image, and restores \
-             kubeadm-config",
+            "sets etcd's image tag to {} in kubeadm-config, waits until etcd runs this image, and then \
+             undoes the change to kubeadm-config",
             release.image_tag()
         ),
         Step::SwitchRepository { version } => format!(
@@ -748,7 +749,7 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             let may_be_missed = if *allow_api_outage {
                 "an outage of the API is accepted"
             } else {
-                "the members on the other nodes must form a quorum without this one"
+                "the other members must have a quorum without this node's member"
             };
             format!("checks that every etcd member is healthy and can vote, and that there is no alarm; {may_be_missed}")
         }
@@ -785,15 +786,15 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             text
         }
         Step::Redeploy { version, .. } => format!(
-            "stops the containers, saves the protected paths, replaces the whole system, and waits until \
-             the new system has these paths, as well as kubeadm and kubelet {version}"
+            "stops the containers, saves the protected paths and replaces the operating system; then waits \
+             until the protected paths are restored and kubeadm and kubelet {version} are installed"
         ),
         Step::KubeadmJoin { role, .. } => {
             let also = if role.is_control_plane() { " and a key that decrypts the cluster's certificates" } else { "" };
             format!(
-                "joins the cluster with credentials that a control plane creates for this lease: a bootstrap \
-                 token{also}. The credentials are never shown. They are kept in a private file, and only while \
-                 kubeadm runs"
+                "joins the cluster with credentials that a control plane creates for this lease: a \
+                 bootstrap token{also}. The credentials are never shown. They are kept in a private file \
+                 that exists only while kubeadm runs"
             )
         }
         Step::KubeadmReset { role: Role::Worker } => {

@@ -15,8 +15,8 @@ use crate::view::time::format_duration;
 pub struct PoolView {
     /// The pool's name.
     pub name: String,
-    /// The maximum number of the pool's workers that may be unavailable at once. If this is null,
-    /// one worker is upgraded at a time, even if other workers are unavailable.
+    /// The maximum number of the pool's workers that may be unavailable at once. Null means that
+    /// workers are upgraded one at a time, regardless of how many others are unavailable.
     pub max_unavailable: Option<u32>,
     /// How many workers are upgraded first, one at a time, as canaries.
     pub canary_nodes: u32,
@@ -58,7 +58,8 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
         let _ = write!(text, "Pool {}{meaning}: {}; ", pool.name, zones.collect::<Vec<_>>().join(", then "));
         let only_canaries = usize::try_from(pool.canary_nodes).is_ok_and(|canaries| canaries >= nodes.len());
         let _ = match pool.max_unavailable {
-            _ if only_canaries => write!(text, "one at a time, because all of them are canaries"),
+            _ if only_canaries && nodes.len() == 1 => write!(text, "this node is a canary"),
+            _ if only_canaries => write!(text, "all of them are canaries, upgraded one at a time"),
             None | Some(1) => write!(text, "one at a time"),
             Some(most) => write!(text, "up to {most} at a time, within one zone"),
         };

@@ -64,7 +64,7 @@ impl Preview {
     }
 
     /// Says what happens after `resume` or `retry`: which changed settings will be lost, which
-    /// nodes are upgraded next, and until when a rollback is possible.
+    /// nodes are upgraded next, and when a rollback becomes impossible.
     fn continuation(&self, paint: Paint) -> String {
         let mut text = String::new();
         for warning in &self.rollout.warnings {
@@ -79,7 +79,7 @@ impl Preview {
                 let reason = self.rollout.reason.as_ref();
                 let reason = reason.map_or_else(|| ".".to_owned(), |reason| format!(": {reason}"));
                 let resume = if phase == RolloutPhase::Paused {
-                    "To continue it, run `liftlock resume` afterwards.\n"
+                    "To continue the rollout, run `liftlock resume` afterwards.\n"
                 } else {
                     ""
                 };
@@ -214,7 +214,7 @@ impl Preview {
             let _ = writeln!(text, "{} {left}", paint.paint(Tone::Notice, "Left unfinished:"));
         }
         let warning = paint.paint(Tone::Notice, "This cannot be undone.");
-        let _ = writeln!(text, "{warning} After that, this rollout cannot be resumed or rolled back.");
+        let _ = writeln!(text, "{warning} After the abort, this rollout cannot be resumed or rolled back.");
         text
     }
 
@@ -343,8 +343,8 @@ mod tests {
         let text = "Nothing starts yet. The rollout stays halted: w2: it broke\n";
         assert_eq!(halted.continuation(Paint::OFF), text);
         let paused = preview(RolloutPhase::Paused, [Raised, NodePhase::ToRetry, Prepared]);
-        let text = "Nothing starts yet. The rollout stays paused.\nTo continue it, run `liftlock resume` \
-                    afterwards.\n";
+        let text = "Nothing starts yet. The rollout stays paused.\nTo continue the rollout, run `liftlock \
+             resume` afterwards.\n";
         assert_eq!(paused.continuation(Paint::OFF), text);
     }
 
@@ -352,7 +352,7 @@ mod tests {
     fn preview_of_abort_shows_what_happens_to_each_node() {
         use NodePhase::{Leased, Prepared, Raised};
         let text = "Ends the rollout of 3 nodes, v1.30.4 → v1.31.2\n  Finishes first: w1\n  Is not upgraded: \
-                    w2\n  Stays as it is: cp1\nThis cannot be undone. After that, this rollout cannot be \
+                    w2\n  Stays as it is: cp1\nThis cannot be undone. After the abort, this rollout cannot be \
                     resumed or rolled back.\n";
         assert_eq!(preview(RolloutPhase::Aborting, [Raised, Leased, Prepared]).abort_text(Paint::OFF), text);
     }

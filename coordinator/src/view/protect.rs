@@ -1,5 +1,5 @@
-//! Shows a node's protected paths, and their changes since the agent last recorded their state.
-//! Recording this state is called sealing.
+//! Shows a node's protected paths, and how they have changed since the last seal. A seal is the
+//! agent's record of the state of these paths.
 
 use std::fmt::Write as _;
 

@@ -199,7 +199,7 @@ fn plan_summary_describes_pools() {
     larger_pool.pools.pop();
     let summary = PlanView::from(larger_pool).summary(Paint::OFF);
     let expected = "Pool gpu: w1, w2 (zone a); up to 3 at a time, within one zone; canary nodes: 1, upgraded \
-                    first and observed for 10 min 0 s;";
+                    first and observed for 10 min;";
     assert!(summary.contains(expected), "{summary}");
     let plan = PlanView::from(plan);
     assert_snapshot!(plan.summary(Paint::OFF));
@@ -342,14 +342,15 @@ fn plan_shows_which_custom_node_settings_the_upgrade_keeps() {
     assert_snapshot!(serde_json::to_string_pretty(&answer.edits[..2]).unwrap());
     answer.onward[0].nodes[1].steps[0].step = "kubeadm-join";
     let table = answer.table(Paint::OFF);
-    assert!(table.contains("Machines that join (w1): kubeadm writes their files"), "{table}");
+    assert!(table.contains("Machines that join (w1): they do not get the edits"), "{table}");
 }
 
 #[test]
 fn plan_says_that_microsoft_windows_nodes_must_be_upgraded_by_hand() {
     let answer = PlanAnswerView { raised_by_hand: vec!["win1".to_owned(), "win2".to_owned()], ..path() };
     let text = answer.table(Paint::OFF);
-    let excluded = "\nThese nodes are not in the plan, because there is no agent for Windows: win1, win2. Upgrade them by hand";
+    let excluded = "\nThese nodes are not in the plan, because they run Windows, for which Liftlock has no \
+         agent: win1, win2. Upgrade them by hand";
     assert!(text.contains(excluded), "{text}");
 }
 

@@ -37,7 +37,10 @@ pub fn format_duration(seconds: f64) -> String {
         return format!("{seconds:.1} s");
     }
     let whole = Duration::try_from_secs_f64(seconds).unwrap_or_default().as_secs();
-    format!("{} min {} s", whole / 60, whole % 60)
+    match (whole / 60, whole % 60) {
+        (minutes, 0) => format!("{minutes} min"),
+        (minutes, seconds) => format!("{minutes} min {seconds} s"),
+    }
 }
 
 /// Formats the time that has passed since a moment, rounded down: `45 s`, `12 min`, `2 h 5 min`.
@@ -70,5 +73,6 @@ mod tests {
         assert_eq!(format_duration(0.447), "0.45 s");
         assert_eq!(format_duration(61.23), "61.2 s");
         assert_eq!(format_duration(725.9), "12 min 5 s");
+        assert_eq!(format_duration(600.0), "10 min");
     }
 }

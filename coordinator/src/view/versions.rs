@@ -136,7 +136,7 @@ impl View for VersionsView {
             let silent = paint.paint(Tone::Notice, "No answer:");
             let _ = writeln!(
                 text,
-                "{silent} {}. For these nodes, the versions that they last reported are shown.",
+                "{silent} {}. The output shows the versions that these nodes last reported.",
                 self.silent.join(", ")
             );
         }

@@ -109,8 +109,8 @@ pub struct Signers {
 pub enum SignatureError {
     /// Too few operators have signed the upgrade.
     #[error(
-        "the plan has too few valid signatures (required by the node's agent.toml: {required}, valid: \
-         {valid}){}: run `liftlock approve --sign KEY`",
+        "the plan has too few valid signatures (it has {valid}, and the node's agent.toml requires \
+         {required}){}: run `liftlock approve --sign KEY`",
         if *expired { ", because a signature has expired" } else { "" }
     )]
     Upgrade {

@@ -141,15 +141,15 @@ fn explain(narrator: &Narrator, releases: Releases, environment: &str, fault: &s
     let Releases { from, to } = releases;
     narrator.heading("The cluster is ready. Copy this line into another terminal:");
     narrator.line(&format!("\n{environment}"));
-    narrator.heading("Then try there, one after the other:");
+    narrator.heading("Then run these commands in that terminal:");
     narrator.line(&format!(
         "\n  liftlock nodes\n  \
          liftlock plan {to}\n  \
          liftlock apply {to} --canary 1 --detach\n  \
-         liftlock status --watch\n  \
+         liftlock status --watch\n\n\
+         After the first worker, the upgrade waits for 10 minutes. During this time, you can\n\
+         undo it. Leave `status` with Ctrl-C, and run:\n\n  \
          liftlock rollback --cluster\n\n\
-         After the first worker, the upgrade waits for 10 minutes. During this time, leave\n\
-         `status` with Ctrl-C, and run the rollback.\n\n\
          To see the upgrade of {FAILS} fail, run this before `apply`:\n\n  \
          touch {fault}\n\n\
          To continue, remove this file and run `liftlock retry {FAILS}`.\n\n\

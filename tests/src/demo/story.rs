@@ -204,7 +204,8 @@ fn kill(narrator: &Narrator, fleet: &mut Fleet, node: &RolloutNode) -> Result<()
         .context("kubeadm does not run in a systemd unit")?;
     let pid = machine.systemd.main_pid(kubeadm).context("the systemd unit of kubeadm has no process")?;
     narrator.alarm(&format!(
-        "Killing the agent of {} (SIGKILL) while it runs kubeadm. kubeadm has removed kube-apiserver.yaml, and has not written the new one yet.",
+        "Killing the agent of {} (SIGKILL) while kubeadm is replacing kube-apiserver.yaml. The file is \
+         missing.",
         node.name
     ));
     fleet.kill_agent(&node.name)?;

@@ -93,7 +93,7 @@ pub fn holds_are_back(fleet: &Fleet) -> Result<String> {
             count += 1;
         }
     }
-    Ok(format!("{count} packages are on hold, as before the upgrade"))
+    Ok(format!("{count} packages are held by the package manager, as before the upgrade"))
 }
 
 /// The backup folders of a node.

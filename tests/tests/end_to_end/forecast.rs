@@ -130,7 +130,7 @@ async fn forecast_includes_the_capacity_of_new_machines() {
     message.must_contain(&[
         "1 pod of Deployment default/shop will not fit elsewhere once w2 is drained",
         "no other suitable node has more than 1.5 CPU",
-        "does not come back",
+        "the drained node leaves the cluster",
     ]);
     let halted_at_n2 = forecast(&fleet, &["replace", "w2", "--with", "n2", "--dry-run"]).await;
     assert_eq!(kinds_and_nodes(&halted_at_n2)[0], ("blocked", "w2"));
@@ -162,7 +162,7 @@ async fn forecast_says_that_a_pod_with_a_local_volume_is_down_until_its_node_is_
     let report = forecast(&fleet, &PLAN).await;
     assert_eq!(kinds_and_nodes(&report), [("downtime", "w2"), ("no-room", "w2")]);
     let message = report["findings"][1]["message"].as_str().unwrap();
-    message.must_contain(&["a local volume", "until the node is back"]);
+    message.must_contain(&["a local volume", "until the drained node accepts pods again"]);
 }
 
 fn name(pod: &Value) -> String {

@@ -107,7 +107,7 @@ async fn etcd_is_upgraded_first_if_the_target_needs_a_newer_etcd() {
     let mut fleet = fleet_between(BEFORE, NEEDS_ETCD, Shape::new(3, 2)).await;
     run(&fleet, &["plan", "v1.34.2", "--commands"]).await.must_contain(&[
         "Stop 1 of 2: etcd 3.5.32",
-        "members that were removed long ago may come back",
+        "members that were removed long ago may reappear",
         "upgrade-etcd",
     ]);
     let point = Point::KubeadmBetweenRenames("etcd".to_owned());

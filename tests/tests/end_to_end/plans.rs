@@ -49,7 +49,7 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     reached(&fleet, &fault).await;
     assert_eq!(appliers(&fleet).await, ["plans:plan.yaml"]);
     mount(&fleet, "3", &[("plan.yaml", DOCUMENT)]);
-    until_status(&fleet, "plan.yaml waits until the rollout of plan p-", true).await;
+    until_status(&fleet, "plan.yaml is not applied until the rollout of plan p-", true).await;
     mount(&fleet, "4", &[("plan.yaml", &accepting)]);
     run(&fleet, &["abort"]).await;
     fault.disarm().unwrap();

@@ -109,7 +109,7 @@ async fn rollback_continues_after_its_agent_was_killed() {
     run(&fleet, &["rollback", "--cluster"]).await;
     reached(&fleet, &fault).await;
     for verb in ["pause", "abort"] {
-        fails(&fleet, 3, &[verb]).await.must_contain(&["half rolled back", "`liftlock status --watch`"]);
+        fails(&fleet, 3, &[verb]).await.must_contain(&["must not stop halfway", "`liftlock status --watch`"]);
     }
     fleet.kill_agent("cp1").unwrap();
     until_connected(&fleet, "cp1", false).await;

@@ -84,7 +84,7 @@ async fn agents_are_upgraded_one_after_the_other() {
     let at = |text: &str| printed.find(text).unwrap_or_else(|| panic!("{text:?} is missing in: {printed}"));
     assert!(at("w2: the agent is connected with version 0.2.0-1") < at("w1: installing"), "{printed}");
     assert_eq!(versions(&fleet), [OLD, NEW, NEW]);
-    upgrade_agents(&mut fleet, &["w1"]).await.must_contain(&["The nodes found no newer package"]);
+    upgrade_agents(&mut fleet, &["w1"]).await.must_contain(&["have no newer version of liftlock-agent"]);
     run(&fleet, &["history", "w1"]).await.must_contain(&[
         "started to upgrade the agent on w1 to version 0.2.0-1",
         "the agent on w1 is connected with version 0.2.0-1",

@@ -345,7 +345,7 @@ fn failed_step_ends_the_lease_and_no_later_step_runs() {
     let normal = Behaviour::default;
     for (behaviour, failure, effects) in [
         (Behaviour { fail: all(2), attempts: all(2), ..normal() }, "it broke", 1),
-        (Behaviour { deceive: all(1), ..normal() }, "it ran, but is only partly complete", 1),
+        (Behaviour { deceive: all(1), ..normal() }, "the step ran, but is only partly complete", 1),
         (Behaviour { blind: all(9), attempts: all(2), ..normal() }, "the API does not answer", 0),
         (Behaviour { refuse: all(1), attempts: all(5), ..normal() }, "an operator has to act", 0),
     ] {

@@ -86,7 +86,8 @@ pub(super) fn folder_above<'a>(top: &Utf8Path, path: &'a Utf8Path) -> HostResult
         Err(Errno::NOENT) => Ok(None),
         Err(Errno::LOOP | Errno::NOTDIR) => Err(HostError::Malformed {
             what: format!("the path {path}"),
-            why: "it contains a symbolic link, or a part of it is not a folder; use the real path".to_owned(),
+            why: "a component of this path is a symbolic link or is not a folder; use the real path"
+                .to_owned(),
         }),
         Err(error) => Err(failed("cannot open the folder of", path)(error)),
     }

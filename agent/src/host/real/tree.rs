@@ -353,7 +353,7 @@ pub(super) fn folder_of(path: &Utf8Path) -> HostResult<(OwnedFd, &str)> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(HostError::Malformed {
             what: format!("the path {path}"),
-            why: "it does not name a file in a folder".to_owned(),
+            why: "this path must consist of a folder and a file name".to_owned(),
         });
     };
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -394,7 +394,7 @@ pub(super) fn names(folder: impl AsFd, path: &Utf8Path) -> HostResult<Vec<String
 fn non_utf8_name_error(folder: &Utf8Path, name: &CStr) -> HostError {
     HostError::Malformed {
         what: format!("the name {name:?} in {folder}"),
-        why: "it is not UTF-8; rename the file or move it away".to_owned(),
+        why: "this name is not valid UTF-8; rename the file or move it away".to_owned(),
     }
 }
 

@@ -145,7 +145,7 @@ async fn protected_path_is_refused_if_a_parent_is_a_symlink() {
     symlink("tree", bench.root.join("link")).unwrap();
     let error = bench.trees.survey(whole(bench.root.join("link/d"))).await.unwrap_err();
     assert!(
-        matches!(&error, HostError::Malformed { why, .. } if why.contains("it contains a symbolic link")),
+        matches!(&error, HostError::Malformed { why, .. } if why.contains("is a symbolic link")),
         "{error}"
     );
     let outside = Place { root: "/etc".into(), path: "hostname".into() };

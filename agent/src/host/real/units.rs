@@ -216,9 +216,9 @@ impl Units {
             return Err(HostError::Malformed {
                 what: format!("the unit {unit}"),
                 why: format!(
-                    "it already runs another command ({}), so the agent cannot start its own command. `systemctl \
-                     status {unit}` shows the other command. If nobody needs that command, run `systemctl stop \
-                     {unit}`",
+                    "this unit already runs another command ({}), so the agent cannot start its own \
+                     command. `systemctl status {unit}` shows the other command. If nobody needs that \
+                     command, run `systemctl stop {unit}`",
                     there.description
                 ),
             });
@@ -572,7 +572,8 @@ fn admit_name(name: &str) -> HostResult<()> {
     } else {
         Err(HostError::Malformed {
             what: format!("the unit name {name:?}"),
-            why: "it may only contain letters, digits, '-', '_', '.' and '+', and may have at most 200 characters"
+            why: "a unit name must have 1 to 200 characters and must not start with '.'; it may only \
+                 contain letters, digits, '-', '_', '.' and '+'"
                 .to_owned(),
         })
     }

@@ -124,7 +124,7 @@ fn etcd_upgrade_is_refused_if_kubeadm_has_the_wrong_minor_version() {
         "1.31.2-1.1".clone_into(&mut machine.packages.get_mut("kubeadm").unwrap().version);
     });
     let why = leased.fail("upgrade-etcd");
-    assert!(why.contains("kubeadm is v1.31.2") && why.contains("Install kubeadm v1.30.4"), "{why}");
+    assert!(why.contains("has kubeadm v1.31.2") && why.contains("Install kubeadm v1.30.4"), "{why}");
     assert_eq!(leased.twin.world().cluster.etcd_pin.replaced_by, None);
 }
 

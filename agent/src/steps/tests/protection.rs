@@ -69,11 +69,14 @@ fn changed_protected_file_is_restored() {
     });
     assert_eq!(found, ["{}", "{\"name\": \"other\"}", "another authority"]);
     leased.reported(&format!("restored {CNI} (content, mode)"));
-    let report =
-        leased.log.lines().into_iter().find(|line| line.contains("their earlier state was restored"));
+    let report = leased
+        .log
+        .lines()
+        .into_iter()
+        .find(|line| line.contains("the agent has restored their earlier state"));
     assert_contains_all(
         &report.unwrap(),
-        &[backup.as_str(), "/found-", "copy them back", CNI, "00-stray.conf (new)", CA],
+        &[backup.as_str(), "/found-", "copy these files back", CNI, "00-stray.conf (new)", CA],
     );
 }
 
@@ -91,7 +94,7 @@ fn changes_unrelated_to_the_upgrade_are_reported_but_not_undone() {
         .log
         .lines()
         .into_iter()
-        .filter(|line| line.contains("the agent keeps these changes"))
+        .filter(|line| line.contains("the agent does not undo these changes"))
         .collect();
     let [report] = reports.as_slice() else { panic!("{reports:#?}") };
     assert_contains_all(report, &["/root/.ssh/authorized_keys (content", "/etc/machine-id (gone"]);
@@ -151,7 +154,7 @@ fn protected_log_may_grow_and_rotate_but_not_be_rewritten() {
     remove(&leased, &format!("{log}.1"));
     assert_contains_all(
         &leased.fail("verify-protected-paths"),
-        &[&format!("{log} (earlier content of the log changed")],
+        &[&format!("{log} (existing content of the log was changed")],
     );
     remove(&leased, log);
     assert_contains_all(&leased.fail("verify-protected-paths"), &[&format!("{log} (gone")]);

@@ -216,7 +216,7 @@ fn redeploy_is_refused_if_its_settings_are_wrong() {
         (|it| it.keeps.clear(), "is on the file system of /"),
         (
             |it| it.keeps.push("/var/lib".into()),
-            "the agent's state /var/lib/liftlock would survive the replacement",
+            "the agent's state folder /var/lib/liftlock would survive the replacement",
         ),
         (|it| it.command[0] = "/opt/none".to_owned(), "/opt/none"),
     ] {
@@ -293,7 +293,7 @@ fn files_are_restored_only_once_after_a_redeploy() {
     for token in [7, 8] {
         leased.lease_again(token);
         let Ok(Imported::Nothing(why)) = bring_back(&leased, "w1") else { panic!("lease {token}") };
-        assert_contains_all(&why, &["has already had lease"]);
+        assert_contains_all(&why, &["has already received lease"]);
         assert_eq!(leased.read(CNI).as_deref(), Some("changed since"));
     }
     leased.meddle(|machine| machine.disk.put("/var/lib/liftlock/fence", "6 00000000\n", 0o600));

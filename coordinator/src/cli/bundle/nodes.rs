@@ -54,8 +54,12 @@ pub(super) async fn add(
             redeploy.command.truncate(1);
         }
         let name = format!("nodes/{}/facts.txt", entry.name);
-        archive
-            .text(&name, "what the agent reported for gates and plans", &format!("{entry:#?}"), |_| true)?;
+        archive.text(
+            &name,
+            "the facts that the agent reported; gates and plans are based on them",
+            &format!("{entry:#?}"),
+            |_| true,
+        )?;
         match entry.name.parse::<NodeName>() {
             Ok(node) if entry.connected => connected.push(node),
             _ => archive.leave_out(&format!("nodes/{}", entry.name), "its agent is not connected"),

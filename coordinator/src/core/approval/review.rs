@@ -28,8 +28,8 @@ impl Proposal {
                 || !(plan.from_version..=last.to_version).contains(&plan.to_version)
             {
                 return Some(format!(
-                    "plan {} does not fit into the upgrade path: its policy differs from that of the \
-                     first plan, or its target version is out of range",
+                    "plan {} does not fit into the upgrade path: its options differ from those of the \
+                     path's first plan, or its target version is outside the path",
                     plan.id
                 ));
             }

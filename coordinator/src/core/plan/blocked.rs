@@ -61,8 +61,8 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
         let why = match situation.nodes().find(|node| node.name.as_str() == name) {
             _ if !seen.insert(name) => "has two entries in workers.nodes: remove one of them".to_owned(),
             Some(node) if !node.control_plane() => continue,
-            Some(_) => "is a control plane: control planes are never skipped and their pods are never \
-                        deleted, so name only workers"
+            Some(_) => "is a control plane: set onBlocked only for workers, because Liftlock never skips a \
+                 control plane or force-deletes its pods"
                 .to_owned(),
             None => {
                 let workers = situation.nodes().filter(|node| !node.control_plane());

@@ -137,7 +137,7 @@ struct File {
 fn sections<'de, D: Deserializer<'de>, T: Deserialize<'de>>(sections: D) -> Result<Vec<T>, D::Error> {
     list(
         sections,
-        "a section for each version: write the section's name in double brackets, such as [[approved]]",
+        "one section per version, with the section's name in double brackets, such as [[approved]]",
     )
 }
 

@@ -50,7 +50,7 @@ static MINORS: [EtcdMinor; 2] = [
         first: EtcdRelease::new(3, 6, 0),
         comes_with: 34,
         wants: EtcdRelease::new(3, 5, 26),
-        otherwise: "members that were removed long ago may come back",
+        otherwise: "members that were removed long ago may reappear in etcd's member list",
         before: EtcdRelease::new(3, 5, 32),
         needed_from: Some(36),
     },
@@ -132,8 +132,8 @@ pub fn pin_that_breaks(cluster: &ControlPlaneReport, target: KubernetesVersion) 
     let minor = MINORS.iter().find(refuses)?;
     Some(format!(
         "kubeadm-config pins etcd to {pinned} (etcd.local.imageTag), but kubeadm {} starts etcd with a flag \
-         that only etcd {} and later accept: remove imageTag with `kubectl -n kube-system edit configmap \
-         kubeadm-config`; the next upgrade then also upgrades etcd",
+         that needs etcd {} or later. Remove imageTag with `kubectl -n kube-system edit configmap \
+         kubeadm-config`. The next upgrade then also upgrades etcd",
         target.minor_name(),
         minor.name()
     ))

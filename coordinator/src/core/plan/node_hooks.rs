@@ -60,9 +60,9 @@ fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) 
             );
             Some(refusal!(
                 "unknown-hook",
-                "spec.hooks.{field}: \"{name}\" is not a hook in the configuration of {}: {allowed}; add \
-                 [hooks.{name}] with its command to /etc/liftlock/agent.toml on that node, then restart \
-                 liftlock-agent",
+                "spec.hooks.{field}: \"{name}\" is not a hook in the configuration of {}: {allowed}; add a \
+                 section [hooks.{name}] with the hook's command to /etc/liftlock/agent.toml on that node, \
+                 then restart liftlock-agent",
                 node.name
             ))
         }

@@ -537,11 +537,14 @@ fn not_approved(
     let what_to_do = match listed_if_any(catalogue.approved().filter(|version| version.minor == minor.minor))
     {
         None => format!(
-            "it approves no release of {}: add one of the offered releases to the catalogue",
+            "it approves no release of {} at all: add one of the available releases to the catalogue",
             minor.minor_name()
         ),
         Some(approved) => {
-            format!("it approves {approved}: on every node, add a repository that offers an approved release")
+            format!(
+                "it approves only {approved}: on every node, add a repository that offers an approved \
+                 release"
+            )
         }
     };
     format!(

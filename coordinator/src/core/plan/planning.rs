@@ -153,9 +153,9 @@ pub fn plan_for_etcd(
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",
-            "etcd must run {release} before the upgrade to the next Kubernetes minor, but it is unknown \
-             which etcd release kubeadm-config sets: {why}. The agents may be too old to report this: on every \
-             control plane, install the same version of Liftlock as on the coordinator"
+            "etcd must run {release} before the upgrade to the next Kubernetes minor, but Liftlock cannot \
+             tell which etcd release is set in kubeadm-config: {why}. The agents may be too old to report \
+             this: on every control plane, install the same version of Liftlock as on the coordinator"
         ));
     }
     if !refusals.is_empty() {
@@ -274,7 +274,7 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     if target < present {
         refusals.push(refusal!(
             gates::DOWNGRADE.name,
-            "{target} is older than {present}, which the cluster runs, and kubeadm does not support \
+            "{target} is older than {present}, the cluster's current version. kubeadm does not support \
              downgrades: use {present} or later. To undo a rollout that has not ended, run `liftlock \
              rollback`"
         ));

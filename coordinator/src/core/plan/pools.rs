@@ -196,8 +196,9 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if workers.failure_budget > 0 && policy.on_failure != OnFailure::Halt {
         refusals.push(refusal!(
             "failure-budget",
-            "failureBudget is {}, which lets the rollout continue after a worker has failed, but onFailure \
-             is {}, which starts a rollback instead: set only one of the two",
+            "failureBudget and onFailure conflict. failureBudget is {}, which lets the rollout continue \
+             after a worker has failed. But onFailure is {}, which starts a rollback: set only one of the \
+             two",
             workers.failure_budget,
             policy.on_failure
         ));
@@ -240,9 +241,9 @@ fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal
     all.then(|| {
         refusal!(
             "max-unavailable",
-            "with this maxUnavailable, Liftlock could drain all nodes that accept pods ({}) at the same time, and \
-             evicted pods would find no room: set maxUnavailable to at most {}, or drain all these nodes anyway with \
-             --accept {DRAIN_ONLY_NODE}",
+            "with this maxUnavailable, Liftlock could drain all nodes that accept pods ({}) at the same \
+             time, so the evicted pods could not run anywhere: set maxUnavailable to at most {}, or allow \
+             this with --accept {DRAIN_ONLY_NODE}",
             listed(takers.iter().map(|node| node.name)),
             others.len()
         )
@@ -260,8 +261,8 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     if let Some(names) = listed_if_any(labels_unknown.map(|node| node.name)) {
         return vec![refusal!(
             "labels-unknown",
-            "workers cannot be assigned to pools, because the labels of {names} are too large for a \
-             control plane's agent to report: plan without pools"
+            "workers cannot be assigned to pools, because the labels of {names} are unknown. They are too \
+             large to be reported by a control plane's agent: plan without pools"
         )];
     }
     let selectors = Selectors::of(workers);

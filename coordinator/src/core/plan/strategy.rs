@@ -31,8 +31,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,
-        "the catalogue requires a stop at {version} for every node, but workers.strategy is {}, which \
-         replaces the workers only after the last stop: upgrade the cluster to {version} first",
+        "the catalogue requires a stop at {version} for every node. But workers.strategy is {}, so the \
+         workers would skip this version and be replaced after the last stop: upgrade the cluster to \
+         {version} first",
         policy.workers.strategy
     )
 }
@@ -92,8 +93,8 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     refusals.extend([redeploys, skips].into_iter().flatten().map(|(setting, why)| {
         refusal!(
             RULE,
-            "{setting} {why}, but workers.strategy is {strategy}, which removes the old workers: remove \
-             {setting}, or use strategy in-place"
+            "the setting {setting} {why}. But workers.strategy is {strategy}, which removes the old \
+             workers: remove {setting}, or use strategy in-place"
         )
     }));
     let mut named = BTreeSet::new();
@@ -147,9 +148,9 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     }
     if strategy == Strategy::Surge && policy.redeploy {
         refuse(
-            "redeploy replaces the operating system of a control plane that stays in the cluster, but \
-             controlPlanes.strategy is surge, which replaces control planes with new machines: remove \
-             redeploy, or use strategy in-place",
+            "the setting redeploy replaces the operating system of a control plane that stays in the \
+             cluster. But controlPlanes.strategy is surge, which replaces control planes with new machines: \
+             remove redeploy, or use strategy in-place",
         );
     }
     refusals

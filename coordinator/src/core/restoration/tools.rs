@@ -104,7 +104,8 @@ impl Tools {
             return Vec::new();
         };
         let what = if etcd.is_empty() {
-            "etcdctl in the same version as etcd (for etcd 3.6 or later, also install etcdutl)".to_owned()
+            "the etcdctl that matches the version of etcd (for etcd 3.6 or later, also install etcdutl)"
+                .to_owned()
         } else if self.restorer() == "etcdutl" {
             format!("etcdctl and etcdutl {etcd}")
         } else {
@@ -124,9 +125,9 @@ impl Tools {
         };
         vec![
             Instruction::Do(format!(
-                "this node's etcd image has no program that restores snapshots (etcdutl is missing in 3.6.0 \
-                 to 3.6.4), so a newer image is used; if {newer} cannot be pulled, import it with `ctr \
-                 --namespace k8s.io images import`"
+                "this node's etcd image has no program that restores snapshots (the images 3.6.0 to 3.6.4 \
+                 lack etcdutl), so the commands use a newer image. If {newer} cannot be pulled, import it \
+                 with `ctr --namespace k8s.io images import`"
             )),
             run(&["crictl", "pull", &newer]),
         ]

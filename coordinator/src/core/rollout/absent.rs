@@ -32,7 +32,7 @@ impl Rollout {
         let absent = |planned: &PlannedNode| !connected.contains(&planned.name);
         if let Some((holder, lease)) = self.leased().find(|(holder, _)| absent(holder)) {
             return Some(format!(
-                "{} holds lease {} and its agent is not connected: the node keeps the lease until the agent \
+                "{} holds lease {} and its agent is not connected. The node keeps the lease until the agent \
                  reports the end of its work. See `systemctl status liftlock-agent` on the node. If the \
                  node is lost permanently, switch the machine off, find the ID of its join token with \
                  `liftlock token list`, and run `liftlock token revoke ID --fenced`. The upgrade of this \
@@ -130,8 +130,8 @@ fn not_connected_message<'a>(
         ),
     };
     Some(format!(
-        "{why}; if a worker is lost permanently, run `kubectl delete node NAME`, and the rollout continues \
-         without it; if a control plane is lost permanently, run `liftlock abort` and `kubectl delete node \
+        "{why}. If a worker is lost permanently, run `kubectl delete node NAME`; the rollout then continues \
+         without it. If a control plane is lost permanently, run `liftlock abort` and `kubectl delete node \
          NAME`, then plan again"
     ))
 }

@@ -58,9 +58,9 @@ impl Rollout {
             Intent::Abort => "abort this rollout",
         };
         let why = if self.intent == Intent::Abort {
-            "it is being aborted, and ends when the current nodes are finished"
+            "it is being aborted, and ends when the node upgrades in progress have finished"
         } else if wanted != Intent::Run && self.phase() == Phase::RollingBack {
-            "its nodes are being rolled back, and the cluster must not stay half rolled back; `liftlock \
+            "its nodes are being rolled back, and a rollback must not stop halfway; `liftlock \
              status --watch` shows the progress of the rollback"
         } else {
             return Ok(());

@@ -156,8 +156,8 @@ impl fmt::Display for Alarm {
                 let verb = if alerts.len() == 1 { "an alert fires" } else { "alerts fire" };
                 write!(
                     f,
-                    "no other node is upgraded while {verb}: {}{more}; to ignore some alerts, list them in \
-                     spec.alerts.ignore; to ignore all alerts, use --accept {ALERTS_GATE}",
+                    "no other node is upgraded while {verb}: {}{more}. To ignore some alerts, list them in \
+                     spec.alerts.ignore. To ignore all alerts, use --accept {ALERTS_GATE}",
                     listed(alerts)
                 )
             }

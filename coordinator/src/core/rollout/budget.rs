@@ -59,10 +59,14 @@ impl From<String> for Wait {
     }
 }
 
-/// Formats a time, rounded up to whole seconds: `45 s`, `3 min 10 s`.
+/// Formats a time, rounded up to whole seconds: `45 s`, `3 min 10 s`, `10 min`.
 fn span(ms: u64) -> String {
     let seconds = ms.div_ceil(1000);
-    if seconds < 60 { format!("{seconds} s") } else { format!("{} min {} s", seconds / 60, seconds % 60) }
+    match (seconds / 60, seconds % 60) {
+        (0, seconds) => format!("{seconds} s"),
+        (minutes, 0) => format!("{minutes} min"),
+        (minutes, seconds) => format!("{minutes} min {seconds} s"),
+    }
 }
 
 impl NodeState {
@@ -110,7 +114,7 @@ impl Rollout {
             Phase::Preparing => return Err("not every node is prepared".to_owned().into()),
             Phase::Paused => return Err("the rollout is paused".to_owned().into()),
             Phase::BetweenStops => {
-                let next = || "the next stop has not started".to_owned().into();
+                let next = || "the upgrade to the next stop has not started".to_owned().into();
                 return Err(self.new_nodes_soaking(now_ms).unwrap_or_else(next));
             }
             Phase::Halted { reason } => return Err(format!("the rollout is halted: {reason}").into()),

@@ -59,8 +59,8 @@ pub enum Event {
         /// epoch.
         at_ms: u64,
     },
-    /// A worker's drain timed out because evictions were refused. The plan says to skip the worker
-    /// in this case.
+    /// A worker's drain timed out because evictions were refused. The worker is skipped, as the
+    /// plan specifies for a blocked drain.
     DrainBlocked {
         /// The node that held the lease.
         node: NodeName,
@@ -112,8 +112,8 @@ pub enum Event {
         /// epoch.
         at_ms: u64,
     },
-    /// A rollback ended before every node was rolled back. Either an operator aborted the rollback
-    /// while it was stuck, or the coordinator was restored from an older copy.
+    /// A rollback ended before every node was rolled back. Either an operator aborted a stuck
+    /// rollback, or the coordinator was restored from an older copy.
     RollbackGivenUp {
         /// The time at which the rollback ended, in milliseconds since the Unix epoch.
         at_ms: u64,
@@ -124,7 +124,7 @@ pub enum Event {
         node: NodeName,
     },
     /// Settings were changed on a node after the rollout started. An operator has agreed that the
-    /// node's upgrade may overwrite them.
+    /// node's upgrade may overwrite these changes.
     LossAccepted {
         /// The node's name.
         node: NodeName,
@@ -205,10 +205,10 @@ pub enum TransitionError {
         /// Why the node cannot get a lease.
         why: String,
     },
-    /// The Node no longer exists, but the rollout cannot continue without it.
+    /// A Node that the rollout needs no longer exists.
     #[error(
-        "the rollout cannot continue, because the Node {node} was deleted. The node's state in the \
-         rollout is {state}: see `liftlock status`"
+        "the rollout cannot continue, because the Node {node} was deleted while its state in the rollout \
+         was {state}: see `liftlock status`"
     )]
     Needed {
         /// The node's name.

@@ -13,7 +13,7 @@ impl Rollout {
     /// Returns `None` in these cases:
     /// - No lease has been granted yet.
     /// - The phase is not `Running`.
-    /// - A lease has no earlier, similar lease to estimate from.
+    /// - The duration of a lease cannot be estimated, because no similar lease has run before.
     pub fn expected_end_ms(&self, expected: &Expected, progressed_at_ms: u64) -> Option<u64> {
         if self.phase() != Phase::Running || !self.nodes.iter().any(NodeState::is_started) {
             return None;

@@ -1,13 +1,14 @@
-//! Reasons why a running rollout does not upgrade the next node yet.
+//! Reasons why a running rollout waits before it upgrades the next node.
 //!
 //! The rollout continues automatically as soon as the reason no longer exists. These reasons delay
 //! only nodes that never had a lease. If a maintenance window or a gate closes during a lease, the
 //! agent still completes its work. Rollbacks and retries of failed nodes do not wait either.
 //!
-//! The checks run in this order: a running upgrade of the agent, maintenance windows, alerts, a
-//! missing Node, gates, the node's files, the pool's budget, hooks. The rollout waits for the first
-//! reason found. Checks that query another system run only if no earlier reason applies. Hooks come
-//! last, because only hooks can change something outside of Liftlock.
+//! The coordinator looks for a reason to wait in this order: an agent upgrade in progress,
+//! maintenance windows, alerts, a missing Node, gates, the node's files, the pool's budget, hooks.
+//! The first reason found makes the rollout wait. Checks that query another system run only if no
+//! earlier reason applies. Hooks come last, because only hooks can change something outside of
+//! Liftlock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -64,8 +65,8 @@ pub enum Hold {
         /// the setting.
         lost: Vec<String>,
     },
-    /// Too many nodes of the pool are unavailable for reasons other than the rollout, so
-    /// `maxUnavailable` allows no further lease.
+    /// The pool's `maxUnavailable` allows no further lease, because too many nodes are unavailable
+    /// for reasons unrelated to the rollout.
     Budget(String),
     /// Nodes are being replaced, and the cluster is not ready for the next step. The text gives the
     /// reason.
@@ -100,8 +101,8 @@ impl Hold {
     }
 
     /// Checks the files that this node's upgrade would overwrite. The node must wait if its agent
-    /// cannot read the files. The node must also wait if the upgrade would discard an operator's
-    /// edits. Only edits made since the rollout started count.
+    /// cannot read the files. The node must also wait if the upgrade would discard edits that an
+    /// operator has made since the rollout started.
     pub fn by_files(rollout: &Rollout, planned: &PlannedNode, report: &ClusterReport) -> Option<Self> {
         let node = planned.name.clone();
         let is_upgraded = matches!(planned.part(), Part::Raise | Part::UpgradeEtcd);
@@ -163,9 +164,9 @@ impl fmt::Display for Hold {
             Self::NodeGone(name) => write!(
                 f,
                 "{name} cannot be upgraded, because the cluster no longer has a Node of that name: to bring \
-                 the Node back, run `systemctl restart kubelet` on {name}. To remove a worker permanently, \
-                 run `systemctl disable --now liftlock-agent` on that worker; the rollout then continues \
-                 without it"
+                 the Node back, run `systemctl restart kubelet` on {name}. If the node is a worker that you \
+                 want to remove permanently, run `systemctl disable --now liftlock-agent` on it; the \
+                 rollout then continues without it"
             ),
             Self::AgentUpgrade(name) => write!(
                 f,
@@ -177,9 +178,9 @@ impl fmt::Display for Hold {
             }
             Self::Budget(found) | Self::Hook(found) => f.write_str(found),
             Self::Silent(names) if names.is_empty() => f.write_str(
-                "no other node is upgraded until a control plane reports the state of the cluster, but no \
-                 control plane has a connected agent: see `systemctl status liftlock-agent` on the control \
-                 planes",
+                "no control plane has a connected agent, and no other node is upgraded until a control \
+                 plane reports the state of the cluster: see `systemctl status liftlock-agent` on the \
+                 control planes",
             ),
             Self::Silent(names) => write!(
                 f,
@@ -228,8 +229,8 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         );
         refusal!(
             "window-too-short",
-            "the upgrade of a node with the role {name} is expected to take {} ({known}), but no window \
-             in spec.windows is that long: {longest}; set a longer window",
+            "the upgrade of a node with the role {name} is expected to take {} ({known}). But no window in \
+             spec.windows is that long: {longest}; set a longer window",
             minutes(duration(expected.lease_ms(role)))
         )
     };

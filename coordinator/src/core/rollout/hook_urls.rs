@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::hooks::origin;
 
 /// The setting `hook-urls` in the coordinator's configuration. This setting lists the URLs that
-/// hooks may call. Each entry allows one URL and all URLs below that URL's path. By default no URL
+/// hooks may call. Each entry allows one URL and all of its subpaths. By default no URL
 /// is allowed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "RawUrls")]

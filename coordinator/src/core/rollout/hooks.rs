@@ -8,8 +8,9 @@
 //! before acting on it. If the coordinator crashes during a call, it calls the hook again, so a
 //! hook must tolerate a second call. A hook that succeeded is not called again.
 //!
-//! The next node is upgraded only after all due hooks have succeeded. Rollbacks do not wait for
-//! hooks. Neither does the retry of a node whose upgrade has already started.
+//! The next node is upgraded only after all due hooks have succeeded. There are two exceptions,
+//! which do not wait for hooks: a rollback, and the retry of a node whose upgrade has already
+//! started.
 
 use std::fmt;
 use std::str::FromStr;
@@ -93,7 +94,7 @@ pub struct Progress {
     /// The hooks that will not be called again, because they have succeeded or the coordinator has
     /// stopped retrying them.
     pub settled: Vec<Target>,
-    /// The attempts so far to call the pending hook. `None` if there were no attempts.
+    /// The record of the pending hook's calls. `None` if this hook has not been called yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Run>,
 }
@@ -285,8 +286,9 @@ impl Call {
         match self.failure() {
             None => format!("waits for {self}"),
             Some(why) => format!(
-                "{self} {}: {why}; the hook is called again every minute, and no other node is upgraded \
-                 until it succeeds: fix the hook, or remove it from spec.hooks (`liftlock edit`)",
+                "{self} {}: {why}. The coordinator retries the hook every minute, and no other node is \
+                 upgraded until the hook succeeds: fix the hook, or remove it from spec.hooks (`liftlock \
+                 edit`)",
                 match self.last.as_ref().map_or(1, |last| last.failures) {
                     0 | 1 => "has failed".to_owned(),
                     failures => format!("has failed {failures} times, most recently with this error"),
@@ -409,9 +411,9 @@ impl Rollout {
         }
     }
 
-    /// An operator may add a hook during a rollout. This method marks such a hook as done for each
-    /// [`Moment`] that has already passed, so the hook runs only at later moments. `before` is the
-    /// rollout without the operator's change.
+    /// Ensures that a hook added during a rollout runs only at future [`Moment`]s. Marks the hook
+    /// as done for each moment that has already passed. `before` is the rollout without the
+    /// operator's change.
     pub(super) fn skip_hooks_added_late(&mut self, before: &Self) {
         let started = before.nodes().filter(|(_, state)| state.is_started());
         let mut passed: Vec<Moment> = started.flat_map(|(planned, _)| started_moments(planned)).collect();

@@ -2,8 +2,9 @@
 //! the node is upgraded.
 //!
 //! The plan lists the settings that the upgrade would lose. If there are any, the gate `drift`
-//! refuses the plan. But neither the plan nor the gate covers late edits. So at its start, the
-//! rollout records the state of each file that the upgrade will rewrite.
+//! refuses the plan. Neither the plan nor the gate covers late edits. To detect late edits, the
+//! coordinator records the state of each file that the upgrade will rewrite. It records this state
+//! when the rollout starts.
 
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ impl Rollout {
     /// Records the current state of the files that kubeadm overwrites, so that later edits can be
     /// detected.
     ///
-    /// `earlier` is the rollout of the previous stop, if any. An edit made during that rollout
-    /// still counts as new, because no plan has shown it to the operator.
+    /// `earlier` is the rollout of the previous stop, if any. An edit made during the earlier
+    /// rollout still counts as a late edit, because no plan has shown the edit to the operator.
     #[must_use]
     pub fn with_file_baseline(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {

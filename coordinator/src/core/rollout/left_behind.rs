@@ -60,16 +60,16 @@ impl Rollout {
             let why = match half {
                 UnfinishedWork::Emptied => format!("{were} being drained"),
                 UnfinishedWork::NotDrained => format!("could not be drained and {were} not rolled back yet"),
-                UnfinishedWork::GoingBack => format!("{were} not rolled back, or only partly"),
+                UnfinishedWork::GoingBack => format!("{were} not completely rolled back"),
                 UnfinishedWork::PartlyUpgraded => format!("{were} only partly upgraded"),
             };
             let goes_on = if half == UnfinishedWork::Emptied {
                 String::new()
             } else {
                 format!(
-                    " and may already run parts of {target}; `liftlock apply {target}` upgrades the parts \
-                     that are still old (add --accept drift if a control plane already has kubeadm {target} \
-                     but still runs the old API server)"
+                    " and may already run some components of {target}. To upgrade the other components, run \
+                     `liftlock apply {target}` (add --accept drift if a control plane already has kubeadm \
+                     {target} but still runs the old API server)"
                 )
             };
             let listed = listed_if_any(&names)?;
@@ -128,8 +128,8 @@ impl Rollout {
         }
     }
 
-    /// Describes an incomplete upgrade of etcd on a control plane. Until this upgrade is complete,
-    /// kubeadm-config may still pin the etcd release (`etcd.local.imageTag`).
+    /// Describes an incomplete upgrade of etcd on a control plane. In this state, kubeadm-config
+    /// may still pin the etcd release (`etcd.local.imageTag`).
     fn half_upgraded_etcd(&self, planned: &PlannedNode, state: &NodeState) -> Option<String> {
         let PlannedNode { name, .. } = planned;
         (state.is_started() && !state.is_raised() && !state.is_rolled_back()).then(|| {
@@ -211,7 +211,7 @@ impl Rollout {
 }
 
 fn uncordon(names: &str) -> String {
-    format!("`kubectl uncordon {names}` allows new pods there again")
+    format!("to allow new pods there again, run `kubectl uncordon {names}`")
 }
 
 /// Whether the node may have started a step that matches the predicate `wanted`.

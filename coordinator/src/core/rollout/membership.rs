@@ -1,14 +1,14 @@
 //! Handles plans that replace nodes. Decides the order of the leases, and how the nodes are rolled
 //! back.
 //!
-//! In a rollback, a machine that has joined the cluster leaves it again. The machine's agent drains
-//! and resets it. A control plane removes the machine's Node and etcd member. If a node was only
-//! drained, its agent uncordons it. A node cannot be rolled back after it was reset, or after its
-//! Node or etcd member was removed.
+//! A rollback removes the newly joined machines from the cluster. Each machine's agent drains and
+//! resets the machine. A control plane removes the machine's Node and etcd member. If a node was
+//! only drained, its agent uncordons it. A node cannot be rolled back after it was reset, or after
+//! its Node or etcd member was removed.
 //!
-//! To roll back a join, it is not enough to undo the steps in the agent's journal. That would not
-//! drain the node according to the plan's rules, and it would leave the Node and the etcd member in
-//! the cluster.
+//! Undoing the steps in the agent's journal is not enough to roll back a join. The node would not
+//! be drained according to the plan's rules, and its Node and etcd member would stay in the
+//! cluster.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Purpose, Role};
@@ -44,8 +44,9 @@ pub fn rollback_steps(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
 /// Returns the steps and the purpose for a node's lease.
 ///
 /// In a rollback, the agent usually undoes the steps in its journal. But some rollbacks consist of
-/// new steps that the agent must run. These steps are sent with `Purpose::Raise`, because
-/// `Purpose::RollBack` would make the agent undo them.
+/// new steps that the agent must run. These new steps are sent with `Purpose::Raise`, like the
+/// steps of an upgrade. With `Purpose::RollBack`, the agent would undo the steps instead of running
+/// them.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match rollback_steps(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
@@ -74,8 +75,8 @@ impl Rollout {
     /// Lists the drained nodes that the next plan will remove from the cluster. Returns `None` if
     /// there are no such nodes, if the current plan is unfinished, or if the next plan has started.
     ///
-    /// An operator may start a different upgrade instead of the next plan. These nodes then stay in
-    /// the cluster and remain cordoned.
+    /// If an operator starts a different upgrade instead of the next plan, the drained nodes stay
+    /// in the cluster and remain cordoned.
     pub fn nodes_that_wait_emptied(&self) -> Option<String> {
         let waits = matches!(self.phase(), Phase::BetweenStops | Phase::Paused) && self.is_raised();
         let emptied = Membership::of(&self.plan).filter(|_| waits)?.empties;
@@ -123,9 +124,9 @@ impl Rollout {
                 _ => &planned.name,
             };
             return refused(format!(
-                "{about} has left the cluster or started to leave (step {} on {}), and it can only return \
-                 by joining again: let the rollout continue{}, or run `liftlock abort`. After an abort, you \
-                 can add the machine to the cluster again with `liftlock replace`",
+                "{about} has left the cluster or started to leave (step {} on {}). It can only return by \
+                 joining again. Either let the rollout continue{}, or run `liftlock abort`. After an abort, \
+                 you can add the machine to the cluster again with `liftlock replace`",
                 step.name(),
                 planned.name,
                 self.with_command()

@@ -1,9 +1,9 @@
 //! The progress of a rollout on its path: the current stop and the later stops.
 //!
-//! The store does not keep the plans of later stops. It keeps only the hashes of these plans and
-//! the names and roles of their nodes. This is enough to recognise the next plan and to describe
-//! how that plan has changed. Each stop keeps the exact version that was planned, so a newly
-//! published patch release does not change the path.
+//! The store does not keep the plans of later stops. For each such plan, it keeps only the plan's
+//! hash and the name and role of each node. This is enough to recognise the next plan and to
+//! describe how that plan has changed. Each stop keeps the exact version that was planned, so a
+//! newly published patch release does not change the path.
 
 use std::collections::BTreeSet;
 
@@ -17,9 +17,9 @@ use sha2::{Digest, Sha256};
 use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::Membership;
 
-/// The length, in characters, of the hash of one node's part of a plan. The coordinator stores
-/// these hashes for all later stops. They are short, because a plan may have thousands of nodes.
-/// They only need to detect accidental changes, not attacks.
+/// The length of a node's hash, in characters. This hash covers the node's part of a plan. The
+/// coordinator stores the hashes for all later stops. The hashes are short, because a plan may have
+/// thousands of nodes. They only need to detect accidental changes, not attacks.
 const SEAL: usize = 16;
 
 /// The current stop of an upgrade path, and the stops that follow. Only the field `next` changes
@@ -35,8 +35,8 @@ pub struct PathProgress {
     pub next: Next,
 }
 
-/// A future stop of an upgrade path, with a summary of its plan. If the stop is planned again
-/// later, this summary is used to show what has changed.
+/// A future stop of an upgrade path, with a summary of its plan. When the coordinator plans the
+/// stop again, it compares the new plan with this summary to show what has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stop {
@@ -167,7 +167,8 @@ impl Stop {
             .then(|| format!("it starts from {} instead of {}", now.from_version, self.from_version));
         let differences: Vec<String> = [added, removed, from].into_iter().flatten().collect();
         Some(if differences.is_empty() {
-            "its nodes are in a different order or have other steps, or its add-ons have changed".to_owned()
+            "the nodes are in a different order, the nodes have other steps, or the add-ons have changed"
+                .to_owned()
         } else {
             differences.join("; ")
         })

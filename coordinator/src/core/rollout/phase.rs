@@ -92,7 +92,7 @@ impl Rollout {
             && (self.needs_membership_cleanup() || self.not_quarantined().any(NodeState::is_rolling_back))
     }
 
-    /// Whether every node that is still in the cluster runs the plan's target version.
+    /// Whether all remaining nodes of the cluster run the plan's target version.
     pub fn is_raised(&self) -> bool {
         self.nodes.iter().all(|state| state.is_raised() || *state == NodeState::Gone)
     }
@@ -110,7 +110,7 @@ impl Rollout {
         }
     }
 
-    /// Returns the phase `Halted` in two cases:
+    /// Returns the phase `Halted` in either of these cases:
     /// - Some nodes were rolled back, and others run the target version.
     /// - All nodes are upgraded, except those that could not be drained.
     ///

@@ -2,8 +2,8 @@
 //! impossible or unsupported.
 //!
 //! kubeadm cannot undo a finished upgrade to a new minor version, and etcd's data is never
-//! downgraded. A failed node can be rolled back as long as the old version of the API server can
-//! read the stored objects.
+//! downgraded. A failed node can be rolled back only while the old API server version can still
+//! read the objects in etcd.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Role};
@@ -43,7 +43,7 @@ pub enum Cause {
     EtcdMinor,
     /// The upgrade changes the minor version of the API servers, and the new version stores objects
     /// differently. kubeadm supports a rollback only until the first control plane has finished the
-    /// step `verify-control-plane`. After that, a rollback is unsupported but still works.
+    /// step `verify-control-plane`. A later rollback still works, but kubeadm does not support it.
     ApiMinor,
     /// The step replaces the whole operating system and does not keep the old one. A rollback is
     /// impossible as soon as the step starts.
@@ -107,8 +107,9 @@ pub fn changes_etcd_minor(plan: &Plan) -> bool {
 /// Whether the node's operating system has definitely been replaced. A replacement cannot be rolled
 /// back. `reached` is the index of the last step that was started.
 ///
-/// Returns false if that step is the replacement itself. Then only the node's agent knows whether
-/// the system was replaced. The agent reports this when it is asked to roll back.
+/// Returns false if the last started step is the one that replaces the system. In that case, only
+/// the node's agent knows whether the replacement has happened. The agent tells the coordinator
+/// when it is asked to roll back.
 pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
     let redeploy = node.steps.iter().position(|step| matches!(step, Step::Redeploy { .. }));
     redeploy.is_some_and(|redeploy| reached > redeploy)

@@ -1,4 +1,4 @@
-//! Decides which phase a retried node continues with: preparation, upgrade or rollback.
+//! Decides which work a node resumes when it is retried: preparation, upgrade or rollback.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Purpose};

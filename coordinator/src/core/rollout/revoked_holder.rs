@@ -1,13 +1,13 @@
 //! Handles a node whose certificate is revoked while it holds a lease.
 //!
-//! The lease ends, but commands that were started on the node may continue unnoticed. So the
-//! operator must first confirm that the machine is off or cut off from the network. After the
-//! revocation, no node is upgraded until an operator decides how to continue, even if the policy
-//! and the budgets would allow it.
+//! The revocation ends the lease, but commands may still be running on the node. So before revoking
+//! the certificate, the operator must confirm that the machine is off or cut off from the network.
+//! After the revocation, no node is upgraded until an operator decides how to continue, even if the
+//! policy and the budgets would allow it.
 //!
-//! Automatic rollbacks wait for this decision too, because a machine that is unreachable may still
-//! be running its commands. If another node were rolled back meanwhile, two nodes would change at
-//! the same time, as if both had a lease.
+//! Automatic rollbacks also wait for the operator's decision, because a machine that is unreachable
+//! may still be running its commands. If another node were rolled back meanwhile, two nodes would
+//! change at the same time, as if both had a lease.
 
 use liftlock_proto::name::{FencingToken, NodeName};
 
@@ -34,8 +34,7 @@ impl Rollout {
     /// is the lease's fencing token. The message suggests only commands that will work.
     pub fn dismissal(&self, node: &NodeName, token: FencingToken) -> String {
         let what = format!(
-            "its certificate was revoked while it held lease {token}, and the progress of its \
-                work is unknown"
+            "its certificate was revoked while it held lease {token}, so it is unknown how far its work got"
         );
         if self.intent == Intent::Abort {
             return what;

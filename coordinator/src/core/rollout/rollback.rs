@@ -10,14 +10,14 @@ use crate::core::lists::counted;
 use crate::core::plan::membership::Membership;
 use crate::core::plan::sequence::is_for_external_etcd;
 
-/// The limits of the message that explains an automatic rollback: its maximum length in characters,
-/// and the maximum number of nodes that it names. The limits are needed because hundreds of nodes
-/// may have failed. The history keeps every failure in full.
+/// Two limits for the message that explains an automatic rollback. The first is the maximum length
+/// in characters. The second is the maximum number of nodes that the message names. The limits are
+/// needed because hundreds of nodes may have failed. The history keeps every failure in full.
 const FAILURE_SUMMARY_LIMITS: (usize, usize) = (2000, 3);
 
 /// The error message if an operator requests a rollback that is already in progress.
-const ORDERED: &str =
-    "its rollback was ordered already and has not ended; `liftlock status` shows what it waits for";
+const ORDERED: &str = "its rollback was already requested and has not ended; `liftlock status` shows what \
+     the rollback waits for";
 
 impl Rollout {
     /// Starts the rollback of one node, or of all changed nodes if `node` is `None`.
@@ -55,8 +55,8 @@ impl Rollout {
             }
             Phase::Aborting => {
                 return refused(format!(
-                    "the rollout to {to} is being aborted, and ends when the current nodes are finished. Then \
-                     `liftlock status` shows how to continue"
+                    "the rollout to {to} is being aborted, and ends when the node upgrades in progress have \
+                     finished. Then `liftlock status` shows how to continue"
                 ));
             }
             _ => self.refuse_final()?,
@@ -110,9 +110,9 @@ impl Rollout {
             started.iter().find(|(planned, at)| etcd_has_moved_on(&self.plan, planned, *at))
         {
             return refused(format!(
-                "{} already runs another minor version of etcd, and the earlier version cannot read the \
-                 new data: continue the upgrade{}, or restore the etcd snapshot and lose all changes made \
-                 since the snapshot",
+                "{} already runs another minor version of etcd, and the earlier version cannot read the new \
+                 data: continue the upgrade{}, or restore the etcd snapshot. A restore loses all changes \
+                 made since the snapshot",
                 planned.name,
                 self.with_command()
             ));

@@ -38,8 +38,8 @@ pub struct Rollout {
     /// The rollout's position in its path: the current stop and the later stops.
     #[serde(rename = "leg", default)]
     pub path: PathProgress,
-    /// If the rollout is in a planned pause after a pool, the name of that pool; otherwise `None`.
-    /// The pause lasts until an operator resumes the rollout.
+    /// The name of the pool after which the rollout has paused, as the plan specifies. `None` if
+    /// the rollout is not in such a pause. The pause lasts until an operator resumes the rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_after: Option<String>,
     /// The windows, alerts and hooks that decide when the upgrade of a node may start.
@@ -106,8 +106,8 @@ pub enum NodeState {
         earlier: Progress,
         /// What the lease is for, such as an upgrade or a rollback.
         purpose: Purpose,
-        /// The files that kubeadm will overwrite, as they were when the lease began. If one of
-        /// these files is edited later and the edit would be lost, the agent refuses the upgrade.
+        /// The files that kubeadm will overwrite, as they were when the lease began. The agent
+        /// refuses the upgrade if the upgrade would overwrite a later edit to one of these files.
         /// An empty map disables this check.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
@@ -144,8 +144,8 @@ pub enum NodeState {
         purpose: Purpose,
     },
     /// The node waits for a new lease. The changes made under its last lease stay in place. A node
-    /// gets this state when an operator retries it after a failure, or when its agent reports a
-    /// lease that the coordinator has no record of.
+    /// enters this state in two cases. Either an operator has retried the failed node, or the
+    /// node's agent has reported a lease that is unknown to the coordinator.
     ToRetry {
         /// The node's last lease.
         lease: Lease,
@@ -202,7 +202,7 @@ pub struct Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Timings {
-    /// The time from the moment when the agent received the lease to the end of the last step.
+    /// The total time, from the agent's receipt of the lease until the end of the last step.
     pub lease_ms: u64,
     /// The time spent in child processes.
     pub child_ms: u64,
@@ -228,7 +228,7 @@ impl NodeState {
         )
     }
 
-    /// The state's name in messages for people.
+    /// The human-readable name of the state.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Pending => "pending",
@@ -266,7 +266,7 @@ impl NodeState {
         !matches!(self, Self::Pending | Self::Prepared | Self::Unprepared { .. } | Self::Gone)
     }
 
-    /// Whether the node may still have changes that were made under a lease.
+    /// Whether the rollout may have made changes to the node that are not rolled back.
     pub(super) fn may_be_changed(&self) -> bool {
         matches!(
             self,

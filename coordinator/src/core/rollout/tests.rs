@@ -283,10 +283,7 @@ fn rollback_cannot_be_paused_or_aborted_while_it_can_make_progress() {
     for rollout in [&ordered, &leased, &half_way] {
         for event in [Event::Paused, Event::Aborted { at_ms: 9 }] {
             let refused = rollout.after(&event).unwrap_err().to_string();
-            assert!(
-                refused.contains("must not stay half rolled back; `liftlock status --watch`"),
-                "{refused}"
-            );
+            assert!(refused.contains("must not stop halfway; `liftlock status --watch`"), "{refused}");
         }
         assert_eq!(rollout.accepted_orders(), AcceptedOrders::default());
     }
@@ -416,8 +413,8 @@ fn second_rollback_of_the_same_node_is_refused() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let back = after(&ordered, &[granted_rollback("n1", 3), ended("n1", 3, None)]);
     for (rollout, event, expected) in [
-        (&ordered, rollback("n0"), "node n0 cannot be rolled back: its rollback was ordered already"),
-        (&ordered, ROLL_BACK_ALL, "the cluster cannot be rolled back: its rollback was ordered already"),
+        (&ordered, rollback("n0"), "node n0 cannot be rolled back: its rollback was already requested"),
+        (&ordered, ROLL_BACK_ALL, "the cluster cannot be rolled back: its rollback was already requested"),
         (&back, rollback("n1"), "its changes are undone already"),
     ] {
         let refused = rollout.after(&event).unwrap_err().to_string();
@@ -449,7 +446,7 @@ fn node_counts_as_changed_if_its_agent_reports_an_unknown_lease() {
     assert!(matches!(lost.after(&found("n7", 2)), Err(TransitionError::UnknownNode { .. })));
 }
 
-/// Returns a rollout whose path has two stops. The rollout is on its way to the first stop.
+/// Returns a rollout whose path has two stops. The rollout has not reached the first stop yet.
 fn on_the_way(nodes: usize) -> Rollout {
     ready(nodes).with_path(PathProgress::first(&[plan(nodes)]))
 }
@@ -534,7 +531,7 @@ fn any_event() -> impl Strategy<Value = Event> {
 proptest! {
     // Invariant: LEASE-1
     /// After any sequence of events, at most one node holds a lease. The test also checks that a
-    /// rollout's phase never changes once `is_final` is true.
+    /// rollout's phase never changes after `is_final` has returned true.
     #[test]
     fn at_most_one_node_holds_a_lease_by_default(
         events in proptest::collection::vec(any_event(), 0..60), last_stop in any::<bool>(),

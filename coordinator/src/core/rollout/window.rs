@@ -1,9 +1,10 @@
 //! Maintenance windows: the parts of the week in which upgrades of nodes may start. Each window has
 //! its own time zone.
 //!
-//! The upgrade of a node starts only if it is expected to end inside the window. If a clock change
-//! makes a time ambiguous, the window opens at the later moment and closes at the earlier one, so
-//! no upgrade ever starts outside of the window.
+//! The upgrade of a node starts only if it is expected to end inside the window. A daylight saving
+//! change can make a local time ambiguous. For an ambiguous opening time, Liftlock uses the later
+//! instant. For an ambiguous closing time, it uses the earlier instant. So no upgrade ever starts
+//! outside of the window.
 //!
 //! The time zone database is compiled in, so every machine interprets the windows in a document in
 //! the same way. When a country changes its time zone rules, Liftlock needs an update.
@@ -215,8 +216,8 @@ impl Window {
 }
 
 impl Opening {
-    /// The earliest time from `now` on at which a node's upgrade can start and still finish within
-    /// this period. `takes` is the duration of the upgrade.
+    /// Returns the earliest start time that lets a node's upgrade finish within this period. The
+    /// result is never before `now`. `takes` is the duration of the upgrade.
     fn begins(&self, now: Timestamp, takes: SignedDuration) -> Option<Timestamp> {
         let from = self.opens.max(now);
         from.checked_add(takes).ok().filter(|end| *end <= self.closes).map(|_| from)

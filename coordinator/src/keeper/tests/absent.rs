@@ -130,13 +130,13 @@ fn rollback_can_be_aborted_once_the_next_node_has_been_disconnected_for_a_minute
     let may_abort = || coordinator.rollout().accepted_orders.unwrap().abort;
     assert!(!may_abort());
     let refused = coordinator.keeper.order(&Order::Abort, "alice");
-    assert_fails(refused, &["cannot abort this rollout", "must not stay half rolled back"]);
+    assert_fails(refused, &["cannot abort this rollout", "must not stop halfway"]);
     coordinator.clock.pass(61_000);
     assert_has(&coordinator.reason(), &["cp2 is next, but no agent is connected there", "`liftlock abort`"]);
     assert!(may_abort());
     coordinator.order(&Order::Abort);
     assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Aborted);
-    assert_has(&coordinator.rollout().left_behind[0], &["cp1, cp2 were not rolled back, or only partly"]);
+    assert_has(&coordinator.rollout().left_behind[0], &["cp1, cp2 were not completely rolled back"]);
 }
 
 #[test]

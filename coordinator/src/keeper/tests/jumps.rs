@@ -1,5 +1,6 @@
-//! Tests in which the system time changes or the coordinator is down for a while. Neither may
-//! change how long a soak lasts, or at what time of day a maintenance window opens and closes.
+//! Tests in which the system time changes or the coordinator is down for a while. In both cases, a
+//! soak must keep its duration, and a maintenance window must open and close at the configured time
+//! of day.
 
 use liftlock_proto::workers::{Canary, Workers};
 

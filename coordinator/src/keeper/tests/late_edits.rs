@@ -65,8 +65,8 @@ fn node_waits_if_its_upgrade_would_overwrite_a_recent_manual_edit() {
 }
 
 // Invariant: HOLD-7
-/// A worker gets its lease only after it has reported the current state of its kubeadm-managed
-/// files.
+/// A worker gets its lease only after it has reported the current state of the files that kubeadm
+/// overwrites.
 #[test]
 fn worker_gets_no_lease_until_it_reports_the_files_that_kubeadm_would_overwrite() {
     let (coordinator, mut agents) = reporting();
@@ -180,7 +180,7 @@ fn coordinator_keeps_asking_a_worker_for_facts_while_the_worker_cannot_read_a_fi
 }
 
 // Invariant: HOLD-7
-/// When the coordinator grants a lease, its message describes the files that kubeadm overwrites. A
+/// The message that grants a lease describes the files that kubeadm overwrites. A
 /// restarted coordinator must send the same description.
 #[test]
 fn lease_is_resent_unchanged_after_a_coordinator_restart() {

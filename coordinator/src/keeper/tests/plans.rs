@@ -1,4 +1,4 @@
-//! Tests what the keeper remembers about `UpgradePlan`s that have started a rollout.
+//! Tests of what the keeper remembers about `UpgradePlan`s that have started a rollout.
 
 use super::path::Journey;
 use super::*;

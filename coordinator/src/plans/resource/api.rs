@@ -32,8 +32,8 @@ const CONNECT: Duration = Duration::from_secs(5);
 /// The time limit for a request.
 const REQUEST: Duration = Duration::from_secs(15);
 
-/// The maximum time that the coordinator waits when the API server sends `Retry-After`. The wait is
-/// limited because the coordinator cannot see changes to `UpgradePlan` objects meanwhile.
+/// The maximum time that the coordinator waits when the API server sends `Retry-After`. The limit
+/// is needed because the coordinator cannot see changes to `UpgradePlan` objects while it waits.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(1);
 
 /// The maximum size of an answer from the API server, in bytes. This is plenty: even in a large

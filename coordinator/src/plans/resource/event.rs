@@ -1,8 +1,8 @@
 //! Creates a Kubernetes event each time the state of an `UpgradePlan` object changes. `kubectl
 //! describe` shows these events.
 //!
-//! Nothing depends on the events, and the object's conditions hold the same information. So the
-//! coordinator does not retry if it cannot create an event.
+//! If the coordinator cannot create an event, it does not retry. Nothing depends on the events, and
+//! the object's `status.conditions` hold the same information.
 
 use serde_json::{Value, json};
 
@@ -14,8 +14,8 @@ use super::status::{News, time};
 /// (<https://github.com/kubernetes/kubernetes/blob/v1.30.0/pkg/apis/core/validation/events.go>).
 pub(super) const NAMESPACE: &str = "default";
 
-/// An event's name consists of the object's name and a timestamp, and may have at most 253
-/// characters. To fit, the object's name is cut to this many characters.
+/// The maximum number of characters of an object's name that are used in an event's name. An
+/// event's name also contains a timestamp, and may have at most 253 characters.
 const LONGEST_NAME: usize = 200;
 
 /// The maximum length of an event's message in characters. Newer API servers refuse messages that

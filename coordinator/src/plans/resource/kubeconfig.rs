@@ -2,8 +2,8 @@
 //! server's CA, and a token or a client certificate.
 //!
 //! All these values must be in the file itself, and the file must be readable only by its owner.
-//! Other kubeconfig fields (login programs, references to other files, a proxy) cause an error;
-//! they are not silently ignored.
+//! The coordinator rejects a kubeconfig that uses a login program, refers to other files or sets a
+//! proxy. It does not silently ignore such fields.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
-//! Follows the `UpgradePlan` objects in the cluster (`liftlock serve --plans-kubeconfig FILE`). For
-//! each object, the coordinator starts the upgrade once, and writes the result into the object's
+//! Follows the `UpgradePlan` objects in the cluster (`liftlock serve --plans-kubeconfig FILE`). The
+//! coordinator starts each object's upgrade at most once. It writes the result into the object's
 //! status.
 //!
 //! The kubeconfig is the coordinator's only access to the cluster. It grants only the permissions
@@ -51,9 +51,9 @@ use status::{Acceptance, Status};
 /// of the API server causes a shorter outage, which is not reported.
 const OUTAGE_GRACE_PERIOD: Duration = Duration::from_mins(2);
 
-/// If the API server refuses an object's status, or another program changes the status, the
-/// coordinator waits this long before it writes the status again. Without this pause, two
-/// coordinators that watch the same objects would keep overwriting each other's status.
+/// The pause before the coordinator writes an object's status again. It applies after the API
+/// server has refused the status, and after another program has changed the status. Without this
+/// pause, two coordinators that watch the same objects would keep overwriting each other's status.
 const WRITE_AGAIN: Duration = Duration::from_mins(1);
 
 /// Watches the `UpgradePlan` objects of a cluster.
@@ -71,8 +71,8 @@ pub struct ResourceFollower {
     /// For each object's uid: the status that the coordinator last wrote, and the time of that
     /// write.
     written: BTreeMap<String, (Status, Instant)>,
-    /// The API server has asked the coordinator to send no requests until this time. `None` if it
-    /// has not asked for a pause.
+    /// The end of a pause that the API server has requested. The coordinator sends no requests
+    /// before this time. `None` if no pause was requested.
     left_alone_until: Option<Instant>,
     /// For each `UpgradePlan` object, the last failed attempt to start its upgrade. The key is the
     /// object's uid.

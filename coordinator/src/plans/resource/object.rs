@@ -23,7 +23,7 @@ pub(super) struct Object {
     /// The object's creation time, in RFC 3339 format. The coordinator starts the upgrades of older
     /// objects first.
     pub(super) created: String,
-    /// True if the object was deleted and only waits for its finalizers.
+    /// True if the object is marked for deletion and is waiting for its finalizers.
     pub(super) is_deleted: bool,
     /// The parsed document and its hash, or the reason why the document cannot be parsed.
     pub(super) document: Result<(UpgradePlan, String), String>,

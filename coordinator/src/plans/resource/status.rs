@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The maximum length of a condition's message, in characters. A longer message is truncated. This
-/// can happen in a large cluster if a refusal names every node.
+/// The maximum length of a condition's message, in characters. A longer message is truncated. In a
+/// large cluster, a refusal that names every node can exceed this length.
 const LONGEST_MESSAGE: usize = 8192;
 
 /// The state of the upgrade.
@@ -40,8 +40,9 @@ pub(super) struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     ended_at: Option<String>,
-    /// The conditions Accepted, Progressing, Succeeded and Degraded. The conditions Ready,
-    /// Reconciling and Stalled give the same information to tools that use kstatus.
+    /// The object's conditions. The main ones are Accepted, Progressing, Succeeded and Degraded.
+    /// Three more (Ready, Reconciling and Stalled) repeat this information for tools that use
+    /// kstatus.
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     conditions: Vec<Condition>,
 }
@@ -135,7 +136,7 @@ enum Is {
 pub(super) enum Acceptance {
     /// The coordinator has started the upgrade that this `UpgradePlan` describes.
     Started,
-    /// Every node already ran the target version.
+    /// No upgrade was needed, because every node already had the target version.
     AlreadyThere,
     /// The object's status says that its upgrade was started, but this coordinator's store has no
     /// record of that upgrade.
@@ -436,8 +437,9 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
 /// Builds the condition `Ready`, which `kubectl wait --for=condition=Ready` reads.
 ///
 /// Tools that use kstatus, such as Flux, need the conditions `Ready`, `Reconciling` and `Stalled`.
-/// Otherwise these tools treat an object as complete as soon as the coordinator has observed its
-/// generation (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
+/// Without these conditions, the tools treat an object as complete as soon as the coordinator has
+/// observed its generation
+/// (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
 fn ready(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     let (fulfilled, reason, message) = succeeded(acceptance, phase);
     if fulfilled == Is::True {

@@ -2,14 +2,14 @@
 //! (<https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/#specifying-a-structural-schema>).
 //!
 //! The conversion always succeeds: it leaves out the rules that a structural schema cannot express.
-//! These rules are still enforced, because the coordinator validates every object as an
+//! The omitted rules are still enforced, because the coordinator validates every object as an
 //! `UpgradePlan` document.
 //!
 //! The schema tells API servers to keep unknown fields, so that the coordinator can refuse an
-//! object that has one. Otherwise an API server would remove unknown fields, and before 1.25 it
-//! would always do so silently. For example, a misspelled `accepted` would be removed. No gate
-//! would then be accepted, and the user would not see why. The disadvantage of keeping unknown
-//! fields is that kubectl does not check field names itself.
+//! object that has one. By default, an API server removes unknown fields. Before Kubernetes 1.25,
+//! it never reports this. For example, if a user misspelled the field `accepted`, the API server
+//! would remove the field. No gate would then be accepted, and the user would not see why. The
+//! disadvantage of keeping unknown fields is that kubectl does not check field names itself.
 //!
 //! The schema has no defaults, because an API server would write them into the object as if the
 //! user had set them.

@@ -21,9 +21,9 @@ fn before_w1(target: Target) -> HookOrder {
 /// Returns a configuration with a single hook, which runs `/bin/sh` with this script as its
 /// argument.
 ///
-/// Executing the script directly could fail, because Linux refuses to execute a file that is open
-/// for writing. Another test may start a child process while the script is being written, and that
-/// child inherits the open file.
+/// The script is not written to an executable file, because executing that file could fail. Linux
+/// refuses to execute a file that is open for writing. If another test started a child process
+/// during the write, that child would inherit the open file.
 fn program(folder: &Path, script: &str) -> Hooks {
     let path = folder.join("hook");
     files::write(&path, script).unwrap();

@@ -122,7 +122,7 @@ async fn revoking_an_operator_also_revokes_the_unused_tokens_they_created() {
     let given = fleet.token(&["--operator", "dan"]).await.unwrap();
     let revoked = fleet.cli(&["token", "revoke", &used]).await.unwrap().success().unwrap();
     revoked.stderr.must_contain(&[
-        &format!("operator dan has created them: {}.", id(&own)),
+        &format!("operator dan created them: {}.", id(&own)),
         &format!("still give access: {}.", id(&given)),
     ]);
     let file = fleet.folder().join("spare");

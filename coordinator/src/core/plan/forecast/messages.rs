@@ -14,48 +14,48 @@ impl Display for Finding {
         match what {
             FindingKind::Blocked { on_blocked, budgets } => {
                 let names: Vec<&str> = budgets.iter().map(|budget| budget.name.as_str()).collect();
-                let (why, mend) = match budgets.as_slice() {
-                    [budget] => (
-                        format!(
-                            "for the PodDisruptionBudget {budget}; {of_them} of {workload} cannot be evicted"
-                        ),
-                        "scale the workload up or relax the budget before this node is drained",
-                    ),
-                    _ => (
-                        format!(
-                            "forever: the API never evicts a pod with more than one PodDisruptionBudget, and \
-                             {} apply to {of_them} of {workload}",
-                            names.join(" and ")
-                        ),
-                        "remove all of these budgets except one",
-                    ),
+                let remedy = if let [budget] = budgets.as_slice() {
+                    write!(
+                        f,
+                        "the drain of {node} will wait for the PodDisruptionBudget {budget}; {of_them} of \
+                         {workload} cannot be evicted"
+                    )?;
+                    "scale the workload up or relax the budget before this node is drained"
+                } else {
+                    write!(
+                        f,
+                        "the drain of {node} will be blocked: the API server never evicts a pod that has \
+                         more than one PodDisruptionBudget. The budgets {} all select {of_them} of {workload}",
+                        names.join(" and ")
+                    )?;
+                    "remove all of these budgets except one"
                 };
-                write!(f, "the drain of {node} will wait {why}")?;
                 match on_blocked {
-                    OnBlocked::Pause => write!(f, ": {mend}"),
+                    OnBlocked::Pause => write!(f, ": {remedy}"),
                     OnBlocked::Skip => write!(
                         f,
                         ". After the time limit, {node} is rolled back and skipped. The rollout upgrades \
                          the other nodes and then halts, because {node} is not upgraded. To upgrade \
-                         {node}, {mend}"
+                         {node}, {remedy}"
                     ),
                     OnBlocked::Force => {
                         let they = if *pods == 1 { "it is" } else { "they are" };
                         write!(
                             f,
-                            ". After the time limit, {they} deleted despite the budget; to prevent this, {mend}",
+                            ". After the time limit, {they} deleted despite the budget; to prevent this, \
+                             {remedy}",
                         )
                     }
                 }
             }
             FindingKind::Refused(Forbidden::Unmanaged) => write!(
                 f,
-                "the drain of {node} will refuse to start: {workload} has no controller that would \
+                "the agent will refuse to drain {node}: {workload} has no controller that would \
                  recreate it (move the pod, or allow its deletion with --delete-unmanaged-pods)"
             ),
             FindingKind::Refused(Forbidden::EmptyDir) => write!(
                 f,
-                "the drain of {node} will refuse to start: {of_them} of {workload} would lose the data in an \
+                "the agent will refuse to drain {node}: {of_them} of {workload} would lose the data in an \
                  emptyDir (allow this with --delete-empty-dir-data)"
             ),
             FindingKind::Downtime(Cause::Interrupted) => write!(
@@ -65,8 +65,8 @@ impl Display for Finding {
             ),
             FindingKind::Downtime(Cause::OneReplica) => write!(
                 f,
-                "{workload} will be down while its only ready pod moves (this first happens when {node} is \
-                 drained): run a second pod"
+                "{workload} will be down while its only ready pod moves to another node (this first happens \
+                 when {node} is drained): to avoid this, run a second pod"
             ),
             FindingKind::Downtime(Cause::AllOnOneNode) => write!(
                 f,
@@ -87,8 +87,8 @@ impl Display for Finding {
                     ),
                     UnschedulableReason::Bound => write!(
                         f,
-                        "a local volume or a scheduling rule limits the pods to certain nodes, and only \
-                         {node} is available among them"
+                        "a local volume or a scheduling rule limits the pods to certain nodes, and {node} \
+                         is the only one of these nodes that is available"
                     ),
                     UnschedulableReason::Apart => f.write_str(
                         "the pods of this workload must not share a node, and every other suitable node \
@@ -102,9 +102,9 @@ impl Display for Finding {
                     ),
                 }?;
                 f.write_str(if *comes_back {
-                    "; they stay pending until the node is back"
+                    "; the pods stay pending until the drained node accepts pods again"
                 } else {
-                    "; the drained node does not come back, so the pods stay pending until another node \
+                    "; the drained node leaves the cluster, so the pods stay pending until another node \
                      has room"
                 })
             }

@@ -239,7 +239,10 @@ fn pod_with_a_local_volume_stays_pending_until_its_node_is_back() {
     assert_eq!(met(&path, &workloads), expected);
     let message = forecast(&path, &workloads).findings[0].to_string();
     assert!(message.contains("a local volume"), "{message}");
-    assert!(message.ends_with("they stay pending until the node is back"), "{message}");
+    assert!(
+        message.ends_with("the pods stay pending until the drained node accepts pods again"),
+        "{message}"
+    );
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub(super) static JOB: Gate = Gate {
 /// So no pod could be created, not even a new pod of the webhook.
 pub(super) static LONE_WEBHOOK: Gate = Gate {
     name: "lone-webhook",
-    about: "every webhook that must approve its own pods runs on at least two nodes",
+    about: "if an admission webhook is called for its own pods, these pods run on at least two nodes",
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Cluster(|situation, cluster| {
@@ -65,8 +65,8 @@ pub(super) static LONE_WEBHOOK: Gate = Gate {
             .filter(|webhook| situation.to_raise().any(|node| node.name.as_str() == webhook.node));
         let found = drained.map(|LoneWebhook { name, service, node }| {
             Finding::closed(format!(
-                "every new pod needs the approval of the webhook {name}, even the webhook's own pods. All \
-                 pods of its Service {service} are on {node}, so no pod can be created after that node is \
+                "the webhook {name} must approve every new pod, including its own pods. All pods of the \
+                 webhook's Service {service} are on {node}, so no pod can be created after that node is \
                  drained. Run some of these pods on another node, or exclude the webhook's own namespace \
                  with its namespaceSelector"
             ))

@@ -15,9 +15,9 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
     check: GateCheck::Nodes(|_, node| {
         node.object().is_none().then(|| {
             Finding::closed(format!(
-                "{0} has an agent, but the cluster has no Node named {0}: if this machine's Node has another \
-                 name, run `liftlock token create --nodes NAME` with that name, and then run the printed \
-                 command on the machine",
+                "{0} has an agent, but the cluster has no Node named {0}: if the machine is in the cluster \
+                 under another name, run `liftlock token create --nodes NAME` with that name, and then run \
+                 the printed command on the machine",
                 node.name
             ))
         })
@@ -36,8 +36,8 @@ pub(super) static MISSING: Gate = Gate {
         is_missing.then(|| {
             Finding::closed(if situation.is_enrolled(node) {
                 format!(
-                    "{}'s agent has not connected since the coordinator started: it is expected to reconnect within \
-                     {MAX_RECONNECT_S} s of the start; if it takes longer, see `systemctl status \
+                    "{}'s agent has not connected since the coordinator started: agents normally reconnect \
+                     within {MAX_RECONNECT_S} s; if this agent takes longer, see `systemctl status \
                      liftlock-agent` there",
                     node.name
                 )

@@ -12,8 +12,8 @@ pub(crate) const ALERTS_GATE: &str = "alerts-firing";
 /// report alerts, and each rollout has its own alert filter.
 pub(super) static FIRING: Gate = Gate {
     name: ALERTS_GATE,
-    about: "no alert is firing in the Prometheus server that coordinator.toml names (checked before each \
-        node's upgrade, not for the plan)",
+    about: "no alert is firing in the Prometheus server set in coordinator.toml (checked before each node's \
+         upgrade, but not when the plan is made)",
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Elsewhere,

@@ -53,9 +53,9 @@ pub(super) static QUORUM: Gate = Gate {
             let silent = known.filter(|member| member.version.is_empty()).map(|member| &member.name);
             let silent = listed_if_any(silent).map(|silent| format!(" (no answer from {silent})"));
             Finding::closed(format!(
-                "{healthy} of {members} etcd members are healthy{}: all must be healthy, because the upgrade \
-                 stops each member once; the log of each member is in /var/log/pods/kube-system_etcd-… on its \
-                 node",
+                "{healthy} of {members} etcd members are healthy{}. All members must be healthy, because \
+                 the upgrade restarts each of them. The log of each member is in \
+                 /var/log/pods/kube-system_etcd-… on its node",
                 silent.unwrap_or_default()
             ))
         })
@@ -75,9 +75,9 @@ pub(super) static LEARNER: Gate = Gate {
             let learners = etcd.members.iter().filter(|member| member.learner);
             let learners = listed_if_any(learners.map(|member| &member.name))?;
             Some(format!(
-                "{learners} has no vote in etcd yet: `{} member list` shows the ID of this member; to give \
-                 it a vote, run the same command with `member promote ID` instead of `member list`; to \
-                 remove it, use `member remove ID`",
+                "{learners} has no vote in etcd yet (it is a learner). To find the member's ID, run `{} \
+                 member list`. Then replace `member list` in that command with `member promote ID` to give \
+                 the member a vote, or with `member remove ID` to remove the member",
                 etcd.etcdctl()
             ))
         })
@@ -98,10 +98,10 @@ pub(super) static ALARM: Gate = Gate {
 pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     let alarms = listed_if_any(&etcd.alarms)?;
     Some(format!(
-        "etcd has raised an alarm ({alarms}): for CORRUPT, `liftlock etcd restore --node NODE` shows how to \
-         replace the damaged member. For NOSPACE, first run `{} endpoint status --cluster \
-         --write-out=fields`, which shows the Revision of etcd. Then run the same etcdctl three more times: \
-         with `compact REVISION`, then with `{DEFRAGMENT}`, and then with `alarm disarm`",
+        "etcd has raised an alarm ({alarms}). If the alarm is CORRUPT, `liftlock etcd restore --node NODE` \
+         shows how to replace the damaged member. If the alarm is NOSPACE, first find etcd's Revision with \
+         `{} endpoint status --cluster --write-out=fields`. Then run these etcdctl subcommands in order, \
+         with the same connection options: `compact REVISION`, `{DEFRAGMENT}`, `alarm disarm`",
         etcd.etcdctl()
     ))
 }
@@ -129,9 +129,9 @@ pub(super) static VERSION: Gate = Gate {
                 let too_old =
                     too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
                 Finding::closed(format!(
-                    "{} installs etcd {}, but these members are too old for that upgrade: {}. Every member \
-                 must first run {} or later. Otherwise, {}. `liftlock plan {target}` adds a stop that \
-                 upgrades etcd to {} first",
+                    "the upgrade to Kubernetes {} installs etcd {}, but these etcd members are too old for \
+                     it: {}. Every member must first run etcd {} or later. Otherwise, {}. `liftlock plan \
+                     {target}` adds a stop that upgrades etcd to {} first",
                     target.minor_name(),
                     minor.name(),
                     listed(too_old),
@@ -158,9 +158,9 @@ pub(super) static SPACE: Gate = Gate {
             let full = etcd.members.iter().filter(|member| etcd.quota_bytes > 0 && member.db_bytes > limit);
             let full = full.map(|member| format!("{} ({} MiB)", member.name, member.db_bytes >> 20));
             Some(format!(
-                "etcd's database uses more than {FULL_PERCENT} % of its quota of {} MiB: {}; when it is \
-                 full, etcd accepts no more writes; to make it smaller, run `{} {DEFRAGMENT}` (the API may \
-                 answer slowly while this command runs)",
+                "etcd's database uses more than {FULL_PERCENT} % of its quota of {} MiB on {}. When the \
+                 database is full, etcd accepts no more writes. To shrink the database, run `{} \
+                 {DEFRAGMENT}` (the API may answer slowly while this command runs)",
                 etcd.quota_bytes >> 20,
                 listed_if_any(full)?,
                 etcd.etcdctl()
@@ -237,8 +237,8 @@ fn too_many_versions(etcd: &Etcd) -> Option<String> {
     };
     (versions.len() > 2 || apart).then(|| {
         format!(
-            "etcd's members run {}: during an upgrade they may run at most two versions, and these must be \
-             at most one minor apart; upgrade all members to the same version first",
+            "etcd's members run {}. An upgrade allows at most two different etcd versions, at most one \
+             minor version apart: upgrade all members to the same version first",
             listed(versions)
         )
     })

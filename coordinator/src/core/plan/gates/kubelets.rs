@@ -121,7 +121,7 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
 /// understand its requests.
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
-    about: "no upgraded kubelet of a control plane will connect to an API server that is too old",
+    about: "after its upgrade, a control plane's kubelet will not connect to an API server that is too old",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {

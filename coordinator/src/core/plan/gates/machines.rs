@@ -53,7 +53,7 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
                     &format!(
                         "whether a kubelet of 1.{minor} starts on {name}, which has containerd {version}"
                     ),
-                    &format!("it was announced that {why}; upgrade containerd there first"),
+                    &format!("according to an announcement, {why}; upgrade containerd on that node first"),
                 )),
                 Some(true) => Some(Finding::closed(format!(
                     "{name} has containerd {version}, and {why}: upgrade containerd there first"
@@ -150,8 +150,8 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
             }
             (!v2 && !causes.is_empty()).then(|| {
                 format!(
-                    "{} has cgroup v1, on which {}: boot the machine with cgroup v2 \
-                     (systemd.unified_cgroup_hierarchy=1), or {}",
+                    "{} has cgroup v1, so {}: boot the machine with cgroup v2 \
+                     (systemd.unified_cgroup_hierarchy=1). Alternatively, {}",
                     node.name,
                     causes.join(", and "),
                     ways.join(", and ")

@@ -36,7 +36,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
         let finding = |(name, why): (&NodeName, &str)| Finding {
             fatal: true,
             ..Finding::because(
-                format!("repair this file on {name}, because the agent there cannot read it"),
+                format!("the agent on {name} cannot read the following file, so you must repair the file"),
                 why,
             )
             .on(name)
@@ -72,8 +72,8 @@ pub(super) static DRIFT: Gate = Gate {
                 let edited = edited.iter().map(shortened).collect::<Vec<_>>().join("; ");
                 (!edited.is_empty()).then(|| {
                     Finding::closed(format!(
-                        "an upgrade overwrites the manifests on {name}, and they differ from what kubeadm \
-                         generates from kubeadm-config: {edited}; to keep these changes, add them to \
+                        "the manifests on {name} differ from what kubeadm generates from kubeadm-config: \
+                         {edited}. An upgrade overwrites the manifests. To keep these changes, add them to \
                          kubeadm-config (extraArgs, extraVolumes)"
                     ))
                     .on(name)

@@ -68,8 +68,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     )
                 };
                 Some(Finding::closed(format!(
-                    "{} is the only node that accepts pods: pods that are evicted from it wait until this \
-                     node is back{instead}",
+                    "{} is the only node that accepts pods: during its upgrade, the evicted pods stay \
+                     pending{instead}",
                     only.name
                 )))
             }

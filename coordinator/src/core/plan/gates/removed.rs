@@ -28,7 +28,7 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
         let why = match minors().of(target).map(|row| &row.unread) {
             Some(None) => return None,
             Some(Some(Incomplete { after, announced, .. })) => format!(
-                "this version of Liftlock knows the changes in Kubernetes up to {after}; read about later \
+                "this version of Liftlock knows the changes in Kubernetes only up to {after}; read about later \
                  changes in CHANGELOG-1.{target}.md. Kubernetes has also announced that {announced}"
             ),
             None => {
@@ -191,8 +191,8 @@ pub(super) static API: Gate = Gate {
                 (from < minor && minor <= to).then(|| format!("{api} (removed in 1.{minor})"))
             });
             Some(format!(
-                "clients have requested API versions that the target version does not serve (seen by {}'s \
-                 API server since its start): {}; find these clients in the audit log (annotation \
+                "since the API server on {} started, clients have requested API versions that the target \
+                 version does not serve: {}. Find these clients in the audit log (annotation \
                  k8s.io/deprecated), and switch them to a later API version before the upgrade",
                 node.name,
                 joined(gone)?
@@ -216,9 +216,9 @@ pub(super) static STORED: Gate = Gate {
                 Some(format!("{kind} (at least {objects} stored, removed in 1.{minor})"))
             });
             Some(format!(
-                "the cluster stores objects that the target version cannot read: {}; after the upgrade, \
-                 these objects would have no effect and could no longer be reached. First set up a \
-                 replacement, then delete them",
+                "the cluster stores objects that the target version cannot read: {}. After the upgrade, \
+                 these objects would have no effect, and you could no longer access them. Before you \
+                 upgrade, set up a replacement for these objects and then delete them",
                 joined(gone)?
             ))
         })

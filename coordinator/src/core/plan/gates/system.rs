@@ -101,8 +101,8 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
             let away = u32::try_from(away).unwrap_or(u32::MAX);
             (wanted <= MAX_NODES_TO_WAIT_FOR && wanted.saturating_sub(ready) > away).then(|| {
                 format!(
-                    "{ready} of {wanted} nodes run the current kube-proxy: on the other nodes, Services \
-                     may still point to pods that a drain has evicted; to wait until every node runs the \
+                    "{ready} of {wanted} nodes run the current kube-proxy. On the other nodes, Services may \
+                     still point to pods that a drain has evicted. To wait until every node runs the \
                      current kube-proxy, run `kubectl -n kube-system rollout status daemonset kube-proxy`"
                 )
             })

@@ -215,7 +215,12 @@ fn unreadable_file_is_reported_once_and_the_refusal_cannot_be_overridden() {
     let agent = report.agent_mut("w1");
     agent.obstacles = Ok(vec![Obstacle { rule: "unreadable-file", message: WHY.to_owned() }]);
     (agent.findings.kubelet, agent.findings.edits) = (Err(WHY.to_owned()), Some(Err(WHY.to_owned())));
-    assert_refused(&report, "unreadable-file", &["repair this file on w1", WHY], false);
+    assert_refused(
+        &report,
+        "unreadable-file",
+        &["the agent on w1 cannot read the following file", WHY],
+        false,
+    );
     assert_eq!(rules(&refused(&report, &accepting(&["drift"]))), ["unreadable-file"]);
     let (situation, mut causes) = (Situation::new(&report, version(31)), Causes::new());
     let mut verdict = |gate: &Gate| gate.verdict(&situation, &Policy::default(), &mut causes).0;
@@ -603,7 +608,7 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
     let parts = ["cp2", "--authorization-mode=Node,Webhook,RBAC", "would become Node,RBAC", "kubeadm-config"];
     assert_refused(&report, "drift", &parts, true);
     report.agent_mut("cp2").findings.edits = None;
-    assert_refused(&report, "drift", &["cp2", "an upgrade overwrites the manifests"], true);
+    assert_refused(&report, "drift", &["cp2", "An upgrade overwrites the manifests"], true);
 }
 
 #[test]

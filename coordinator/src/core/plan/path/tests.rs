@@ -97,7 +97,7 @@ fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
         (minor(99, 0), "v1.99 removes: this version of Liftlock supports versions up to v1.37; choose v1.37"),
         (
             minor(38, 0),
-            "v1.38 removes: this version of Liftlock knows the changes in Kubernetes up to v1.38.0-beta.0",
+            "v1.38 removes: this version of Liftlock knows the changes in Kubernetes only up to v1.38.0-beta.0",
         ),
     ] {
         let against = refusals(&report, target);

@@ -73,8 +73,9 @@ pub fn plan(
     if actor.is_none() {
         refusals.push(refusal!(
             "no-other-control-plane",
-            "{with} cannot join and {old} cannot be removed: both steps need a control plane other than \
-             {old}. The agent on that control plane must be connected and must reach its API server"
+            "{with} cannot join and {old} cannot be removed: both steps need a working control plane other \
+             than {old}. That control plane's agent must be connected, and must be able to reach the API \
+             server on its own node"
         ));
     }
     refusals.retain(|refusal| !refusal.is_accepted(policy));
@@ -173,7 +174,7 @@ fn disconnected_refusal(old: &NodeName, node: &NodeReport) -> Refusal {
     Refusal {
         rule: NODE_IS_GONE,
         message: format!(
-            "{old} is not Ready and its agent is not connected, so its pods may still run there: if the \
+            "{old} is not Ready and its agent is not connected, but its pods may still be running: if the \
              machine is off permanently, confirm this with --accept {NODE_IS_GONE}"
         ),
         acceptable: true,
@@ -217,10 +218,10 @@ pub(super) fn remaining_node_refusals(
         if let Some(old) = leaving.iter().find(|old| address(old).as_ref() == Some(server)) {
             refusals.push(refusal!(
                 "way-in",
-                "the kubelet of {name} connects to {server}, the API server of {old}. It would lose this \
-                 connection when {old} leaves. First set `server` in /etc/kubernetes/kubelet.conf on \
-                 {name} to the address of a load balancer. Then set controlPlaneEndpoint in kubeadm-config \
-                 to the same address"
+                "the kubelet of {name} connects to {server}, the API server of {old}. The kubelet would \
+                 lose this connection when {old} leaves the cluster. First set `server` in \
+                 /etc/kubernetes/kubelet.conf on {name} to the address of a load balancer. Then set \
+                 controlPlaneEndpoint in kubeadm-config to the same address"
             ));
         }
     }
@@ -261,8 +262,9 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     for member in unhealthy_members(known).filter(|member| answers || *member != old.as_str()) {
         refusals.push(refusal!(
             "quorum",
-            "etcd's member {member} is not healthy: every member that stays must be healthy, or etcd could \
-             lose its quorum when a member joins or leaves; `{} endpoint health --cluster` shows the problem",
+            "etcd's member {member} is not healthy: all remaining members must be healthy. Otherwise etcd \
+             could lose its quorum when a member joins or leaves. `{} endpoint health --cluster` shows the \
+             problem",
             known.etcdctl()
         ));
     }
@@ -270,9 +272,9 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     if !answers && healthy < quorum {
         refusals.push(refusal!(
             "quorum",
-            "only {healthy} of {members} etcd members are healthy, but {quorum} must be healthy to remove \
-             one: repair the other members, or restore etcd with the commands that `liftlock etcd restore \
-             --cluster` prints"
+            "only {healthy} of {members} etcd members are healthy, but {quorum} must be healthy before a \
+             member can be removed: repair the other members, or restore etcd with the commands that \
+             `liftlock etcd restore --cluster` prints"
         ));
     }
     refusals.extend(etcd_alarm(known).map(|why| Refusal::of("etcd-alarm", why)));
@@ -408,9 +410,9 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     let keeps_away = new.tainted && report.object(old).is_some_and(|old| !old.tainted);
     keeps_away.then(|| {
         format!(
-            "{with} still has a taint that keeps pods away, and {old} has no such taint. `kubectl \
-             describe node {with}` shows the taint. If the taint does not disappear by itself, remove it \
-             with `kubectl taint`. On a new control plane, kubeadm's taint stays until you remove it"
+            "{with} still has a taint that keeps pods away, and {old} has no such taint. `kubectl describe \
+             node {with}` shows the taint. If the taint does not disappear by itself, remove it with \
+             `kubectl taint`. The taint that kubeadm puts on a new control plane never disappears by itself"
         )
     })
 }

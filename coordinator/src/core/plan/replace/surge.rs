@@ -127,8 +127,8 @@ fn machines(
     let refusal = |name| {
         refusal!(
             "no-fresh-node",
-            "workers.with names {name}, which cannot join: a machine can join if it is outside of the \
-             cluster and its agent is connected; available machines: {listed_there}"
+            "workers.with names {name}, which cannot join. A machine can join only if it is not in the \
+             cluster yet and its agent is connected. Available machines: {listed_there}"
         )
     };
     let refusals: Vec<Refusal> = unknown.map(refusal).collect();
@@ -152,15 +152,14 @@ fn machines(
         1 => ("one machine".to_owned(), ""),
         _ => (
             format!("{needed} machines"),
-            ". If all pods fit on fewer machines, name those machines in workers.with",
+            ". To use fewer machines, list them in workers.with; all pods must fit on them",
         ),
     };
     Err(vec![refusal!(
         "no-fresh-node",
-        "to replace {}, Liftlock needs {machines} outside of the cluster. A new machine must have \
-         kubeadm, kubelet, kubectl and a connected agent; available machines: {listed_there}. To connect \
-         an agent, run `liftlock token create --nodes NAME`, then run the printed command on that \
-         machine{fewer}",
+        "to replace {}, Liftlock needs {machines} outside of the cluster. A new machine must have kubeadm, \
+         kubelet, kubectl and a connected agent. Available machines: {listed_there}. To connect an agent, \
+         run `liftlock token create --nodes NAME`, then run the printed command on that machine{fewer}",
         listed(old)
     )])
 }

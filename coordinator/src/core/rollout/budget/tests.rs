@@ -174,7 +174,7 @@ fn workers_wait_until_the_soak_time_of_the_canaries_has_passed() {
     assert_eq!(soaks.phase(), Phase::Running);
     let wait = soaks.due(100_500).unwrap_err();
     assert_eq!(wait, Wait::Soaking { pool: "w".to_owned(), left_ms: 59_500 });
-    assert_eq!(wait.to_string(), "pool w: the soak time of the canaries ends in 1 min 0 s");
+    assert_eq!(wait.to_string(), "pool w: the soak time of the canaries ends in 1 min");
     let grant_at = |soak_time_ms| {
         let (node, purpose, files) = (name("w3"), Purpose::Raise, RewrittenFiles::new());
         soaks.after(&Event::LeaseGranted { node, lease: lease(3), purpose, soak_time_ms, files })

@@ -1,5 +1,5 @@
-//! Tests what happens if another program also writes to the coordinator's `UpgradePlan` object, or
-//! if the API server refuses requests. The coordinator must not lose an update or repeat it
+//! Tests of what happens if another program also writes to the coordinator's `UpgradePlan` object,
+//! or if the API server refuses requests. The coordinator must not lose an update or repeat it
 //! forever.
 
 use super::api_server::{ApiServer, refusal};

@@ -126,7 +126,10 @@ fn forecast_reports_pods_that_do_not_fit_on_a_smaller_replacement_machine() {
     let expected = [(node("w1"), 3, down), (node("w1"), 1, no_room(1500, lack))];
     assert_eq!(met(&path, &workloads), expected);
     let message = forecast(&path, &workloads).findings[1].to_string();
-    assert!(message.contains("once w1 is drained") && message.contains("does not come back"), "{message}");
+    assert!(
+        message.contains("once w1 is drained") && message.contains("the drained node leaves the cluster"),
+        "{message}"
+    );
 }
 
 #[test]

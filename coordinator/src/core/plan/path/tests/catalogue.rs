@@ -100,7 +100,7 @@ fn upgrade_is_refused_if_an_intermediate_minor_version_has_no_approved_release()
     }
     let another = refused(&report, minor(21, 2), &["v1.20.4", "v1.20.5", "v1.21.2"]);
     assert!(
-        another[0].1.contains("it approves v1.20.4, v1.20.5: on every node, add a repository"),
+        another[0].1.contains("it approves only v1.20.4, v1.20.5: on every node, add a repository"),
         "{another:?}"
     );
     let gates = gates_on_the_way(&report, minor(21, 2), &Policy::default(), &catalogue(&["v1.21.2"]));

@@ -56,8 +56,8 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
         refusal!(
             "no-fresh-node",
             "controlPlanes.nodes names {name}, which is neither a control plane ({listed}) nor a machine \
-             that can join: a machine can join if it is outside of the cluster and its agent is connected; \
-             available machines: {}",
+             that can join. A machine can join only if it is not in the cluster yet and its agent is \
+             connected. Available machines: {}",
             listed_or_none(&machines)
         )
     };

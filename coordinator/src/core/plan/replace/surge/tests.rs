@@ -147,9 +147,9 @@ fn planner_explains_why_a_surge_or_blue_green_upgrade_is_impossible() {
         (
             report(&["n1"]),
             blue_green(),
-            &["needs 2 machines outside of the cluster", "available machines: n1"],
+            &["needs 2 machines outside of the cluster", "Available machines: n1"],
         ),
-        (report(&["n1"]), unknown, &["workers.with names w9", "available machines: n1"]),
+        (report(&["n1"]), unknown, &["workers.with names w9", "Available machines: n1"]),
         (without, surge(), &["n1's package repositories do not offer"]),
         (silent, surge(), &["w2"]),
         (lagging, surge(), &["upgrade that kubelet first"]),
