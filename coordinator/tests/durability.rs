@@ -4,8 +4,8 @@
 //! each one, while ptrace traces all its threads. At each acknowledgement, no file of the store may
 //! have unsynced writes.
 //!
-//! Another test proves that the trace detects a missing fsync. It uses a store that calls only
-//! sled's `flush`.
+//! One test checks the method itself: the trace must detect a missing fsync. That test uses a store
+//! that calls only sled's `flush`.
 
 #![allow(
     clippy::unwrap_used,
@@ -185,8 +185,8 @@ struct Trace {
     acknowledgements: u32,
     /// All files of the store that were written.
     written: BTreeSet<String>,
-    /// For each file of the store, the number of commits that were acknowledged while the file had
-    /// unsynced writes. Files with a count of 0 are left out.
+    /// Maps each file of the store to a count. The count says how many commits were acknowledged
+    /// while the file had unsynced writes. Files with a count of 0 are left out.
     unsynced: BTreeMap<String, u32>,
     dirty: BTreeSet<String>,
 }

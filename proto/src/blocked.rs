@@ -14,7 +14,8 @@ pub const ON_BLOCKED: &str = "liftlock.dev/on-blocked";
 pub const NOT_EVICTED: &str = "these cannot be evicted yet";
 
 named! {
-    /// What to do if a worker's drain times out while evictions are still being refused.
+    /// What to do if a worker's drain reaches its time limit because the API server keeps refusing
+    /// evictions.
     #[derive(Default)]
     pub enum OnBlocked {
         /// The node counts as failed. The plan's setting `on_failure` decides what happens next.

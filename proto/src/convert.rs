@@ -1,8 +1,8 @@
 //! Converts settings to and from gRPC messages and `UpgradePlan` documents.
 //!
-//! A setting has the same fields in its Rust type, in its message and in a document. So one list of
-//! the fields is enough for all conversions: `same_fields! { Canary { nodes, soak_seconds } }`. If
-//! the list lacks a field, the code does not compile.
+//! A setting has the same fields in its Rust type, in its message and in a document. So a macro can
+//! generate all conversions from one list of the fields: `same_fields! { Canary { nodes,
+//! soak_seconds } }`. If the list lacks a field, the code does not compile.
 
 use std::fmt::Display;
 
@@ -28,16 +28,16 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// fields.
 ///
 /// The form `CanarySpec = Canary` generates conversions between two Rust types instead. The first
-/// type is the one that documents use. Fields listed after the word `elsewhere` exist only in the
-/// second type, because documents have these settings in another place. The conversion to the
-/// second type gives these fields their default values.
+/// type is the one that documents use. Some fields exist only in the second type, because documents
+/// have these settings in another place. List these fields after the keyword `elsewhere`. The
+/// conversion to the second type gives these fields their default values.
 ///
 /// By default a field is converted with `into` and `try_into`. A word after the field's name
 /// changes that:
 /// - `option` and `list`: the values in an `Option` or a `Vec` are converted.
 /// - `nested`: the field is a message. It is left out if it has its default value.
-/// - `oneof`: like `option`, but a variant that only later versions of Liftlock know becomes
-///   `None`.
+/// - `oneof`: like `option`, but an unknown variant becomes `None`. Such a variant comes from a
+///   later version of Liftlock.
 #[macro_export]
 macro_rules! same_fields {
     ($($Type:ident { $($field:ident $(: $mode:ident)?),+ $(,)? })+) => {$(
@@ -114,9 +114,9 @@ macro_rules! read_field {
 
 /// Generates conversions between a Rust enum and the gRPC enum that has the same name and variants.
 ///
-/// A gRPC message stores a variant as a number, and an unknown number is treated as 0. If the Rust
-/// enum has no variant for 0, converting 0 fails. For such an enum, add `or` and an error message
-/// to the macro call.
+/// A gRPC message stores a variant as a number. An unknown number is treated as 0. If the Rust enum
+/// has no variant for 0, add `or` and an error message to the macro call. Converting 0 then fails
+/// with this message.
 macro_rules! same_variants {
     ($($Type:ident { $($Value:ident),+ } $(, or $why:tt)?)+) => {$(
         impl From<$Type> for $crate::v1::$Type {

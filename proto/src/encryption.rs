@@ -114,8 +114,9 @@ impl SecretKey {
         }
     }
 
-    /// Returns a reader that decrypts `encrypted`. Fails if the data was encrypted for another key.
-    /// The reader fails if the data was changed or truncated.
+    /// Returns a reader that decrypts `encrypted`. This function fails if the data was encrypted
+    /// for another key. If the data was changed or truncated, the error comes later, from the
+    /// reader.
     pub fn reader<R: Read>(&self, encrypted: R) -> io::Result<StreamReader<BufReader<R>>> {
         let key: &dyn age::Identity = match self {
             Self::Classic(key) => key,

@@ -49,9 +49,9 @@ pub async fn dial(endpoint: &Endpoint) -> Result<Channel, DialError> {
     }
 }
 
-/// Creates a P-256 key as PKCS#8 PEM. Store the key before you request a certificate for it. The
-/// coordinator certifies only one key per join token, but accepts repeated requests for that key.
-/// So if the coordinator's answer is lost, you can try again with the stored key.
+/// Creates a P-256 key as PKCS#8 PEM. Store the key before you request a certificate for it. If the
+/// coordinator's answer is lost, you need the same key to try again: the coordinator accepts
+/// repeated requests with one join token only if they are for the same key.
 pub fn new_key() -> Result<String, rcgen::Error> {
     Ok(KeyPair::generate()?.serialize_pem())
 }

@@ -6,6 +6,6 @@
 
 /// Liftlock waits for the new kube-proxy pods only if the cluster has at most this many nodes. In a
 /// larger cluster, replacing all pods can take longer than the upgrade itself: kubelets of 1.20 can
-/// need up to a minute for each pod. Waiting also matters less in a large cluster, because only a
-/// small share of its nodes is without a kube-proxy pod at any time.
+/// need up to a minute for each pod. The wait is also less important in a large cluster: at any
+/// moment, only a small fraction of the nodes has no kube-proxy pod.
 pub const MAX_NODES_TO_WAIT_FOR: u32 = 10;

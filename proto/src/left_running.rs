@@ -1,8 +1,9 @@
-//! The message about a command that is still running after its lease was revoked. Liftlock does not
-//! change the node again until this command has ended.
+//! Defines the message that reports a leftover command: a command that is still running although
+//! the node's lease was revoked. Liftlock does not change the node again until this command has
+//! ended.
 
-/// A phrase in every message about a command that outlives its lease. `liftlock status` looks for
-/// this phrase to recognise such messages.
+/// A phrase that appears in every message about a command that is still running after the lease was
+/// revoked. `liftlock status` looks for this phrase to recognise such messages.
 pub const LEFT_RUNNING: &str = "still runs, although its lease was revoked";
 
 /// Returns a message saying that the command in the systemd unit `unit` is still running.

@@ -12,8 +12,9 @@ const HASH_PREFIX: &[u8] = b"liftlock.dev/machine\n";
 pub const MACHINE_ID: &str = "/etc/machine-id";
 
 /// Hashes the content of [`MACHINE_ID`], and returns the hash in lower-case hexadecimal. Returns
-/// `None` if the file has no machine-id yet. The file is empty in system images, and contains
-/// `uninitialized` until systemd has created an id.
+/// `None` if the file has no machine-id yet. This is the case in a system image, where the file is
+/// empty. It is also the case while the file contains `uninitialized`, before systemd has created
+/// an id.
 pub fn hash_machine_id(machine_id: &str) -> Option<String> {
     let id = machine_id.trim();
     let is_id = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());

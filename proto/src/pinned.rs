@@ -1,8 +1,8 @@
 //! Verifies the coordinator's certificate for a client that knows only the hash of the
 //! coordinator's CA. The client gets this hash from its join token.
 //!
-//! The check needs the CA's certificate too. So the coordinator sends both certificates in every
-//! TLS handshake, its own first.
+//! The check needs the CA's certificate too. So in every TLS handshake, the coordinator sends its
+//! own certificate and then the CA's certificate.
 
 use std::sync::Arc;
 

@@ -76,8 +76,8 @@ pub struct Policy {
     /// command for this. Liftlock then does not install the kubelet and kubectl packages.
     #[serde(skip_serializing_if = "is_default")]
     pub redeploy: bool,
-    /// In an upgrade over several minor versions, upgrade workers only at the last stop. A worker
-    /// is also upgraded at an earlier stop if its kubelet would otherwise become too old for the
+    /// If true, workers are upgraded only at the last stop of a path. There is one exception: a
+    /// worker is upgraded at an earlier stop if its kubelet would otherwise become too old for the
     /// control plane.
     #[serde(skip_serializing_if = "is_default")]
     pub workers_skip_stops: bool,
@@ -139,8 +139,8 @@ pub struct Plan {
     pub id: PlanId,
     /// SHA-256 of all other fields, in lower-case hexadecimal.
     pub hash: String,
-    /// The version from which the upgrade starts: the lowest version of any control plane. If the
-    /// plan upgrades only workers, it is the lowest version of any control plane or worker.
+    /// The version from which the upgrade starts. Normally this is the lowest version among the
+    /// control planes. If the plan upgrades only workers, it is the lowest version among all nodes.
     pub from_version: KubernetesVersion,
     /// The target version.
     pub to_version: KubernetesVersion,

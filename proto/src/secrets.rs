@@ -2,8 +2,9 @@
 //! a file that people send to others.
 //!
 //! No program can recognise every secret, so these functions mask more than necessary. They mask
-//! everything after the name of a secret setting or after `--flag=`. In a URL, they keep only the
-//! host. They also mask the arguments and the output of commands that an operator has configured.
+//! everything that follows the name of a secret setting, and everything that follows `--flag=`. In
+//! a URL, they keep only the host. They also mask the arguments and the output of commands that an
+//! operator has configured.
 
 use serde_json::Value;
 
@@ -70,8 +71,8 @@ pub fn cleaned(name: &str, value: Value) -> Value {
 /// argument. `argv` is the value of the JSON field `name`.
 ///
 /// The field `command` always holds an operator's command. The field `commands` can also hold
-/// Liftlock's own commands. These start with a bare program name. An operator's command starts with
-/// an absolute path.
+/// Liftlock's own commands. The first word tells them apart: Liftlock's commands start with a bare
+/// program name, and an operator's commands start with an absolute path.
 fn is_operator_argv(name: &str, argv: &[Value]) -> bool {
     let Some(program) = argv.first().and_then(Value::as_str) else { return false };
     argv.len() > 1 && (name == "command" || (name == "commands" && is_operator_command(program)))
@@ -235,8 +236,8 @@ fn is_variable(name: &str) -> bool {
     name.starts_with("env[") || (name.len() > 1 && name.bytes().all(is_part))
 }
 
-/// Returns whether a setting such as `token=12` holds a fencing token, which is not a secret.
-/// `name` is the setting's name, and `after` is the text that follows the name.
+/// Returns whether a setting is a fencing token, such as `token=12`. A fencing token is not a
+/// secret. `name` is the setting's name, and `after` is the text that follows the name.
 fn is_fencing_token(name: &str, after: &str) -> bool {
     let value = after.trim_start_matches(['=', ':', ' ']);
     let value = value.split(|c: char| !c.is_alphanumeric() && c != '.').next().unwrap_or_default();
@@ -288,8 +289,9 @@ fn without_random_words(text: &str) -> String {
     shown
 }
 
-/// Returns whether a word looks random: it is a long hexadecimal number, or it is the start of a
-/// JSON Web Token, or it switches often between upper case, lower case and digits.
+/// Returns whether a word looks random. Three kinds of words do: long hexadecimal numbers, words
+/// that start like a JSON Web Token, and words that often switch between upper case, lower case and
+/// digits.
 fn is_random(word: &str) -> bool {
     let kind = |byte: u8| match byte {
         b'a'..=b'z' => Some('a'),

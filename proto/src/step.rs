@@ -13,8 +13,8 @@ use crate::version::KubernetesVersion;
 use crate::{convert_field, read_field, v1};
 
 /// The version number of the list of steps. Increase it whenever the meaning of a step changes. The
-/// coordinator refuses an agent with a different number, and an agent refuses a journal with a
-/// different number.
+/// coordinator refuses an agent whose number differs from its own. An agent likewise refuses a
+/// journal that was written with a different number.
 pub const STEP_LIST_VERSION: u32 = 5;
 
 /// A step of a plan, with its arguments. No step runs an arbitrary command.
@@ -90,15 +90,17 @@ pub enum Step {
     },
     /// Runs `kubeadm upgrade node`, on every node except the first control plane.
     KubeadmUpgradeNode {
-        /// This step may run only if the kubeadm-config `ConfigMap` has this Kubernetes version.
+        /// The target version. The step may run only if the kubeadm-config `ConfigMap` already has
+        /// this version.
         version: KubernetesVersion,
         /// Names of preflight checks whose errors are ignored.
         ignore_preflight_errors: Vec<String>,
         /// The role of the node. On a control plane, the step also checks and restores static pods.
         role: Role,
     },
-    /// Upgrades only this node's etcd, to another patch release of the same etcd minor version. The
-    /// step writes this release to kubeadm-config, runs kubeadm, and then restores kubeadm-config.
+    /// Upgrades this node's etcd to another patch release, and upgrades nothing else. The minor
+    /// version of etcd stays the same. The step writes the new release to kubeadm-config, runs
+    /// kubeadm, and then restores kubeadm-config.
     UpgradeEtcd {
         /// The Kubernetes version of the cluster, which this step does not change.
         version: KubernetesVersion,
@@ -122,8 +124,8 @@ pub enum Step {
         delete_empty_dir_data: bool,
         /// Drain the node even if no other node accepts pods.
         allow_only_schedulable_node: bool,
-        /// The action to take if the drain reaches its time limit while evictions are still
-        /// refused.
+        /// What to do if the drain reaches its time limit because the API server keeps refusing
+        /// evictions.
         #[serde(default, skip_serializing_if = "is_default")]
         on_blocked: OnBlocked,
     },
@@ -134,14 +136,14 @@ pub enum Step {
     },
     /// Replaces the node's whole operating system. First, the step copies the protected paths to a
     /// folder that survives the replacement. Then it runs a command from the node's configuration.
-    /// The step is complete when both conditions hold: the protected paths are restored, and
-    /// kubeadm and the kubelet have the target version.
+    /// The step is complete when the new system has the restored protected paths and the target
+    /// version of kubeadm and the kubelet.
     Redeploy {
         /// The target version.
         version: KubernetesVersion,
         /// The command that replaces the node's operating system. It is copied from the node's
         /// configuration and shown in the plan. The agent refuses the step if the configured
-        /// command has changed since then.
+        /// command has changed since the plan was made.
         command: Vec<String>,
         /// If true, the operator accepts an outage of the Kubernetes API. An outage cannot be
         /// avoided if etcd has only one or two members.
@@ -194,8 +196,8 @@ pub enum Step {
     /// restores changed files from the saved copies. Fails if something cannot be restored.
     VerifyProtectedPaths {},
     /// Applies the add-on manifests for the target version. The manifests are stored on this node.
-    /// The step runs after the node's control plane was upgraded. It also deletes each object that
-    /// Liftlock applied earlier, if the manifests no longer contain the object.
+    /// The step runs after the node's control plane was upgraded. It also deletes objects that
+    /// Liftlock applied earlier and that are no longer in the manifests.
     ApplyAddons {
         /// The target version.
         version: KubernetesVersion,

@@ -46,8 +46,8 @@ named! {
         /// The node leaves the cluster.
         Leave = "leave",
         /// The node is a control plane that stays in the cluster while other nodes are replaced. It
-        /// has one of two tasks. Before machines join, it takes a snapshot of etcd. After machines
-        /// have left, it removes their etcd members and Nodes.
+        /// assists the replacement in one of two ways. Either it takes a snapshot of etcd before
+        /// new machines join, or it removes the etcd members and Nodes of machines that have left.
         End = "end",
         /// The node is a control plane on which the plan upgrades only etcd.
         UpgradeEtcd = "upgrade-etcd",

@@ -22,9 +22,9 @@ pub const SOAK_SECONDS: u32 = 600;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Workers {
-    /// How many workers of a pool may be unavailable at once. The count includes workers that have
-    /// failed, are not Ready or are cordoned. If this field is `None`, workers are upgraded one at
-    /// a time, no matter how many other workers are unavailable.
+    /// How many workers of a pool may be unavailable at once. A worker also counts as unavailable
+    /// if it has failed, is not Ready or is cordoned. If this field is `None`, workers are upgraded
+    /// one at a time, no matter how many other workers are unavailable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<Share>,
     /// How many workers may fail without stopping the rollout. If more workers fail, no further
@@ -46,14 +46,14 @@ pub struct Workers {
     /// number of old workers then leave. `None` means one machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_surge: Option<Share>,
-    /// The names of the machines that join the cluster if the strategy replaces workers. The names
-    /// are kept as the operator wrote them, and the machines join in this order. If the list is
+    /// The names of the new machines, as the operator wrote them. Used only if the strategy
+    /// replaces workers. The machines join the cluster in the order of this list. If the list is
     /// empty, Liftlock chooses machines that are not in the cluster yet, in the order of their
     /// names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub with: Vec<String>,
-    /// The time for which the new nodes run before the old nodes leave, in seconds. Applies only to
-    /// [`Strategy::BlueGreen`]. `None` means [`SOAK_SECONDS`].
+    /// How many seconds the new nodes must run before the old nodes leave the cluster. Applies only
+    /// to [`Strategy::BlueGreen`]. `None` means [`SOAK_SECONDS`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub soak_seconds: Option<u32>,
 }

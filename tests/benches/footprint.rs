@@ -23,7 +23,7 @@ const LIMIT: Duration = Duration::from_mins(3);
 /// The most memory that an idle agent may use, in bytes.
 const AT_MOST: u64 = 12_000_000;
 /// The time that an agent needs to become idle after a rollout. During this time the agent collects
-/// its facts again, and its threads exit when they have been unused for ten seconds.
+/// its facts again. Its threads then exit after ten seconds without work.
 const UNTIL_IDLE: Duration = Duration::from_secs(15);
 
 #[tokio::main]

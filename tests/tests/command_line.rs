@@ -206,8 +206,9 @@ fn write_document(path: &Utf8Path) {
 }
 
 /// Makes the printed history independent of timing. Sorts the events of nodes that work in
-/// parallel, and removes the sequence numbers. Also replaces `step-adopted` (the agent found the
-/// step already complete) with `step-succeeded`, because timing decides which of the two occurs.
+/// parallel, and removes the sequence numbers. Also replaces the event `step-adopted` with
+/// `step-succeeded`, because timing decides which of the two occurs. `step-adopted` means that the
+/// agent found the step already complete.
 fn ordered(history: &str) -> String {
     let mut lines: Vec<String> = history
         .lines()

@@ -1,6 +1,6 @@
-//! Checks that there are no circular imports between folders. This rule lets a reader understand a
-//! folder without reading the code that uses the folder. Files in the same folder may import each
-//! other.
+//! Checks that there are no circular imports between folders. Without such cycles, you can
+//! understand the code in a folder without reading the code that depends on it. Files in the same
+//! folder may import each other.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files directly")]
 

@@ -248,9 +248,9 @@ fn write_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     }
 }
 
-/// Writes commits to the store, and reopens the store before each commit. sled writes the most data
-/// when it opens a store that has changed. So each reopening gives the test many more points at
-/// which to simulate a power cut.
+/// Writes commits to the store, and reopens the store before each commit. Opening a changed store
+/// makes sled write more data than any other operation. Each of these writes is one more point at
+/// which the test can simulate a power cut.
 fn write_restarted_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     wait_to_be_followed().unwrap();
     for number in 1..=4 {

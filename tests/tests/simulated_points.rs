@@ -34,8 +34,9 @@ fn strike_each(quiet: &Schedule, misfortune: impl Fn(u64) -> Misfortune) -> u64 
 }
 
 // Invariant: REPLACE-6
-/// The test crashes three machines, one per run: the joining machine, the leaving machine, and the
-/// control plane that removes the old node from the cluster.
+/// The test runs separately for three machines: the joining machine, the leaving machine, and the
+/// control plane that removes the old node from the cluster. Each run crashes only one of these
+/// machines, or its agent.
 #[test]
 fn node_replacement_survives_an_agent_crash_after_any_journal_write() {
     let wanted = Wanted::Replacement { old: "cp3".to_owned(), dead: false };
@@ -56,8 +57,8 @@ fn node_replacement_survives_an_agent_crash_after_any_journal_write() {
 }
 
 // Invariant: WORKER-1
-/// Repeats the upgrade with one coordinator crash per run. Every commit to the store gets two runs:
-/// one with a crash before the commit, and one with a crash after it.
+/// Repeats the upgrade with one coordinator crash per run. There are two runs for each commit to
+/// the store: one with a crash before the commit, and one with a crash after it.
 #[test]
 fn max_unavailable_is_respected_after_a_coordinator_crash_at_any_point() {
     let pool = PoolTerms {

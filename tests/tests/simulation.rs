@@ -39,14 +39,14 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 
 /// Seeds whose schedules once broke an invariant.
 ///
-/// - `7_009_532`: The coordinator was restored from an old copy twice. A node was upgraded under a
-///   lease that was in neither copy. A rollback of the cluster then skipped this node.
+/// - `7_009_532`: The coordinator was restored from an old copy twice. Neither copy recorded the
+///   lease under which one node had been upgraded. So a rollback of the cluster skipped this node.
 /// - `19_330`: The end of the last lease was recorded, but for a long time no message reached the
 ///   node. The simulation checked the node's final state before the node could learn that the lease
 ///   had ended.
-/// - `36_574`: kubeadm outlived its agent and was replacing etcd's manifest. The restarted agent
-///   waited first for an API server and then for kubeadm. But no API server could answer while one
-///   of the two etcd members was down.
+/// - `36_574`: An agent was killed, but its kubeadm kept running and was replacing etcd's manifest.
+///   The restarted agent waited for an API server before it waited for kubeadm. That order was
+///   wrong: no API server could answer, because one of the two etcd members was down.
 /// - `2_432`: A simulated machine lost a file in a power cut, although the file had been restored
 ///   durably.
 const LESSONS: [u64; 4] = [7_009_532, 19_330, 36_574, 2_432];

@@ -17,7 +17,10 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 /// The reason why the documents in the folder cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FolderError {
-    #[error("{} cannot be {}: {}; the coordinator needs read access to this path", .0.path.display(), .0.what, .0.source)]
+    #[error(
+        "{} cannot be {}: {}; the coordinator needs read access to this path",
+        .0.path.display(), .0.what, .0.source
+    )]
     File(#[from] FileError),
     /// A symbolic link points to a file outside the folder. Such links are refused, so that users
     /// who can write to the folder cannot make the coordinator read other files.

@@ -1,4 +1,5 @@
-//! Fetches the catalogue, a file with the approved Kubernetes versions, from an https URL. After the coordinator has stored a copy with the right checksum, it never fetches the catalogue again.
+//! Fetches the catalogue, a file with the approved Kubernetes versions, from an https URL. After
+//! the coordinator has stored a copy with the right checksum, it never fetches the catalogue again.
 
 use std::time::Duration;
 

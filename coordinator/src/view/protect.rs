@@ -114,8 +114,8 @@ impl From<v1::ProtectedPath> for ProtectedPathView {
 }
 
 impl ProtectedPathView {
-    /// Returns a table cell that shows what the agent has recorded about this path. `sealed` is
-    /// true if the agent already has a record of the protected paths.
+    /// Returns a table cell that shows what the agent has recorded about this path. Pass true for
+    /// `sealed` if the agent has already recorded the state of the protected paths.
     fn state(&self, sealed: bool) -> Cell {
         match (self.files, self.bytes) {
             _ if !self.exists => Cell::new(Tone::Faint, "missing"),

@@ -58,8 +58,9 @@ pub struct StageView {
 pub struct InstructionView {
     /// The command with its arguments.
     pub run: Option<Vec<String>>,
-    /// How long to repeat the command. `succeeds` means until it succeeds. `prints-nothing` means
-    /// until it succeeds without output. Null if the command runs only once.
+    /// The condition that ends the repetition of the command. With `succeeds`, repeat the command
+    /// until it succeeds. With `prints-nothing`, repeat it until it succeeds without output. Null
+    /// if the command runs only once.
     pub until: Option<&'static str>,
     /// The description of a manual task; null if the instruction is a command.
     pub r#do: Option<String>,

@@ -45,10 +45,10 @@ pub struct RolloutView {
     pub stop: u32,
     /// The number of stops on the path.
     pub stops: u32,
-    /// The next stops, in order.
+    /// The remaining stops of the path, in order.
     pub onward: Vec<StopView>,
-    /// Why the coordinator has not applied the watched `UpgradePlan` document. Null if there is no
-    /// problem.
+    /// The coordinator can watch an `UpgradePlan` document and apply it automatically. This field
+    /// says why the document was not applied. Null if there is no problem.
     pub plans: Option<String>,
     /// A text that says which nodes join the cluster and which leave it; omitted if all nodes stay.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,7 +72,7 @@ pub struct RolloutView {
     /// restoring a file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The time at which the rollout last made progress or last received an operator's command.
+    /// The time of the rollout's last progress or of the last operator command, whichever is later.
     /// `None` if this time is unknown.
     #[serde(skip)]
     pub progressed_at: Option<Timestamp>,
@@ -163,8 +163,8 @@ pub struct LeaseTime {
     pub wait_s: Option<f64>,
     /// The time that the snapshot of etcd took, in seconds.
     pub snapshot_s: Option<f64>,
-    /// Liftlock's own overhead during the lease, in seconds: `lease_s` minus the time for commands,
-    /// waits and the snapshot.
+    /// Liftlock's own overhead during the lease, in seconds: `lease_s` minus the sum of `child_s`,
+    /// `wait_s` and `snapshot_s`.
     pub overhead_s: Option<f64>,
 }
 
@@ -317,9 +317,9 @@ impl RolloutView {
         self.raised() == self.total()
     }
 
-    /// Returns true if the rollout will do nothing more by itself: either it has ended, or it has
-    /// halted and no node holds a lease. Between two stops of a path the result is false, because
-    /// the next stop starts automatically.
+    /// Returns true if the rollout will do nothing more by itself. This is the case if the rollout
+    /// has ended, or if it has halted and no node holds a lease. Between two stops of a path the
+    /// result is false, because the next stop starts automatically.
     pub fn is_at_rest(&self) -> bool {
         match self.phase {
             // Even in a halted rollout, a worker that holds a lease continues until its work is
@@ -348,13 +348,14 @@ impl RolloutView {
         self.reason.as_deref().filter(|_| self.phase == RolloutPhase::Running)
     }
 
-    /// The position on the path, such as `, stop 1 of 2`; empty if there is only one stop.
+    /// Returns a text that names the current stop, such as `, stop 1 of 2`. The text is empty if
+    /// the path has only one stop.
     pub fn stop_of_several(&self) -> String {
         if self.stops > 1 { format!(", stop {} of {}", self.stop, self.stops) } else { String::new() }
     }
 
-    /// Returns the name of the phase for tables. If the plan replaces machines or upgrades only
-    /// etcd, a completed rollout is called `done` instead of `upgraded`.
+    /// Returns the name of the phase, as tables show it. A completed rollout is normally called
+    /// `upgraded`. It is called `done` if its plan replaces machines or upgrades only etcd.
     pub fn phase_name(&self) -> String {
         match self.phase {
             RolloutPhase::Raised if self.membership.is_some() || self.etcd.is_some() => "done".to_owned(),
@@ -381,8 +382,9 @@ impl RolloutView {
         )
     }
 
-    /// The expected end, such as `expected end 2026-01-31T12:00:00Z, in 25 min`. `None` if it is
-    /// unknown. On a path with several stops, this is the end of the current stop.
+    /// Returns a text that says when the rollout is expected to end, such as `expected end
+    /// 2026-01-31T12:00:00Z, in 25 min`. Returns `None` if the time is unknown. On a path with
+    /// several stops, the text gives the end of the current stop.
     pub fn expected_end_text(&self, now: Timestamp) -> Option<String> {
         let end = self.expected_end?;
         let what = if self.stops > 1 { "expected end of this stop" } else { "expected end" };
@@ -396,8 +398,8 @@ impl RolloutView {
     }
 
     /// Returns whether `liftlock retry` is useful for this node. It is useful if the node has
-    /// failed or was rolled back. It is also useful if the node is waiting because its upgrade
-    /// would overwrite an operator's changes.
+    /// failed or was rolled back. It is also useful if the upgrade of the node is on hold because
+    /// it would overwrite an operator's changes.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
         // A node in the phase `Failed` may have failed during its rollback. So the cluster's

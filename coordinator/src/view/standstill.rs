@@ -17,8 +17,8 @@ use crate::view::time::{elapsed, format_timestamp};
 /// less time.
 const DISCONNECTED_THRESHOLD: SignedDuration = SignedDuration::from_mins(5);
 
-/// How long pods may block a drain before the rollout counts as stuck. Usually a disruption budget
-/// delays a drain only briefly, until the replacements of the evicted pods are ready.
+/// How long pods may block a drain before the rollout counts as stuck. A short delay is normal: a
+/// disruption budget blocks the drain until the evicted pods have been replaced by ready pods.
 const BLOCKED_DRAIN_THRESHOLD: SignedDuration = SignedDuration::from_mins(2);
 
 /// How long a step may run before the rollout counts as stuck. The agent has its own time limits
@@ -251,9 +251,9 @@ mod tests {
         v1::RolloutNode { connected: false, absent_since_ms: minutes_ago(minutes), ..node }
     }
 
-    /// Builds a rollout that has only this node. Returns the line in which `liftlock status`
-    /// explains why the rollout makes no progress. Returns an empty string if the rollout makes
-    /// progress.
+    /// Returns the line in which `liftlock status` explains why a rollout makes no progress. The
+    /// rollout is built from the arguments, and `node` is its only node. Returns an empty string if
+    /// the rollout makes progress.
     fn line(phase: v1::RolloutPhase, reason: &str, node: v1::RolloutNode) -> String {
         let rollout = v1::Rollout {
             phase: phase.into(),
@@ -348,8 +348,8 @@ mod tests {
         }
     }
 
-    /// The view shows a rollback as "on hold" only if the coordinator has set the field
-    /// `waits_for`.
+    /// A rollback is shown as "on hold" only if the coordinator reports, in the field `waits_for`,
+    /// what the rollback is waiting for.
     #[test]
     fn rollback_is_shown_as_on_hold_only_if_its_waits_for_field_is_set() {
         let rollout = |waits_for: &str| v1::Rollout {

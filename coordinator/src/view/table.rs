@@ -18,8 +18,8 @@ const MIN_TEXT_WIDTH: usize = 24;
 pub struct Table {
     heading: Vec<Cell>,
     rows: Vec<Vec<Cell>>,
-    /// The positions of the columns that may be left out on a narrow terminal. The first one in
-    /// this list is left out first.
+    /// The positions of the columns that may be left out on a narrow terminal. The columns are
+    /// dropped in the order of this list.
     spare: Vec<usize>,
 }
 
@@ -90,8 +90,8 @@ impl Table {
         Self { heading, rows: Vec::new(), spare: Vec::new() }
     }
 
-    /// Names the columns that may be left out on a narrow terminal. The first one in `titles` is
-    /// left out first.
+    /// Marks the columns with these titles as optional. On a narrow terminal, optional columns are
+    /// dropped in the order of `titles`.
     #[must_use]
     pub fn optional_columns(mut self, titles: &[&str]) -> Self {
         let position = |title: &&str| self.heading.iter().position(|cell| cell.text == *title);

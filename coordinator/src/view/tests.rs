@@ -216,8 +216,8 @@ fn status_of_a_waiting_rollout_shows_why_it_waits() {
     assert!(table.contains("pool others: the soak time of the canaries ends in 3 min 10 s"), "{table}");
 }
 
-/// A failed taint update does not put the rollout on hold. The progress log reports the failure
-/// only once.
+/// If Liftlock cannot update a node's taint, the rollout continues. The progress log reports the
+/// failure only once.
 #[test]
 fn status_reports_that_a_taint_could_not_be_updated() {
     let taint = "liftlock.dev/not-raised could not be brought up to date by cp1".to_owned();

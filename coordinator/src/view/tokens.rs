@@ -29,13 +29,15 @@ pub struct TokenView {
     pub name: String,
     /// The time at which the token expires.
     pub expires_at: Option<Timestamp>,
-    /// True if the token was exchanged for a certificate. Also true if the token was revoked.
+    /// True if the token can no longer be used, because it was exchanged for a certificate or was
+    /// revoked.
     pub used: bool,
     /// True if the token was revoked. Otherwise the field is omitted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub revoked: bool,
-    /// For a node's token, the node's role. For an operator's token, the operator's rights,
-    /// separated by commas. Omitted if the token was created without `--role` or `--rights`.
+    /// The role or the rights that the token grants. A node's token has a role. An operator's token
+    /// has a comma-separated list of rights. Omitted if the token was created without `--role` or
+    /// `--rights`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub scope: String,
 }
@@ -73,8 +75,8 @@ pub struct JoinCommandView {
 
 impl JoinCommandView {
     /// Makes the command that enrols the agent on `node`. The command passes the token to
-    /// `liftlock-agent` on standard input, because all users of a node can see a program's
-    /// arguments.
+    /// `liftlock-agent` on standard input. An argument would be unsafe, because all users of a node
+    /// can see a program's arguments.
     pub fn new(node: &NodeName, token: &JoinToken, coordinator: &CoordinatorUrl, expires_at_ms: u64) -> Self {
         let coordinator = quoted(&coordinator.to_string());
         Self {

@@ -1,5 +1,5 @@
-//! Shows all known Kubernetes versions, and which nodes run them or can install them. Also shows
-//! which versions the operator has approved in the catalogue.
+//! Shows all known Kubernetes versions. For each version, shows which nodes run it and which can
+//! install it. Also shows which versions the operator has approved in the catalogue.
 
 use std::fmt::Write as _;
 
@@ -18,8 +18,8 @@ const MAX_NODE_NAMES: usize = 3;
 /// catalogue.
 #[derive(Debug, Serialize)]
 pub struct VersionsView {
-    /// The file that lists the approved versions. Null if there is none: then every available
-    /// version is allowed.
+    /// The file that lists the approved versions. Null if there is no such file. In that case every
+    /// available version is allowed.
     pub catalogue: Option<String>,
     /// The reason why the catalogue cannot be read. The coordinator plans no upgrade until the
     /// catalogue is fixed.
@@ -48,7 +48,8 @@ pub struct VersionView {
     pub standing: Option<String>,
     /// True if upgrades cannot skip this version.
     pub required_stop: bool,
-    /// The catalogue's notes on this version, or the reason why the catalogue lists it as bad.
+    /// The catalogue's notes on this version. For a `known-bad` version, the text says what is
+    /// wrong with it.
     pub text: Option<String>,
 }
 

@@ -8,8 +8,9 @@ use textwrap::{Options, WordSeparator, WordSplitter};
 /// A no-break space. [`wrapped`] prints it as an ordinary space, but never breaks a line there.
 pub(super) const NO_BREAK: &str = "\u{a0}";
 
-/// Wraps all lines that are wider than the terminal. Continuations are indented by two more spaces.
-/// A command in backquotes stays on one line, so that it can be copied.
+/// Wraps all lines that are wider than the terminal. Each continuation line is indented two spaces
+/// more than the original line. A command in backquotes stays on one line, so that it can be
+/// copied.
 pub(crate) fn wrapped(text: &str, columns: usize) -> String {
     let mut wrapped = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {

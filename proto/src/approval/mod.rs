@@ -1,9 +1,10 @@
 //! Signed plans. An agent can be configured with operators' keys. It then runs only steps that
 //! these operators have signed. So whoever controls the coordinator cannot invent steps.
 //!
-//! A [`NodeAuthorization`] is one node's part of a plan. The hashes of all shares in an upgrade
-//! path form a [`Tree`], and operators sign its root. So an agent needs only its own share and a
-//! few hashes to check a signature, even in a cluster with thousands of nodes.
+//! A [`NodeAuthorization`] is one node's part of a plan. The hashes of all these parts in an
+//! upgrade path form a Merkle [`Tree`], and operators sign the root of this tree. To check a
+//! signature, an agent needs only its own part and a few hashes, even in a cluster with thousands
+//! of nodes.
 
 mod signature;
 mod tree;
@@ -37,8 +38,8 @@ pub struct NodeAuthorization {
     pub prepare: Vec<Step>,
     /// The steps that the node runs while it holds its lease.
     pub steps: Vec<Step>,
-    /// The steps that the node runs in a rollback. `None` if the rollback has no steps of its own
-    /// and only undoes the upgrade's steps.
+    /// The steps that the node runs in a rollback. If this is `None`, a rollback simply undoes the
+    /// steps of the upgrade.
     pub rollback_steps: Option<Vec<Step>>,
     /// Whether the plan requires a rollback of the whole cluster after any failure.
     pub rolls_back_on_failure: bool,
@@ -52,8 +53,8 @@ pub struct NodeAuthorization {
     pub package_digests: Vec<String>,
 }
 
-/// The position of a plan in the sequence of all signed plans. A node refuses a plan if it has
-/// already run a later one, because an earlier plan would install older packages.
+/// The position of a plan in the sequence of all signed plans. A node refuses any plan that comes
+/// before a plan that the node has already run. Such an earlier plan would install older packages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Position {
@@ -74,8 +75,8 @@ pub enum Work {
     UndoUnfinished,
     /// A rollback that the plan's policy requires after a failure.
     RollBackOnFailure,
-    /// A rollback that an operator has ordered. It needs an additional signature, so that the
-    /// coordinator cannot start it on its own.
+    /// A rollback that an operator has ordered. Such a rollback needs an additional signature, so
+    /// the coordinator cannot start one without an operator.
     RollBackOnOrder,
 }
 
@@ -83,7 +84,7 @@ impl Work {
     /// Returns the kind of rollback.
     ///
     /// `undoes_finished` says whether the rollback undoes a finished upgrade. Pass true if the node
-    /// has completed all its steps, or if the rollback runs [`Share::rollback_steps`].
+    /// has completed all its steps, or if the rollback runs [`NodeAuthorization::rollback_steps`].
     ///
     /// `on_failure` is true if the plan's failure policy is to roll back the whole cluster.
     pub fn rollback(undoes_finished: bool, on_failure: bool) -> Self {
@@ -118,7 +119,7 @@ pub enum SignatureError {
         required: usize,
         /// The number of valid signatures.
         valid: usize,
-        /// True if a trusted key has signed the upgrade, but its signature has expired.
+        /// True if the upgrade has an expired signature from a trusted key.
         expired: bool,
     },
     /// No operator has signed the rollback.
@@ -161,8 +162,8 @@ impl From<v1::Signers> for Signers {
 }
 
 /// Reads the node's part of a signed plan (its [`NodeAuthorization`]) from `approval`, and verifies
-/// the signatures. Returns that part and the signatures that cover it. The caller must still
-/// [check](Signers::check) that the signing keys are trusted.
+/// the signatures. Returns the `NodeAuthorization` and the signatures that are valid for it. The
+/// caller must still [check](Signers::check) that the signing keys are trusted.
 pub fn open(approval: &v1::Approval) -> Result<(NodeAuthorization, Vec<Signed>), String> {
     let share = serde_json::from_slice(&approval.share).map_err(|error| error.to_string())?;
     let root = tree::root_from(&approval.share, &approval.proof);

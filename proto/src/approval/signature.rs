@@ -10,8 +10,8 @@ use super::Hash;
 use crate::plan::Purpose;
 use crate::same_fields;
 
-/// The SSH signature namespace for plans. A signature for Git or for a login has another namespace,
-/// so it is not valid here, even if it was made with the same key.
+/// The SSH signature namespace for plans. A signature for Git or for a login has another namespace.
+/// Such a signature is therefore never valid for a plan, even if it was made with the same key.
 pub const NAMESPACE: &str = "liftlock-plan";
 
 /// An operator's signature, not verified yet.

@@ -27,8 +27,8 @@ impl PackageCommands for Apt {
         [install, apt_options(), with_version(packages, "=", &format!("{}-*", version.bare()))].concat()
     }
 
-    /// Installs the packages even if they are on hold. This removes the hold, so the caller must
-    /// restore it with [`apt_hold`].
+    /// Installs the packages even if they are on hold. The installation removes the hold, so the
+    /// caller must restore it with [`apt_hold`].
     fn install(&self, packages: &[&str], version: KubernetesVersion) -> Argv {
         let install = argv(&["apt-get", "install"]);
         [install, apt_options(), with_version(packages, "=", &format!("{}-*", version.bare()))].concat()
@@ -59,7 +59,8 @@ pub fn apt_hold(packages: &[&str]) -> Argv {
 }
 
 /// The options for every `apt` installation. They keep the operator's configuration files. They
-/// also allow changes to held packages, because the command names the exact version to install.
+/// also let apt change packages that are on hold. The hold is not needed here, because the command
+/// names the exact version to install.
 fn apt_options() -> Argv {
     argv(&[
         "--yes",
@@ -84,8 +85,8 @@ pub fn dpkg_audit() -> Argv {
 }
 
 /// `dpkg-query --show`: prints the name, version and state of each package that matches a pattern
-/// such as `kube*`. A list of names would not work, because the command fails if a named package is
-/// not installed.
+/// such as `kube*`. The function takes a pattern and not a list of names, because `dpkg-query`
+/// fails if a named package is not installed.
 pub fn dpkg_query(pattern: &str) -> Argv {
     argv(&["dpkg-query", "--show", r"--showformat=${Package}\t${Version}\t${db:Status-Abbrev}\n", pattern])
 }

@@ -14,10 +14,10 @@ pub fn kubeadm_upgrade_apply(version: KubernetesVersion, ignored: &[String]) -> 
 /// The name of kubeadm's preflight check that runs a Job in the cluster. The Job must complete
 /// within 15 s, or within 60 s from 1.36 on.
 ///
-/// Liftlock ignores this check when it repeats an upgrade or rolls back. In these cases the API
-/// server may have been unavailable shortly before. After such an outage, a kubelet can take up to
-/// 60 s to notice the Job's pod, so the check could fail. The repair of a half-upgraded control
-/// plane must not depend on this check.
+/// Liftlock tells kubeadm to ignore this check in a repeated upgrade and in a rollback. In these
+/// cases the API server may have been unavailable shortly before. After such an outage, a kubelet
+/// can take up to 60 s to notice the Job's pod, so the check could fail. The repair of a
+/// half-upgraded control plane must not depend on this check.
 const CREATE_JOB_CHECK: &str = "CreateJob";
 
 /// Repeats or reverts an upgrade: `kubeadm upgrade apply v1.36.2 --force --yes
@@ -42,8 +42,8 @@ pub const SKIP_PHASES_MIN_MINOR: u16 = 32;
 const NEWER_COREDNS: [&str; 2] = ["CoreDNSUnsupportedPlugins", "CoreDNSMigration"];
 
 /// The command that rolls back to an earlier version. It must run with the kubeadm of that version.
-/// kubeadm cannot downgrade `CoreDNS`, so the command skips `CoreDNS` if that kubeadm supports
-/// `--skip-phases`. Example: `kubeadm upgrade apply v1.35.3 --force --yes
+/// kubeadm cannot downgrade `CoreDNS`. So the command skips `CoreDNS`, provided that the earlier
+/// kubeadm supports `--skip-phases`. Example: `kubeadm upgrade apply v1.35.3 --force --yes
 /// --ignore-preflight-errors=… --skip-phases=addon/coredns`.
 pub fn kubeadm_upgrade_apply_rollback(version: KubernetesVersion, ignored: &[String]) -> Argv {
     if version.minor < SKIP_PHASES_MIN_MINOR {
@@ -55,9 +55,9 @@ pub fn kubeadm_upgrade_apply_rollback(version: KubernetesVersion, ignored: &[Str
 }
 
 /// The kubeadm command to run after etcd is restored. It updates kubeadm-config, kubelet-config and
-/// kube-proxy to the nodes' version. From Kubernetes 1.32 on, the command skips `CoreDNS` and the
-/// node's files, so they keep the operator's settings. kubeadm ignores failures of the preflight
-/// checks in `ignored`.
+/// kube-proxy to the version that the nodes run. From Kubernetes 1.32 on, the command does not
+/// change `CoreDNS` or the files on the node. This preserves the operator's settings in both.
+/// kubeadm ignores failures of the preflight checks in `ignored`.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= SKIP_PHASES_MIN_MINOR {
@@ -88,8 +88,8 @@ pub fn kubeadm_join(configuration: &str, ignored: &[String]) -> Argv {
 }
 
 /// `kubeadm reset --force`, which asks no questions. On a worker it skips the phase
-/// `remove-etcd-member`. In newer releases of kubeadm, this phase deletes everything in
-/// /var/lib/etcd. On a worker, that folder may hold the data of an etcd that kubeadm did not
+/// `remove-etcd-member`. The reason is that this phase deletes everything in /var/lib/etcd in newer
+/// releases of kubeadm. On a worker, that folder may hold the data of an etcd that kubeadm did not
 /// install (kubernetes/kubeadm issue 3225).
 pub fn kubeadm_reset(role: Role) -> Argv {
     let mut argv = argv(&["kubeadm", "reset", "--force"]);
@@ -99,8 +99,8 @@ pub fn kubeadm_reset(role: Role) -> Argv {
     argv
 }
 
-/// `kubeadm init phase upload-certs`: stores the certificates of the control plane in the cluster,
-/// encrypted with a key that the command prints.
+/// `kubeadm init phase upload-certs`: encrypts the control plane's certificates and uploads them to
+/// the cluster. The command prints the encryption key.
 pub fn kubeadm_upload_certs(configuration: &str) -> Argv {
     argv(&[
         "kubeadm",
@@ -163,12 +163,13 @@ pub fn with_patches(mut kubeadm: Argv, folder: Option<&str>) -> Argv {
     kubeadm
 }
 
-/// Makes `kubeadm upgrade` skip the given add-ons. From 1.32 on, kubeadm would otherwise install
-/// add-ons that the cluster does not use (kubernetes/kubeadm issue 3137). Earlier versions need no
-/// option: they skip an add-on if its `ConfigMap` is missing.
+/// Makes `kubeadm upgrade` skip the given add-ons. This is needed from 1.32 on, because these
+/// versions of kubeadm install even add-ons that the cluster does not use (kubernetes/kubeadm issue
+/// 3137). Earlier versions need no extra option, because they skip an add-on if its `ConfigMap` is
+/// missing.
 ///
-/// A command that runs only a single phase is returned unchanged, because it applies no add-ons and
-/// does not accept `--skip-phases`.
+/// If the command runs only a single phase, the function returns it unchanged. Such a command
+/// applies no add-ons and does not accept `--skip-phases`.
 pub fn without_addons(mut kubeadm: Argv, version: KubernetesVersion, addons: &[&str]) -> Argv {
     if version.minor >= SKIP_PHASES_MIN_MINOR && !kubeadm.iter().any(|arg| arg == "phase") {
         kubeadm.extend(addons.iter().map(|addon| format!("--skip-phases=addon/{addon}")));

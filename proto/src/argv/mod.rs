@@ -99,9 +99,10 @@ fn package_command(step: &Step, by: &dyn PackageCommands) -> Option<Argv> {
     }
 }
 
-/// All commands with which a step changes a node, in order. A step that only calls an API or
-/// handles files has no commands. If necessary, the agent also runs [`dpkg_configure`] before an
-/// installation. After the installation, it runs [`apt_hold`] for the packages that were on hold.
+/// Returns the commands that a step runs to change a node, in order. A step that only calls an API
+/// or handles files has no commands. The list leaves out two commands that the agent runs only if
+/// necessary: [`dpkg_configure`] before an installation, and [`apt_hold`] afterwards for the
+/// packages that were on hold.
 pub fn commands(step: &Step, source: &PackageSource) -> Vec<Argv> {
     let from_repositories = source.directory.is_none();
     let by = package_commands(source.manager).filter(|_| from_repositories);

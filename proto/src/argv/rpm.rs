@@ -16,7 +16,8 @@ pub trait RpmCommands: PackageCommands {
     /// Lists the available versions of the packages, from the cached package lists.
     fn query(&self, packages: &[&str]) -> Argv;
     /// Installs an exact version of a package, even if a newer version is installed. If `again` is
-    /// true, the command reinstalls a package that is installed but whose files are missing.
+    /// true, the command reinstalls the package. Use this if the package is installed but its files
+    /// are missing.
     fn exact(&self, package: &str, version: &str, again: bool) -> Argv;
     /// Installs package files without any repository. If `again` is true, the command reinstalls
     /// packages that are already installed.

@@ -11,9 +11,8 @@ pub struct Zypper;
 /// never exists.
 const NO_REPOSITORIES: &str = "--reposd-dir=/var/lib/liftlock/no-repositories";
 
-/// The first arguments of every `zypper install` command. They include `--oldpackage`, because
-/// without this option zypper skips packages that are older than the installed ones and still
-/// reports success.
+/// The first arguments of every `zypper install` command. They include `--oldpackage`, which allows
+/// downgrades. Without this option, zypper would skip a downgrade and still report success.
 fn install() -> Argv {
     argv(&["zypper", "--non-interactive", "--no-refresh", "install", "--no-recommends", "--oldpackage"])
 }
@@ -40,9 +39,9 @@ impl RpmCommands for Zypper {
         argv(&["zypper", "--version"])
     }
 
-    /// Makes zypper read the repository files in `folder` and keep its cache in `cache`. The cache
-    /// needs its own folder, because zypper names each cache after its repository. The repositories
-    /// of all minor versions have the same name, so they would otherwise share one cache.
+    /// Makes zypper read the repository files in `folder` and keep its cache in `cache`. zypper
+    /// names each cache after its repository, and the repositories of all minor versions have the
+    /// same name. Without a separate folder, these repositories would share one cache.
     fn with_repositories(&self, mut argv: Argv, folder: &str, cache: &str) -> Argv {
         argv.splice(1..1, [format!("--reposd-dir={folder}"), format!("--cache-dir={cache}")]);
         argv

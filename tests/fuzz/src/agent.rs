@@ -41,11 +41,11 @@ const POLLS: usize = 2000;
 const POLLS_BETWEEN_MESSAGES: usize = 100;
 
 /// Sends a series of messages to an agent's root half, as the network half would. Each message is
-/// prefixed with its length. If the first byte of the input is odd, the agent is configured to
-/// require a signature, and nobody can produce a valid one.
+/// prefixed with its length. If the first byte of the input is odd, the agent requires signed
+/// plans. No input can contain a valid signature.
 ///
-/// Returns `Some` if the agent reports that a lease ended successfully. If a signature is required,
-/// also returns `Some` for a lease that failed.
+/// Returns `Some` if the agent reports that a lease ended successfully. If the agent requires
+/// signed plans, a failed lease also gives `Some`.
 ///
 /// # Panics
 ///

@@ -72,8 +72,8 @@ struct Coordinator {
     agents: BTreeMap<NodeName, (SessionId, watch::Sender<Last>)>,
 }
 
-/// An agent's most recent facts, and its most recent answer. The agent sends them again whenever
-/// the coordinator asks.
+/// The most recent facts and the most recent answer of a simulated agent. Whenever the coordinator
+/// asks this agent, the fuzz target replies with these values.
 #[derive(Clone, Default)]
 struct Last {
     facts: Box<v1::NodeFacts>,

@@ -1,6 +1,6 @@
 //! Fuzz targets, which pass arbitrary bytes to the code that reads files and messages. No target
 //! may panic. A target returns `Some` if its input was accepted and processed completely. Tests use
-//! this result to show that real inputs reach the code behind the parsers.
+//! this result to check that a target does not reject real inputs during parsing.
 
 mod agent;
 mod coordinator;

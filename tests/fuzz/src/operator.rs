@@ -68,7 +68,7 @@ fn checks(checks: Vec<v1::Check>) -> String {
 }
 
 /// Checks the proposal that an operator is asked to sign, and formats its plans as text. Returns
-/// `None` if the proposal is missing, cannot be read or has a flaw.
+/// `None` if the proposal is missing, unreadable or invalid.
 fn proposal(answer: v1::GetProposalResponse) -> Option<String> {
     let proposal = Proposal::try_from(answer.proposal?).ok()?;
     proposal.root();

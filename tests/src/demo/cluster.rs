@@ -1,5 +1,5 @@
-//! Helpers that start the demo's sample app and shut the demo down. The shutdown stops the
-//! coordinator, the agents and the cluster. The demo uses these helpers with or without `--hold`.
+//! Helper functions for the demo, with or without `--hold`. They start the sample app, and they
+//! stop the coordinator, the agents and the cluster at the end.
 
 use std::path::Path;
 use std::time::Duration;

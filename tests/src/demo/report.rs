@@ -30,8 +30,8 @@ pub(super) struct NodeReport {
     pub(super) lease_s: f64,
     /// The time that kubeadm, the package manager and systemctl spent running, in seconds.
     pub(super) child_s: f64,
-    /// The duration of the lease, minus the time for child processes, for waiting on Kubernetes,
-    /// and for the snapshot of etcd.
+    /// Liftlock's own overhead, in seconds. This is the duration of the lease without the time
+    /// spent on child processes, on waiting for Kubernetes and on the snapshot of etcd.
     pub(super) overhead_s: f64,
 }
 
@@ -41,8 +41,8 @@ pub(super) struct Recovered {
     pub(super) node: String,
     /// The step that was running when the agent was killed.
     pub(super) killed_at: String,
-    /// True if the lease continued with the same fencing token and kubeadm did not start a second
-    /// time.
+    /// True if the restarted agent continued the same lease (with the same fencing token) and did
+    /// not run kubeadm a second time.
     pub(super) resumed: bool,
 }
 

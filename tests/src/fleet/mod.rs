@@ -36,8 +36,9 @@ const API_TIMEOUT: u32 = 20;
 /// The folder that keeps a node's data while the node's system is replaced.
 pub const STORE: &str = "/mnt/persistent/liftlock";
 
-/// The path of the encryption key for a node's saved data ([`Terms::export_key`]). The agent saves
-/// this data before the node's operating system is replaced. The key file survives the replacement.
+/// The path of the key file for [`Terms::export_key`]. Before a node's operating system is
+/// replaced, the agent saves the node's data and encrypts it with this key. The key file survives
+/// the replacement.
 pub const EXPORT_KEY: &str = "/mnt/persistent/export.key";
 
 /// How long a fleet may take to start. The limit is generous, because other tests may keep the test
@@ -115,9 +116,9 @@ pub struct Terms {
     /// How many of the operators in [`keys::SIGNERS`] must sign a plan before the agents run it.
     /// With 0, the agents accept unsigned plans.
     pub signatures: usize,
-    /// Whether each agent encrypts the data that it saves before its operating system is replaced.
-    /// Has an effect only with [`Self::redeploy`]. The test must write the key to the file
-    /// [`EXPORT_KEY`] on each node.
+    /// Before a node's operating system is replaced, the agent saves the node's data. If this is
+    /// true, the agent encrypts that data. Has an effect only with [`Self::redeploy`]. The test
+    /// must write the key to the file [`EXPORT_KEY`] on each node.
     pub export_key: bool,
     /// The executable to run as the coordinator, for example that of an earlier release. `None`
     /// selects the current version.
@@ -409,7 +410,7 @@ impl Fleet {
         Ok(arguments.into_iter().chain(key).collect())
     }
 
-    /// Starts importing the data that a node saved before its system was replaced. Does not wait
+    /// Starts importing a node's saved data into the node's new operating system. Does not wait
     /// for the import to end.
     pub fn start_import(&self, node: &str) -> Result<Process> {
         let command = self.import_command(node)?;

@@ -24,9 +24,9 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program, and appends its output to a log. The program is launched through the
-    /// binary that implements the fake programs. This launcher asks the kernel to kill the new
-    /// process when the parent process dies. Then it calls `exec` to run the program.
+    /// Starts a program, and appends its output to a log. The stand-in binary serves as a launcher.
+    /// The launcher first asks the kernel to kill the new process if its parent dies. Then the
+    /// launcher calls `exec` to run the program.
     pub fn start(
         binaries: &Binaries,
         program: &Utf8Path,

@@ -2,8 +2,8 @@
 //!
 //! The rules are those of POSIX. Bytes survive the power cut if their file was synced after they
 //! were written. A directory entry survives if its folder was synced after the entry was added. All
-//! other bytes and entries may survive or be lost, in any combination, and a write may survive in
-//! part. Appended bytes reach the disk in the order of writing only if
+//! other bytes and entries may survive or be lost, in any combination. Even a single write may be
+//! stored only partly. Appended bytes may reach the disk in any order, unless
 //! [`Recording::appended_in_order`] is true.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,8 +105,8 @@ pub enum Mixture {
     /// they were synced.
     BytesOnly,
     /// A random part of the unsynced data survives. Each unsynced block of a file is kept or lost
-    /// at random. Changes to file names survive only if they were made before a random point in
-    /// time. The number is the seed for these random choices.
+    /// at random. For changes to file names, a cut-off time is chosen at random: only the changes
+    /// before this time survive. The number is the seed for these random choices.
     Some(u64),
 }
 
@@ -123,8 +123,8 @@ impl Recording {
     /// Returns the distinct disk states that a power cut can leave. Simulates a cut before and
     /// after each system call.
     ///
-    /// A [`Mixture`] decides which unsynced data survives a cut. Each cut is tried with all fixed
-    /// mixtures and some random ones. The argument `mixtures` is the number of random ones. If
+    /// A [`Mixture`] decides which unsynced data survives a cut. Each cut is simulated once with
+    /// every non-random variant of `Mixture`, and `mixtures` more times with a random variant. If
     /// there are more than `limit` states, returns an evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();

@@ -82,8 +82,9 @@ pub fn record(command: &mut Command, folder: &Path) -> Result<Recording> {
     }
 }
 
-/// Lets a thread finish its system call before any other call is recorded. Otherwise the order of
-/// two simultaneous calls would be unknown. Returns the call's result, or `None` if it failed.
+/// Waits until `thread` has finished its system call, and returns the call's result. Returns `None`
+/// if the call failed. No other call is recorded during the wait, so that the recorded calls have a
+/// definite order.
 fn alone(thread: Pid) -> Result<Option<i64>> {
     ptrace::syscall(thread, None)?;
     match waitpid(thread, Some(WaitPidFlag::__WALL))? {

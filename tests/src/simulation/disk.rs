@@ -1,6 +1,6 @@
 //! The simulated disk on which an agent stores its journals and the highest fencing token. Every
-//! write is durable at once, as the trait `Disk` requires, unless the run simulates a deliberate
-//! bug (`Sabotage`).
+//! write is durable at once, as the trait `Disk` requires. Only a deliberately injected bug
+//! (`Sabotage`) changes this.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -29,9 +29,9 @@ pub(super) struct SimulatedDisk {
     sabotage: Option<Sabotage>,
     /// The node's machine. It is set only if the rollout replaces the machine's whole system.
     ///
-    /// In that case, the simulated disk also writes the fencing token to a file on this machine,
-    /// and the agent saves that file for the new system. If the file is missing from the machine,
-    /// the agent concludes that the system was replaced.
+    /// The simulated disk then also writes the fencing token to a file on this machine. The agent
+    /// needs this file for two purposes. It saves the file for the new system. And it detects the
+    /// replacement of the system by noticing that the file is gone.
     machine: Option<Twin>,
     state: Arc<Mutex<State>>,
 }

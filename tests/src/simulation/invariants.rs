@@ -41,21 +41,21 @@ pub(super) struct State {
     wanted: Option<Wanted>,
     /// How often each kind of fault has occurred.
     pub(super) struck: BTreeMap<&'static str, u64>,
-    /// The faults that are scheduled for agents. Such a fault occurs while an agent is changing its
-    /// node, writing to its journal, or waiting.
+    /// The faults that are scheduled for agents. Each fault is triggered at a certain point in the
+    /// agent's work: a change to the node, a write to the journal, or an `await`.
     pub(super) misfortunes: Vec<Misfortune>,
-    /// The agents and machines that the simulation must stop next, because a fault has hit them.
+    /// The agents and machines that a fault has just hit. The simulation must stop them next.
     pub(super) ended: Vec<(String, End, Duration)>,
 }
 
 #[derive(Default)]
 struct NodeLaws {
     journal: Option<JournalSeen>,
-    /// The time at which each lease of the agent expires, as far as the agent knows.
+    /// Maps each of the agent's leases to its expiry time, as the agent last learned it.
     held_until: BTreeMap<u64, Duration>,
-    /// The plan for which the node was last backed up. Later leases of this plan reuse that backup.
-    /// So they may change the node during their backup step without violating
-    /// `Invariant::BackupFirst`.
+    /// The plan for which the node was last backed up. Later leases of the same plan reuse that
+    /// backup. Because the backup already exists, a change to the node during their backup step
+    /// does not violate `Invariant::BackupFirst`.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -77,9 +77,9 @@ struct JournalSeen {
 
 /// The prefix that the paths of all backups share.
 const BACKUPS: &str = "/etc/kubernetes/tmp/liftlock-";
-/// The path prefix that all exports share. An export is the set of files that an agent saves before
-/// the node's operating system is replaced. If the steps of a lease start again, the agent makes a
-/// new export in place of the old one.
+/// The common prefix of the paths of all exports. An export is the set of files that an agent saves
+/// before the node's operating system is replaced. If the agent starts the steps of a lease again
+/// from the beginning, it replaces the old export with a new one.
 const EXPORTS: &str = "/mnt/persistent/liftlock/";
 
 /// When a node's operating system is replaced, the simulated cluster writes this entry to its
@@ -206,8 +206,8 @@ impl Invariants {
         }
     }
 
-    /// Records whether a node is importing the data that it saved before its operating system was
-    /// replaced. The import runs on the new system, before the agent starts.
+    /// Records whether a node is importing its saved data after its operating system was replaced.
+    /// The import runs on the new system, before the agent starts.
     pub(super) fn imports(&self, node: &str, imports: bool) {
         self.lock().node(node).imports = imports;
     }
@@ -292,8 +292,8 @@ impl Invariants {
         arrives
     }
 
-    /// Increments the number of `await` points that this node's agent has reached. If a fault is
-    /// scheduled for the new number, stops the agent or its machine.
+    /// Counts one more `await` point that this node's agent has reached. If a fault is scheduled at
+    /// this `await` point, stops the agent or its machine.
     pub(super) fn awaits(&self, node: &str) {
         let mut state = self.lock();
         let awaits = &mut state.node(node).awaits;
@@ -357,8 +357,8 @@ impl State {
         true
     }
 
-    /// Counts a change on a node. If a fault is planned just before this change, returns that
-    /// fault. `child` is true if a child process of the agent makes the change.
+    /// Counts one more change to a node. If a fault is scheduled to occur just before this change,
+    /// returns that fault. `child` is true if the change is made by a child process of the agent.
     fn fault(&mut self, node: &str, child: bool) -> Option<Fault> {
         let invariants = self.node(node);
         invariants.changes += 1;

@@ -15,7 +15,7 @@ use super::schedule::{Misfortune, Schedule};
 use super::violation::{Invariant, Violation};
 use super::workload::{ends_inside, inside};
 
-/// The age at which an answer from Prometheus is too old for the coordinator to use.
+/// The maximum age of an answer from Prometheus. The coordinator does not use older answers.
 const ANSWER_COUNTS: Duration = Duration::from_secs(16);
 
 /// The limits that the simulated rollout must respect. They come from the settings of this
@@ -63,8 +63,9 @@ pub(super) struct LeaseInvariants {
     entries: Vec<NodeEntry>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
-    /// The pools with `pause_after` that have finished. While this set is not empty, the rollout
-    /// must stay paused. The set is emptied when an operator resumes the rollout.
+    /// The finished pools that still require a pause, because they have the setting `pause_after`.
+    /// While this set is not empty, the rollout must stay paused. The set is emptied when an
+    /// operator resumes the rollout.
     owed: BTreeSet<usize>,
     /// The time at which the simulation started.
     began: Duration,
@@ -74,8 +75,8 @@ pub(super) struct LeaseInvariants {
     hooked: BTreeSet<String>,
     /// The hooks that have succeeded in any rollout.
     ever_hooked: BTreeSet<String>,
-    /// The roles of the nodes that the coordinator has already upgraded: `c` for control plane, `w`
-    /// for worker. For these roles, the coordinator knows how long an upgrade takes.
+    /// The node roles for which the coordinator knows how long an upgrade takes, because it has
+    /// already upgraded such a node. `c` stands for control plane, and `w` for worker.
     known: BTreeSet<char>,
 }
 
@@ -355,9 +356,9 @@ impl LeaseInvariants {
         })
     }
 
-    /// Returns whether this node has a failure that the failure budget does not cover. The budget
-    /// covers only failed worker upgrades, and at most `failure_budget` of them. It never covers a
-    /// canary.
+    /// Returns whether this node has failed in a way that must halt the rollout. The rollout
+    /// tolerates only failed upgrades of workers that are not canaries, and at most
+    /// `failure_budget` of them.
     fn is_beyond_the_failure_budget(&self, entry: &NodeEntry) -> bool {
         let bearable = |entry: &NodeEntry| {
             matches!(entry.state, NodeState::Failed { purpose: Purpose::Raise, .. })

@@ -2,7 +2,7 @@
 //! of the coordinator, and `session`, `engine` and `steps` of the agent. This code runs in virtual
 //! time, on a cluster that is simulated in memory ([`liftlock_agent::twin`]).
 //!
-//! Only what is outside of Liftlock is simulated: the machines, the agents' disk, the coordinator's
+//! Only Liftlock's environment is simulated: the machines, the agents' disk, the coordinator's
 //! store, the network, the clocks and the threads. Each run follows a schedule of faults, which is
 //! generated from a seed. A run takes a few milliseconds, so very many schedules can be tested. The
 //! same seed always gives the same run, message by message.

@@ -28,7 +28,8 @@ use super::random::Random;
 use super::sabotage::Sabotage;
 use super::schedule::Way;
 
-/// If a connection gets no answer for this long, both sides close it.
+/// The keep-alive timeout. If one side of a connection does not answer for this long, both sides
+/// close the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// How long a node tries to connect if it gets no answer.
@@ -72,8 +73,8 @@ struct Connection {
     to_agent: mpsc::UnboundedSender<Result<CoordinatorMessage, Status>>,
     renewals: Renewals,
     session: Option<Session>,
-    /// The time at which the most recently sent message arrives at the coordinator. Later messages
-    /// must not arrive before this time, so that the stream stays in order.
+    /// The arrival time of the message that was last sent to the coordinator. Later messages must
+    /// not arrive before this time, so that the stream stays in order.
     last_up: Duration,
     /// The arrival time of the message that was last sent to the agent. Later messages must not
     /// arrive before this time, so that the stream stays in order.
@@ -300,8 +301,8 @@ impl Network {
         arrives.into_iter().chain(heals).min()
     }
 
-    /// Returns the next message that has arrived at the coordinator. Any messages for agents that
-    /// arrived earlier are delivered first.
+    /// Returns the next message that has arrived at the coordinator. Before that, delivers to the
+    /// agents all messages that have an earlier arrival time.
     pub(super) fn arrive(&self) -> Option<Arrived> {
         let mut state = lock(&self.state);
         let now = state.now;

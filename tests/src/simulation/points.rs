@@ -24,11 +24,12 @@ use super::violation::{Invariant, Violation};
 /// agent's lease to expire.
 const AWAY: Duration = Duration::from_secs(45);
 
-/// Each simulation run starts the outage at a different time. Run n starts it at n × `EVERY`.
+/// The interval between the start times that are tested for an outage. The nth simulation run
+/// starts the outage at n × `EVERY`.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// The sixth change to the worker `w1` fails. The failed step is not retried, and the cluster is
-/// rolled back.
+/// The number of the change that fails on the worker `w1`. The failure triggers the rollback of the
+/// cluster, because the failed step is not retried.
 const FAILS: u64 = 6;
 
 /// Returns one fault of each kind. The caller uses [`at_point`] to schedule each fault at a point

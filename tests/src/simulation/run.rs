@@ -47,7 +47,8 @@ const PATIENCE: Duration = Duration::from_hours(6);
 /// arrive, and the kubelets finish their work.
 const AFTERMATH: Duration = Duration::from_secs(90);
 
-/// The kernel writes cached data to the disk within this time, even if no program syncs the data.
+/// The time after which the kernel has written cached data to the disk, even if no program syncs
+/// the data.
 const WRITE_BACK: Duration = Duration::from_secs(35);
 
 /// How long the deliberate bug [`Sabotage::OldFirst`] is active.
@@ -59,8 +60,8 @@ const RESTART: Duration = Duration::from_secs(1);
 /// The result of one simulation run.
 #[derive(Debug, Clone, Default)]
 pub struct Ended {
-    /// The state of the rollout when it first stopped. The value stays the same if an operator
-    /// later continues the rollout.
+    /// The state of the rollout when it ended or halted for the first time. The value stays the
+    /// same if an operator later continues the rollout.
     pub end: Option<Outcome>,
     /// Whether a plan was ever applied.
     pub applied: bool,
@@ -112,8 +113,8 @@ struct Simulation<'a> {
     events: u64,
     /// The state of each node at the start.
     pictures: BTreeMap<String, Picture>,
-    /// The state of the nodes when each stop begins, except for the first stop. Keyed by the number
-    /// of the stop's rollout.
+    /// The state of the nodes at the start of each stop. The key is the number of the stop's
+    /// rollout. The first stop has no entry.
     at_stops: BTreeMap<u64, AtStop>,
     seen_commits: u64,
 }
@@ -153,8 +154,8 @@ struct Operator {
     rollbacks: u32,
     ended_at: Option<Duration>,
     /// The time at which a rollout with skipped nodes began to wait for a decision. The simulated
-    /// operator delays the decision, because the containers of the skipped nodes need time to start
-    /// again.
+    /// operator does not decide at once, so that the containers on the skipped nodes have time to
+    /// restart.
     rests_since: Option<Duration>,
 }
 
@@ -407,8 +408,8 @@ impl<'a> Simulation<'a> {
         self.invariants.log(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
     }
 
-    /// Returns the most recently written or moved static pod manifest on the node `name`, or
-    /// `None`. Considers only changes that a power cut could still undo.
+    /// Returns the static pod manifest that was last written or moved on the node `name`. Returns
+    /// `None` unless that change is so recent that a power cut could still undo it.
     fn manifest_in_flight(&self, name: &str) -> Option<String> {
         let world = self.twin.world();
         let unsynced = world.machine(name)?.unsynced.iter();
@@ -690,9 +691,10 @@ impl<'a> Simulation<'a> {
 
     /// Returns true if an agent's message must be hidden from the coordinator.
     ///
-    /// The deliberate bug `Sabotage::OldFirst` forges a lease. The coordinator must not see that
-    /// lease's renewal requests, step reports or end. If the agent asks to renew the lease, this
-    /// function answers in place of the coordinator.
+    /// The deliberate bug `Sabotage::OldFirst` forges a lease. The coordinator must not see any
+    /// message about that lease: neither renewal requests, nor step reports, nor the report that
+    /// the lease has ended. If the agent asks to renew the lease, this function answers in place of
+    /// the coordinator.
     fn listens_to_no(&self, node: &str, message: Option<&FromAgent>) -> bool {
         if self.old_first() != Some(node) {
             return false;

@@ -13,7 +13,7 @@ use super::workload::Wanted;
 /// The description of one simulated rollout, including all faults that occur during it.
 #[derive(Debug, Clone)]
 pub struct Schedule {
-    /// The random seed from which all other fields and all network delays are derived.
+    /// The random seed. It determines all other fields and all network delays.
     pub seed: u64,
     /// How many control planes there are: `cp1`, `cp2`, …
     pub control_planes: usize,
@@ -59,8 +59,8 @@ pub enum Misfortune {
     ChildDies {
         /// The node's name.
         node: String,
-        /// The command is killed just before it makes change number `nth` to this node. The count
-        /// starts at 1 and includes the changes of all commands on this node.
+        /// The point at which the command is killed: just before the nth change that commands make
+        /// to this node. The changes of all commands are counted together, starting at 1.
         nth: u64,
     },
     /// A component does not work for some time.
@@ -96,8 +96,8 @@ pub enum Misfortune {
         /// The time until the coordinator starts again.
         away: Duration,
     },
-    /// The coordinator's store becomes full at a given commit. Later an operator frees space and
-    /// restarts the coordinator.
+    /// The coordinator's store runs out of space when it writes a given commit. Later an operator
+    /// frees space and restarts the coordinator.
     StoreFull {
         /// The number of the commit, counted from 1.
         commit: u64,
@@ -156,8 +156,8 @@ pub enum Arrives {
     Nothing,
     /// Only the first half of the appended journal record reaches the disk.
     Half,
-    /// The appended journal record reaches the disk completely, but the agent's process dies before
-    /// it learns that the write succeeded.
+    /// The appended journal record reaches the disk completely, but the agent dies before the write
+    /// call returns.
     All,
 }
 
@@ -213,8 +213,8 @@ impl Way {
 pub enum Commit {
     /// The coordinator crashes before the nth commit to the store, counted from 1.
     Before(u64),
-    /// The coordinator crashes after the nth commit to the store, counted from 1. It does not learn
-    /// that the commit succeeded.
+    /// The coordinator crashes after the nth commit to the store, counted from 1. The commit is
+    /// stored, but the coordinator never sees the result.
     After(u64),
     /// The fault occurs at this time, measured from the start of the simulation.
     At(Duration),
@@ -368,9 +368,9 @@ impl Schedule {
 /// Returns two faults. First an operator pauses the rollout. Later, while no node has a lease, the
 /// coordinator's store is restored from an old copy.
 ///
-/// Such a restore is hard for the coordinator to detect. During a lease, the node's journal would
-/// reveal that the store is old. Without a lease, the only evidence is the fencing tokens that the
-/// nodes have seen.
+/// In this case the coordinator has little evidence that its store is outdated. If a node had a
+/// lease, the node's journal would reveal this. Without a lease, the coordinator can rely only on
+/// the fencing tokens that the nodes have seen.
 fn restored_in_a_pause(random: &mut Random) -> [Misfortune; 2] {
     let paused = random.time(START_SPAN..START_SPAN + NODE_SPAN);
     let restored = paused + random.time(NODE_SPAN..3 * NODE_SPAN);

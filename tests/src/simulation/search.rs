@@ -27,8 +27,8 @@ use super::violation::{Invariant, Violation};
 #[derive(Debug, Parser)]
 #[command(name = "simulate")]
 struct Args {
-    /// How many rollouts to simulate [default: 100000]. With --seed alone, only one rollout is
-    /// simulated, and everything that happens in it is printed.
+    /// How many rollouts to simulate [default: 100000]. If you give --seed without this option, the
+    /// program simulates one rollout and prints its full log.
     #[arg(long)]
     schedules: Option<u64>,
     /// The random seed of the first rollout. For each further rollout, the seed increases by 1. A
@@ -70,7 +70,7 @@ pub struct Report {
     pub rolled_back: u64,
     /// How many rollouts were aborted by an operator.
     pub aborted: u64,
-    /// The number of rollouts that needed an operator's decision and got one.
+    /// The number of rollouts in which the simulated operator had to decide how to continue.
     pub asks: u64,
     /// How many schedules broke an invariant.
     pub violations: u64,

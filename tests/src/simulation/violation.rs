@@ -14,13 +14,13 @@ pub struct Violation {
 /// The invariants. The comment on each variant describes a violation of that invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// Several nodes hold leases at once without being allowed to. Simultaneous leases are allowed
-    /// only for workers of the same pool and zone, up to the pool's limit.
+    /// Violated if several nodes hold leases at once when this is not allowed. Simultaneous leases
+    /// are allowed only for workers of the same pool and zone, up to the pool's limit.
     OneLease,
-    /// A worker gets a lease although its pool has too many unavailable workers.
+    /// Violated if a worker gets a lease although its pool has too many unavailable workers.
     Budget,
-    /// A worker gets a lease too early: its pool's canaries are not all upgraded yet, or their soak
-    /// time is not over.
+    /// Violated if a worker gets a lease before all canaries of its pool are upgraded, or before
+    /// their soak time is over.
     CanaryFirst,
     /// Violated if a worker gets a lease before all control planes are upgraded.
     ControlPlanesFirst,
@@ -29,38 +29,38 @@ pub enum Invariant {
     PauseKept,
     /// Violated if a node gets a lease while the failure budget is exceeded.
     FailuresBorne,
-    /// The rollout skipped a node because the node's drain was blocked. Another node then got a
-    /// lease before the skipped node was rolled back.
+    /// Violated if another node gets a lease before a skipped node is rolled back. A skipped node
+    /// is one that the rollout left out because its drain was blocked.
     PutBackFirst,
-    /// A node gets a lease outside of the maintenance windows.
+    /// Violated if a node gets a lease outside of the maintenance windows.
     InWindow,
     /// Violated if a node gets a lease before these two hooks have succeeded: `before-plan`, and
     /// the node's `before-node`.
     HookFirst,
     /// Violated if a node gets a lease while an alert fires or while Prometheus does not answer.
     AlertsHeard,
-    /// `liftlock edit` changes a part of the rollout that it must not change. It may change only
-    /// the maintenance windows, alerts and hooks.
+    /// Violated if `liftlock edit` changes anything other than the rollout's maintenance windows,
+    /// alerts and hooks.
     EditsConduct,
-    /// The rollout of a plan never starts, although nothing prevents it.
+    /// Violated if the rollout of a plan never starts, although nothing prevents it.
     Applied,
-    /// Violated if the rollout skips a node but does not report this, or does not restore the
-    /// node's earlier state.
+    /// Violated if a skipped node is not reported as skipped, or is not restored to its earlier
+    /// state.
     PassedOver,
-    /// A control plane joins or leaves, and as a result etcd loses its quorum or has two members
-    /// with the same name.
+    /// Violated if etcd loses its quorum when a control plane joins or leaves. Also violated if two
+    /// etcd members then have the same name.
     Quorum,
     /// Violated if a node leaves the cluster before its replacement is Ready.
     NewBeforeOld,
-    /// A new lease reuses a fencing token, or has a lower token than a lease that has already
-    /// started.
+    /// Violated if a new lease reuses a fencing token, or has a lower token than a lease that has
+    /// already started.
     TokensRise,
     /// Violated if the coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// Violated if a node is changed under an older lease after a newer lease has changed any node.
-    /// This rule does not apply to workers that may be upgraded in parallel.
+    /// Violated if an agent changes its node although some node was already changed under a newer
+    /// lease. This rule does not apply to workers that may be upgraded in parallel.
     StaleLease,
-    /// A node is changed under an expired lease.
+    /// Violated if a node is changed under an expired lease.
     LapsedLease,
     /// Violated if a node is changed before the journal entry for that change is on disk.
     IntentFirst,
@@ -69,17 +69,17 @@ pub enum Invariant {
     /// Violated if a backup is removed too early: while its node still holds a lease, or before all
     /// nodes are upgraded.
     BackupsStay,
-    /// kubeadm starts while a static pod manifest is missing.
+    /// Violated if kubeadm starts while a static pod manifest is missing.
     ManifestsBack,
     /// Violated if Liftlock uncordons a node that an operator had cordoned.
     Cordons,
-    /// A rollout waits for an operator's decision, although no fault justifies this.
+    /// Violated if a rollout waits for an operator's decision, although no fault justifies this.
     AsksNobody,
-    /// A rollout never ends.
+    /// Violated if a rollout never ends.
     Ends,
-    /// The rollout reports the wrong final state for a node.
+    /// Violated if the rollout reports the wrong final state for a node.
     EndIsTrue,
-    /// Liftlock's code panics.
+    /// Violated if Liftlock's code panics.
     NoPanic,
 }
 

@@ -42,9 +42,8 @@ const WINDOWS_EVERY: Duration = Duration::from_hours(3);
 /// The deliberate bug `Sabotage::LongWindows` extends each maintenance window by this time.
 pub(super) const TOO_LONG: Duration = Duration::from_mins(29);
 
-/// The coordinator's estimate of how long a node's upgrade takes. The coordinator uses it until it
-/// has measured an upgrade. A node's upgrade starts only if the maintenance window stays open for
-/// at least this time.
+/// How long the coordinator assumes that a node's upgrade takes, as long as it has not measured
+/// one. A node's upgrade starts only if the maintenance window stays open for at least this time.
 const UNKNOWN_LEASE: Duration = Duration::from_mins(30);
 
 /// What a rollout does.
@@ -133,9 +132,9 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 }
 
 impl Wanted {
-    /// Chooses a kind of rollout at random, and returns its schedule. For most seeds, this is
-    /// `raise`, the schedule of a plain upgrade. For the other seeds, `raise` is adapted to the
-    /// chosen kind. The simulated cluster may then differ too.
+    /// Chooses a kind of rollout at random, and returns its schedule. `raise` is the schedule of a
+    /// plain upgrade. For most seeds, the function returns it unchanged. For the other seeds, the
+    /// function adapts the schedule to the chosen kind, and may also change the simulated cluster.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let random = &mut Random::apart(raise.seed, 7);
         match random.within(0..100) {
@@ -227,9 +226,9 @@ fn pools(raise: Schedule, random: &mut Random) -> Schedule {
     Schedule { control_planes: 1, workers, wanted, on_failure, cordoned, max_unavailable: 1, ..raise }
 }
 
-/// Fills each empty named pool with one worker from another pool, because the coordinator refuses
-/// empty named pools. `named` is the number of named pools. The default pool is the last pool and
-/// may stay empty.
+/// Moves one worker from another pool into each named pool that is empty. This is needed because
+/// the coordinator refuses a named pool without workers. `named` is the number of named pools. The
+/// default pool comes last and may stay empty.
 fn leave_no_pool_empty(standings: &mut [Standing], named: usize) {
     let standing_in = |standings: &[Standing], pool| standings.iter().filter(|one| one.pool == pool).count();
     for pool in 0..named {

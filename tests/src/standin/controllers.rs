@@ -30,8 +30,8 @@ pub struct Workload {
 const RENEWAL: Duration = Duration::from_millis(100);
 
 /// The delay between the end of an API outage and the restart of the controller manager and the
-/// scheduler. On a real cluster the delay is about 30 s, because the kubelet waits before it
-/// restarts a container that has exited.
+/// scheduler. On a real cluster the delay is about 30 s, because the kubelet does not restart an
+/// exited container at once.
 const BACK_OFF: Duration = Duration::from_millis(300);
 
 /// The components that elect a leader, each with its own Lease.

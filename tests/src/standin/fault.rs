@@ -1,8 +1,9 @@
 //! Points in the stand-in programs at which a test can reliably pause a program or make it fail.
 //!
-//! A test arms a fault at one of these points, and waits until a program reaches the point. Only
-//! then does the test kill a process, so nothing depends on timing. To arm a fault, the test writes
-//! a file beside the node's root folder. A program writes a second file when it reaches the point.
+//! A test arms (enables) a fault at one of these points, and waits until a program reaches the
+//! point. The test can then kill a process at a well-defined moment, without depending on timing.
+//! To arm a fault, the test writes a file beside the node's root folder. A program writes a second
+//! file when it reaches the point.
 
 use std::fs;
 use std::time::Duration;

@@ -54,10 +54,11 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version that the kubelet had when it started the current static pods.
     minor: Option<u16>,
-    /// The time at which this kubelet will stop the containers of the previous kubelet. It is set
-    /// only after the kubelet's minor version has changed.
+    /// The time at which the kubelet will stop the containers that the previous kubelet version
+    /// started. `None` unless the kubelet's minor version has changed.
     ///
-    /// The `u32` counts the kubelet's starts. Each restart sets a new time.
+    /// The `u32` says how often the kubelet had been started when the time was set. If the kubelet
+    /// restarts again, a new time is set.
     looks_at: Option<(u32, Instant)>,
 }
 
@@ -215,8 +216,8 @@ impl Kubelet {
         self.tree.at("/etc/kubernetes/kubelet.conf").exists()
     }
 
-    /// The key of this kubelet's pod list in the stand-in cluster. While the kubelet runs, clients
-    /// can read the list through the subresource `nodes/proxy`.
+    /// The key under which the stand-in cluster stores the list of this kubelet's pods. While the
+    /// kubelet runs, clients can read the list through the subresource `nodes/proxy`.
     fn own_answer(&self) -> Key {
         Key::new("nodes/proxy", "", &self.facts.name)
     }

@@ -3,13 +3,13 @@
 //!
 //! A node is a folder ([`node::NodeTree`]) that looks like the root of a real node: manifests, pki,
 //! kubeconfigs, dpkg's status, programs. The programs (kubeadm, apt-get, systemctl, …) are one
-//! binary, which acts on the node that `LIFTLOCK_ROOT` names ([`programs`]). The services that
-//! always run on a real node (kubelet, API server, etcd, container runtime, systemd), and the
-//! cluster's controllers, are tasks of the process that owns the [`cluster::Cluster`].
+//! binary, which acts on the node that `LIFTLOCK_ROOT` names ([`programs`]). Long-running services
+//! are async tasks in the process that owns the [`cluster::Cluster`]. These are the kubelet, the
+//! API server, etcd, the container runtime, systemd and the cluster's controllers.
 //!
-//! The decisions, the files and the output of kubeadm come from the simulation's model
-//! ([`liftlock_agent::twin::model`]). The stand-ins imitate transcripts of the real programs in
-//! `tests/fixtures/real/`. `tests/standin_is_true.rs` compares the stand-ins with these
+//! The stand-in kubeadm uses the same model as the simulation ([`liftlock_agent::twin::model`]) to
+//! decide what it does, writes and prints. The stand-ins imitate transcripts of the real programs
+//! in `tests/fixtures/real/`. `tests/standin_is_true.rs` compares the stand-ins with these
 //! transcripts.
 
 pub use liftlock_agent::twin::model::{manifest, release};

@@ -1,5 +1,5 @@
-//! A stand-in node: a folder that looks like the root file system of a node. The files that only
-//! the stand-in programs need are next to this folder.
+//! A stand-in node: a folder that looks like the root file system of a node. Helper files for the
+//! stand-in programs are stored next to this folder, not in it.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -79,8 +79,8 @@ impl NodeFacts {
 /// How long operations take in a stand-in cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tempo {
-    /// How long a container takes to start after its manifest has changed. Also how long a pod
-    /// takes to become ready after it is bound to a node.
+    /// How long a container takes to start after its manifest has changed. A pod takes the same
+    /// time to become ready after it is bound to a node.
     pub container_start: Duration,
     /// The time from the eviction of a pod until the pod has ended.
     pub pod_grace: Duration,

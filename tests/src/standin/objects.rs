@@ -170,8 +170,8 @@ impl Objects {
         (state.revision, state.objects.iter().map(|(at, object)| (key(at), object.clone())).collect())
     }
 
-    /// The revision of the last change that kubelets or controllers may have to react to. Changes
-    /// to Leases and `ConfigMaps` do not count.
+    /// The revision of the last change that may matter to kubelets or controllers. Changes to
+    /// Leases and `ConfigMaps` do not count.
     pub fn noticed(&self) -> u64 {
         self.lock().noticed
     }

@@ -27,8 +27,8 @@ use crate::standin::serve::Running;
 /// The kubelet's unit.
 pub const KUBELET: &str = "kubelet.service";
 
-/// The environment variable that marks a process as part of a stand-in unit. Such a process dies
-/// together with the process that runs the stand-in cluster.
+/// The environment variable that marks a process as part of a stand-in unit. A marked process is
+/// killed when the stand-in cluster's own process exits.
 pub const UNIT_VARIABLE: &str = "LIFTLOCK_STANDIN_UNIT";
 
 /// A request to systemd.

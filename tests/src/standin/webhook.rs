@@ -51,8 +51,8 @@ impl Webhook {
     }
 
     /// Waits until the webhook has received `times` notifications, and returns them. Notifications
-    /// with the same id count as one, because a coordinator that is killed during a request may
-    /// send the same notification again.
+    /// with the same id count as one. Such duplicates can occur if the coordinator is killed while
+    /// it sends a notification.
     pub async fn notifications(&self, times: usize) -> Result<Vec<Value>> {
         let mut received = self.received.clone();
         let heard = received.wait_for(|bodies| bodies.len() >= times).await?;

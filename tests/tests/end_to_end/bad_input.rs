@@ -275,7 +275,7 @@ async fn plan_is_refused_if_a_disk_has_no_room_for_a_backup() {
 }
 
 // Invariant: NODE-6
-/// The option `--accept drift` does not override this refusal.
+/// The plan is refused even if the operator passes `--accept drift`.
 #[tokio::test]
 async fn plan_is_refused_if_a_manifest_is_unreadable() {
     let fleet = small_fleet().await;

@@ -9,8 +9,8 @@ use liftlock_tests::standin::cluster::Shape;
 
 use crate::{FROM, Printed, TO, ends, fails, policy_for_one_worker, run, run_json, two_stops};
 
-/// The approved 1.30 release. The upgrade stops at this release on its way to the target. Without a
-/// catalogue of approved versions, it would stop at [`FROM`] instead.
+/// The 1.30 release that the catalogue approves. It is the intermediate stop of the upgrade.
+/// Without a catalogue, the intermediate stop would be [`FROM`].
 const STOP: KubernetesVersion = KubernetesVersion::new(1, 30, 3);
 
 /// Another release of the target's minor version. The catalogue does not list this release.

@@ -11,8 +11,8 @@ use crate::{
 };
 
 // Invariant: BACKUP-6, LEASE-2
-/// The backup is made while cp1 holds the first lease. It is restored while w1 holds the second
-/// lease, so the restored coordinator does not know w1's lease.
+/// The test backs up the coordinator while cp1 holds the first lease. It restores the backup while
+/// w1 holds the second lease. So the restored coordinator does not know w1's lease.
 #[tokio::test]
 async fn coordinator_restored_from_a_backup_finishes_the_upgrade() {
     let mut fleet = small_fleet().await;

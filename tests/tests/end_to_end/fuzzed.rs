@@ -105,9 +105,9 @@ fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply])
     frames.concat()
 }
 
-/// Builds an input for the fuzz target `to_agent`. The caller must prepend the first byte. The
-/// input contains the orders for a signed upgrade of cp1, and then one order of each remaining
-/// kind.
+/// Builds an input for the fuzz target `to_agent`. The input contains the orders for a signed
+/// upgrade of cp1, and then one order of each remaining kind. The caller must prepend one byte,
+/// which tells the target whether the agent requires signatures.
 fn orders(proposal: v1::Proposal) -> Vec<u8> {
     let plan = proposal.plans[0].clone();
     let mut proposal = Proposal::try_from(proposal).unwrap();

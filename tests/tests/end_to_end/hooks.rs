@@ -113,7 +113,8 @@ async fn hook_interrupted_by_a_coordinator_crash_is_called_again() {
 }
 
 // Invariant: HOOK-3
-/// The coordinator stops the leftover process, and then calls the hook again.
+/// The coordinator is killed while a hook is running. After its restart, the coordinator stops the
+/// hook's process, and then calls the hook again.
 #[tokio::test]
 async fn restarted_coordinator_stops_a_leftover_hook_process() {
     let mut fleet = small_fleet().await;

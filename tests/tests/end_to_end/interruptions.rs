@@ -185,8 +185,8 @@ async fn upgrade_continues_after_the_kubelet_was_killed_twice() {
 }
 
 // Invariant: LEASE-2
-/// The coordinator's state is copied while cp1 holds the first lease. The copy is restored while w1
-/// holds the second lease, so the restored coordinator does not know w1's fencing token.
+/// The test copies the coordinator's state while cp1 holds the first lease. It restores the copy
+/// while w1 holds the second lease. So the restored coordinator does not know w1's fencing token.
 #[tokio::test]
 async fn restored_coordinator_does_not_reuse_a_fencing_token() {
     let mut fleet = small_fleet().await;

@@ -140,8 +140,8 @@ async fn leftover_taints_are_reported_until_they_are_removed() {
 }
 
 // Invariant: NODE-5
-/// The control plane's agent is responsible for removing the taints of the workers. The test kills
-/// this agent.
+/// The test kills the control plane's agent, which is the agent that removes the taints from the
+/// workers.
 #[tokio::test]
 async fn taint_is_removed_after_a_killed_agent_restarts() {
     let mut fleet = small_fleet().await;

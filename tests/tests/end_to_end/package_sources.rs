@@ -126,10 +126,10 @@ async fn full_disk_halts_the_rollout_before_any_node_gets_a_lease() {
     raised(&fleet, TO).await;
 }
 
-/// Prepares every node for an offline upgrade. Fills a folder on the node with the packages of the
-/// current and the target version, and with the images of the target version. Afterwards the nodes
-/// cannot download packages or images. The parameter `called` maps a package's name and version to
-/// its file name.
+/// Prepares every node for an offline upgrade. Each node gets a folder with packages and images.
+/// The folder has packages for both the current and the target version, and images for the target
+/// version only. Afterwards the nodes cannot download packages or images. The parameter `called`
+/// maps a package's name and version to its file name.
 pub(crate) fn put_offline(fleet: &Fleet, called: fn(&str, &str) -> String) {
     for machine in fleet.cluster.machines() {
         let folder = machine.tree.at(OFFLINE);

@@ -13,8 +13,8 @@ use crate::{LIMIT, TO, appliers, ends, pause_at, raised, reached, restart_coordi
 const DOCUMENT: &str =
     "apiVersion: liftlock.dev/v1\nkind: UpgradePlan\nmetadata: {name: autumn}\nspec:\n  toVersion: v1.31.2\n";
 
-/// Replaces all documents in the watched folder at once by replacing one symbolic link. The kubelet
-/// updates a `ConfigMap` volume in the same way.
+/// Replaces all documents in the watched folder atomically, by switching one symbolic link. The
+/// kubelet updates a `ConfigMap` volume in the same way.
 fn mount(fleet: &Fleet, revision: &str, documents: &[(&str, &str)]) {
     let folder = fleet.plans().join(format!("..{revision}"));
     fs::create_dir_all(&folder).unwrap();

@@ -33,7 +33,7 @@ async fn in_the_middle(fleet: &Fleet) -> Fault {
 
 // Invariant: PROTECT-1
 /// Three protected files change during the lease. The agent restores the CNI configuration. It
-/// leaves the other two files as they are, because the upgrade cannot have changed them.
+/// leaves the other two files as they are, because their changes cannot have come from the upgrade.
 #[tokio::test]
 async fn agent_restores_only_the_protected_files_that_the_upgrade_could_have_changed() {
     let fleet = small_fleet().await;

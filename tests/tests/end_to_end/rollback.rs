@@ -121,7 +121,7 @@ async fn rollback_continues_after_its_agent_was_killed() {
 }
 
 /// kubeadm upgrades `CoreDNS` and kube-proxy when it upgrades the last control plane. The rollback
-/// is difficult because the older kubeadm refuses to work with the newer `CoreDNS`.
+/// must undo both upgrades, although the older kubeadm refuses to work with the newer `CoreDNS`.
 #[tokio::test]
 async fn rollback_from_v1_36_restores_coredns_and_kube_proxy() {
     let (from, to) = (KubernetesVersion::new(1, 35, 3), KubernetesVersion::new(1, 36, 2));

@@ -76,7 +76,7 @@ async fn old_cluster_is_upgraded_from_1_19_to_1_20() {
     upgrade_between(KubernetesVersion::new(1, 19, 7), KubernetesVersion::new(1, 20, 2)).await;
 }
 
-/// From 1.32 on, a kubelet may read only its own Node and its own pods.
+/// From Kubernetes 1.32 on, a kubelet may read only its own Node and its own pods.
 #[tokio::test]
 async fn cluster_is_upgraded_even_if_each_kubelet_may_read_only_its_own_node() {
     upgrade_between(KubernetesVersion::new(1, 32, 5), KubernetesVersion::new(1, 33, 2)).await;

@@ -23,8 +23,8 @@ const POOLS: &str = "
 ";
 
 // Invariant: WORKER-1
-/// w1 and w2 are in zone b; w3, w4 and w5 are in zone a. w5 has a GPU and a pool of its own. The
-/// other four workers form a pool in which two workers (50%) may be unavailable at once.
+/// w1 and w2 are in zone b; w3, w4 and w5 are in zone a. w5 has a GPU and is alone in its pool. The
+/// workers w1 to w4 form a second pool, in which two workers (50%) may be unavailable at once.
 #[tokio::test]
 async fn workers_of_the_same_zone_are_upgraded_in_parallel() {
     let fleet = Fleet::start(&Shape::new(1, 5)).await.unwrap();

@@ -160,7 +160,8 @@ fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }
 
-/// This test edits files in `/root`, where the upgrade cannot write.
+/// The test edits files in `/root`. The upgrade cannot write to this folder, so it cannot have
+/// caused these changes.
 #[tokio::test]
 async fn edited_protected_file_is_not_restored_if_it_was_read_only_for_the_upgrade() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;

@@ -108,8 +108,8 @@ fn only_workers_in_the_same_pool_and_zone_may_hold_leases_together() {
     assert_eq!(forged.would(4, leased(3)), [Invariant::OneLease], "w4 is in another pool");
 }
 
-/// No other node may have a lease during the upgrade of a control plane or a canary, or during the
-/// rollback of a node.
+/// A node must be the only one with a lease in three cases: it is a control plane, it is a canary,
+/// or it is being rolled back.
 #[test]
 fn no_other_node_may_hold_a_lease_while_a_control_plane_is_upgraded() {
     let mut forged = Forged::under(bounds());

@@ -1,5 +1,5 @@
-//! API discovery and server-side apply. Each object records which of its fields Liftlock applied.
-//! All other fields count as owned by kubectl.
+//! API discovery and server-side apply. The stand-in knows only two field managers: Liftlock owns
+//! the fields that it has applied, and kubectl owns all other fields.
 
 use liftlock_agent::twin::model::api::{Managed, SERVED, apply, settled};
 use serde_json::{Value, json};
@@ -24,8 +24,8 @@ pub fn discovery(path: &str) -> Option<Value> {
     (!resources.is_empty()).then(|| json!({"kind": "APIResourceList", "resources": resources}))
 }
 
-/// Applies an object with server-side apply. A dry run returns the result without storing it. The
-/// first returned value is true if the object is new.
+/// Applies an object with server-side apply. Returns whether the object is new, and the resulting
+/// object. A dry run does not store this object.
 pub fn apply_object(
     objects: &Objects,
     key: &Key,

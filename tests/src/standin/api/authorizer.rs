@@ -1,5 +1,6 @@
-//! Decides which requests each client may make. Administrators may do everything. A kubelet may do
-//! what the node authorizer, the admission plugin `NodeRestriction` and kubeadm's roles allow.
+//! Decides which requests each client may make. Administrators may do everything. A kubelet has the
+//! same permissions as on a real cluster, where they come from the node authorizer, the admission
+//! plugin `NodeRestriction` and kubeadm's roles.
 
 use crate::standin::api::answer::Failure;
 use crate::standin::pki::Subject;

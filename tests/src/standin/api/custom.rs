@@ -44,7 +44,7 @@ impl Custom {
         })
     }
 
-    /// Replaces an object's spec or, if `status` is true, its status.
+    /// Replaces the object's status if `status` is true, and otherwise its spec.
     pub fn update(
         &self,
         objects: &Objects,

@@ -18,7 +18,8 @@ const REPOSITORY: &str = "http://packages.example";
 /// The name of the agent's package. Its installation script restarts the agent.
 const AGENT: &str = "liftlock-agent";
 
-/// How long the installation script of the package [`AGENT`] waits for the restarted agent.
+/// The installation script of the package [`AGENT`] restarts the agent. This is how long the script
+/// waits for the new agent process.
 const RESTART: Duration = Duration::from_secs(10);
 
 /// apt-get's exit status after an error.
@@ -94,8 +95,8 @@ fn lock(call: &Call) -> Result<File> {
 }
 
 /// Locks `folder`, which holds either apt's package lists or its downloaded packages. Fails at once
-/// if the folder is already locked. The real apt never waits for these two locks either, whatever
-/// its options.
+/// if the folder is already locked. The real apt behaves the same way: no option makes it wait for
+/// these two locks.
 fn lock_folder(call: &Call, folder: &str) -> Result<File> {
     let path = call.node.at(folder).join("lock");
     let file = File::options().create(true).append(true).open(&path)?;

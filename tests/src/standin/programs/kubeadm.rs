@@ -210,8 +210,8 @@ fn diff_lines(live: &str, new: &str) -> Vec<String> {
 }
 
 /// Imitates `kubeadm init phase upload-certs`, but uploads only the certificate key, not the
-/// certificates. A node that knows this key reads the certificates from the simulated cluster's
-/// folder instead.
+/// certificates. A joining node must know this key, but reads the certificates directly from the
+/// simulated cluster's folder.
 fn upload_certs(call: &Call) -> Result<()> {
     let mut bytes = [0; 32];
     fs::File::open("/dev/urandom").and_then(|mut file| std::io::Read::read_exact(&mut file, &mut bytes))?;

@@ -74,8 +74,9 @@ impl Call {
         None
     }
 
-    /// Returns the installed Kubernetes release of `package`. If the running program is part of an
-    /// unpacked copy of the package, returns that copy's release instead.
+    /// Returns the installed Kubernetes release of `package`. The running program may instead come
+    /// from a package that was only unpacked into a folder. In that case, returns the release of
+    /// the unpacked package.
     fn release(&self, package: &str) -> Result<Release> {
         let beside =
             self.program.parent().and_then(Utf8Path::parent).map(|usr| usr.join("lib/standin").join(package));

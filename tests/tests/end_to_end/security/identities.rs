@@ -27,8 +27,9 @@ fn certificate_in(folder: &Utf8Path) -> Peer {
     Peer::of_pem(&fs::read_to_string(folder.join("cert.pem")).unwrap()).unwrap()
 }
 
-/// Restarts the agent of w1 with a certificate that was issued `hours` hours ago, and waits until
-/// the agent has renewed it. Returns the identity that the agent had before the renewal.
+/// Gives the agent of w1 a certificate that is `hours` hours old, and restarts the agent. Then
+/// waits until the agent has renewed the certificate. Returns the identity that the agent had
+/// before the renewal.
 async fn restart_after(fleet: &mut Fleet, hours: i64) -> Identity {
     fleet.kill_agent("w1").unwrap();
     let folder = identity_of(fleet, "w1");

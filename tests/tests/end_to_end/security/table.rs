@@ -1,6 +1,6 @@
-//! One test for each cell of the table "Who can do what" in SECURITY.md. Each test gives an
-//! attacker the access that the row names, and tries the attack that the column names. The attack
-//! must succeed only if the cell says yes.
+//! One test for each cell of the table "Who can do what" in SECURITY.md. The cell's row says which
+//! access the attacker has, and its column says which attack the test tries. The attack must
+//! succeed only if the cell says yes.
 
 use camino::Utf8PathBuf;
 use liftlock_proto::encryption::SecretKey;
