@@ -25,8 +25,8 @@ const CERTIFICATE_FLAGS: [(&str, &str, &str); 2] = [
 /// prefixed with the node's root folder.
 ///
 /// On a worker, this is always kubeadm's default folder, even if the kubelet's CA is elsewhere.
-/// The reason is that `kubeadm reset` empties the returned folder. Any other folder might contain
-/// files that must not be deleted.
+/// The reason is that `kubeadm reset` empties the folder that this function returns. On a worker, a
+/// non-default folder might contain files that must not be deleted.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in CERTIFICATE_FLAGS {
         let pod = manifest(files, layout, pod).await?;

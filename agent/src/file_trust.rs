@@ -8,8 +8,9 @@ use crate::host::{HostResult, Layout, Trees};
 /// Checks whether a file can be trusted. If not, returns a message with the reason and the remedy.
 ///
 /// The file and all its parent folders must have the same owner as the root folder (`/`). Only the
-/// root folder's owner and group may have write access to them. As an exception, anyone may write
-/// to a folder with the sticky bit. The file's path must not contain a symbolic link.
+/// owner and the group of `/` may have write access to the file and these folders. As an exception,
+/// anyone may write to a folder with the sticky bit. The file's path must not contain a symbolic
+/// link.
 pub async fn untrusted_reason(
     trees: &dyn Trees,
     layout: &Layout,

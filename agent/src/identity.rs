@@ -35,8 +35,8 @@ const NEXT_KEY: &str = "next-key.pem";
 const RENEWED_KEY: &str = "renewed-key.pem";
 
 /// How long the agent may use one key, in milliseconds: 12 hours. The agent normally replaces its
-/// key after half of the certificate's lifetime. Older coordinators issue 30-day certificates.
-/// Without this limit, the agent would use the key of such a certificate for 15 days.
+/// key after half of the certificate's lifetime. But older coordinators issue 30-day certificates,
+/// so without this limit the agent would use one key for 15 days.
 const MAX_KEY_AGE_MS: u64 = 12 * 3600 * 1000;
 
 /// Asks the coordinator for a certificate, on a connection without a client certificate.

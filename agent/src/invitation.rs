@@ -160,9 +160,9 @@ impl Invitation {
         Ok(v1::Invitation { encrypted, ..v1::Invitation::default() })
     }
 
-    /// Reads the join credentials from a control plane's message, and decrypts them with the
-    /// joining machine's `key`. `cluster_ca` lists the hashes of the allowed CAs. If the list is
-    /// not empty, the credentials must name one of these CAs.
+    /// Reads the join credentials from a control plane's message. If they are encrypted, decrypts
+    /// them with the joining machine's `key`. `cluster_ca` lists the hashes of the allowed CAs. If
+    /// the list is not empty, the credentials must name one of these CAs.
     pub fn open(message: v1::Invitation, key: Option<&SecretKey>, cluster_ca: &[String]) -> HostResult<Self> {
         let refused = |why: String| HostError::Malformed {
             what: "this machine refuses the credentials that it received for joining the cluster".to_owned(),
@@ -210,7 +210,7 @@ pub fn own_key(disk: &dyn Disk, state_dir: &Utf8Path) -> io::Result<SecretKey> {
 /// # Errors
 ///
 /// Fails if the machine joins as a control plane and etcd still has a member with the machine's
-/// name. Otherwise both the old and the new member would count towards etcd's quorum.
+/// name. Without this check, both the old and the new member would count towards etcd's quorum.
 ///
 /// Also fails if the cluster has a Ready Node with the machine's name, because `kubeadm join` would
 /// fail. Retry later in that case: the Node stops being Ready 40 s after its kubelet's last report

@@ -442,8 +442,8 @@ fn stop_signal() -> Result<watch::Receiver<bool>> {
             _ = interrupt.recv() => {}
         }
         tracing::info!(
-            "the agent is stopping; any running command of a step continues, and the agent will wait for \
-             that command after a restart"
+            "the agent is stopping. If a step is running a command, that command continues. When the agent \
+             starts again, it waits for that command"
         );
         let _ = stop.send(true);
     });

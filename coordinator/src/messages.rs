@@ -127,8 +127,7 @@ pub fn rollout(
     }
 }
 
-/// Makes a gRPC message that lists the operator commands that are currently allowed for the
-/// rollout, such as pause or abort.
+/// Makes a gRPC message that says which commands an operator may give now, such as pause or abort.
 pub fn accepted_orders(orders: AcceptedOrders) -> v1::AcceptedOrders {
     let AcceptedOrders { pause, resume, abort, rollback, rollback_of_all } = orders;
     let rollback = rollback.into_iter().map(String::from).collect();

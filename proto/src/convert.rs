@@ -28,9 +28,9 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// fields.
 ///
 /// The form `CanarySpec = Canary` generates conversions between two Rust types instead. The first
-/// type is the one that documents use. Some fields exist only in the second type, because documents
-/// have these settings in another place. List these fields after the keyword `elsewhere`. The
-/// conversion to the second type gives these fields their default values.
+/// type is the one that documents use. The second type can have extra fields, for settings that a
+/// document stores in a different section. List the extra fields after the keyword `elsewhere`.
+/// They get their default values in a conversion to the second type.
 ///
 /// By default a field is converted with `into` and `try_into`. A word after the field's name
 /// changes that:
@@ -115,8 +115,8 @@ macro_rules! read_field {
 /// Generates conversions between a Rust enum and the gRPC enum that has the same name and variants.
 ///
 /// A gRPC message stores a variant as a number. An unknown number is treated as 0. If the Rust enum
-/// has no variant for 0, add `or` and an error message to the macro call. Converting 0 then fails
-/// with this message.
+/// has no variant for 0, add the keyword `or` to the macro call, followed by an error message.
+/// Converting 0 then fails with this message.
 macro_rules! same_variants {
     ($($Type:ident { $($Value:ident),+ } $(, or $why:tt)?)+) => {$(
         impl From<$Type> for $crate::v1::$Type {

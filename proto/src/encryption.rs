@@ -40,9 +40,10 @@ impl FromStr for Recipient {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
         let post_quantum = |_| text.parse().map(|key| Self::PostQuantum(Box::new(key)));
-        text.parse().map(Self::Classic).or_else(post_quantum).map_err(
-            |_| "this is not an age public key: such a key starts with age1, and `age-keygen -y FILE` prints it",
-        )
+        text.parse().map(Self::Classic).or_else(post_quantum).map_err(|_| {
+            "this is not a public key for the tool `age`: such a key starts with age1. To print your \
+                 public key, run `age-keygen -y FILE`"
+        })
     }
 }
 
@@ -128,7 +129,10 @@ impl SecretKey {
             age::DecryptError::NoMatchingKeys => {
                 io::Error::new(io::ErrorKind::InvalidData, "it was encrypted for another key")
             }
-            _ => io::Error::new(io::ErrorKind::InvalidData, "it is damaged, or not encrypted with age"),
+            _ => io::Error::new(
+                io::ErrorKind::InvalidData,
+                "it is damaged, or it was not encrypted with the tool `age`",
+            ),
         })
     }
 

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn age_and_size_are_printed_in_the_largest_unit_that_needs_no_fraction() {
+    fn age_and_size_are_printed_as_whole_numbers_in_the_largest_possible_unit() {
         for text in ["30d", "12h", "90m", "45s"] {
             assert_eq!(text.parse::<Age>().unwrap().to_string(), text);
         }

@@ -1,5 +1,5 @@
-//! Masks secrets in texts and settings before `liftlock bundle` and `liftlock report` put them into
-//! a file that people send to others.
+//! Masks secrets in texts and settings for `liftlock bundle` and `liftlock report`. Both commands
+//! write a file that people send to others.
 //!
 //! No program can recognise every secret, so these functions mask more than necessary. They mask
 //! everything that follows the name of a secret setting, and everything that follows `--flag=`. In

@@ -98,9 +98,8 @@ pub enum Step {
         /// The role of the node. On a control plane, the step also checks and restores static pods.
         role: Role,
     },
-    /// Upgrades this node's etcd to another patch release, and upgrades nothing else. The minor
-    /// version of etcd stays the same. The step writes the new release to kubeadm-config, runs
-    /// kubeadm, and then restores kubeadm-config.
+    /// Upgrades only this node's etcd, to another patch release of the same minor version. The step
+    /// writes the new release to kubeadm-config, runs kubeadm, and then restores kubeadm-config.
     UpgradeEtcd {
         /// The Kubernetes version of the cluster, which this step does not change.
         version: KubernetesVersion,

@@ -120,8 +120,8 @@ fn verbs(page: &mut String, command: &Command) {
     }
 }
 
-/// Returns the definition of `liftlock plan` if `verb` is a different subcommand that accepts every
-/// option of `liftlock plan`. Otherwise returns `None`.
+/// Checks whether the subcommand `verb` accepts every option of `liftlock plan`. If so, returns the
+/// definition of `liftlock plan`. Returns `None` otherwise, and also if `verb` is `plan` itself.
 fn extended<'a>(verb: &Command, command: &'a Command) -> Option<&'a Command> {
     let plan = command.find_subcommand("plan").filter(|plan| plan.get_name() != verb.get_name())?;
     plan.get_arguments().all(|argument| has(verb, argument)).then_some(plan)

@@ -16,7 +16,8 @@ use nix::sys::signal::Signal;
 
 const LIMIT: Duration = Duration::from_mins(2);
 
-/// A small fleet, and a running `liftlock apply` that prints the progress of its rollout to a log.
+/// A small test cluster and a running `liftlock apply`. The command writes the rollout's progress
+/// to a log.
 struct Followed {
     fleet: Fleet,
     apply: Process,

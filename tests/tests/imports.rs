@@ -146,8 +146,8 @@ fn circle_through(module: &Utf8Path, imports: &Imports) -> Option<Vec<String>> {
     None
 }
 
-/// Finds an import cycle in which at least one module is a folder of submodules. Returns one line
-/// for each import in the cycle, or no lines if there is no such cycle.
+/// Finds an import cycle that includes at least one module with its own folder of submodules.
+/// Returns one line for each import in the cycle, or no lines if there is no such cycle.
 fn circle(source: &Utf8Path) -> Result<Vec<String>> {
     let imports = imports(source)?;
     let mut folders = imports.keys().filter(|module| source.join(module).is_dir());

@@ -386,9 +386,10 @@ async fn fake_apt_handles_packages_like_the_real_one() {
     );
 }
 
-/// Filters the output of dnf or rpm for comparison in a test. Keeps the errors and the table rows
-/// with package names and versions. All other lines only report progress. Removes the build number
-/// `150500.` from versions, because only the real packages have this number.
+/// Filters the output of dnf or rpm for comparison in a test. Keeps error messages, and table rows
+/// that list a package and its version. Drops all other lines, because they only report progress.
+/// Removes the build number `150500.` from versions, because only the real packages have this
+/// number.
 fn comparable_dnf_lines(stdout: &str, stderr: &str) -> Vec<String> {
     let rows = stdout.lines().filter(|line| line.contains('\t'));
     let mut lines: Vec<String> = rows

@@ -107,9 +107,9 @@ impl Store {
         Ok(())
     }
 
-    /// Reads the revision of the last compaction from etcd's bucket `meta`. This revision is needed
-    /// because a compaction may remove the newest change from the database. In that case, only
-    /// `meta` still records the database's highest revision.
+    /// Reads the revision of the last compaction from etcd's bucket `meta`. A compaction can remove
+    /// the newest change from the database. The compaction's revision is then the only record of
+    /// the database's highest revision.
     fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         if key == b"scheduledCompactRev" || key == b"finishedCompactRev" {
             self.last = self.last.max(u64::from_be_bytes(array(value, 0)?));

@@ -140,8 +140,8 @@ impl SnapshotWriter {
         Self { file, proof: SnapshotVerifier::default() }
     }
 
-    /// Saves the file under its final name if the snapshot is complete. Otherwise returns an error
-    /// and leaves no file behind.
+    /// If the etcd snapshot is complete, gives the snapshot's file its final name. Otherwise
+    /// returns an error and leaves no file behind.
     pub async fn finish(self) -> HostResult<FileDigest> {
         let digest = self.proof.finish().map_err(|why| HostError::Malformed {
             what: "the snapshot that etcd sent".to_owned(),

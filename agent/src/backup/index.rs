@@ -138,8 +138,8 @@ fn malformed(folder: &Folder, why: &str) -> HostError {
         why: format!(
             "{why}. Restore this folder from a copy. Without a copy, the node can no longer be rolled back, \
              but you can still upgrade it. To do so, move this folder away. Then run `liftlock retry` for \
-             this node or, if a rollback of the node has already started, `liftlock abort` and `liftlock \
-             apply VERSION`. The agent then makes a new backup"
+             this node. If a rollback of the node has already started, run `liftlock abort` and `liftlock \
+             apply VERSION` instead. The agent then makes a new backup"
         ),
     }
 }

@@ -199,11 +199,10 @@ pub struct Backup {
 
 impl Backup {
     /// Returns the newest backup for this plan, or `None` if that backup is unfinished or does not
-    /// exist. Ignores backups that contain the marker file `closed`. The agent writes this file
-    /// after a rollback.
+    /// exist. Ignores a backup if a rollback has marked it with the file `closed`.
     ///
-    /// Returns an error if the backup's index is damaged. `None` would be wrong in this case: the
-    /// agent would make a new backup, although the node has already changed.
+    /// If the backup's index is damaged, returns an error, not `None`. With `None`, the agent would
+    /// make a new backup of a node that the plan has already changed.
     pub async fn find(cx: &Context) -> HostResult<Option<Self>> {
         let Some(folder) = Folder::newest(cx).await? else {
             return Ok(None);
@@ -229,8 +228,8 @@ impl Backup {
     }
 
     /// Returns the backup that was made before the plan changed the node. A rollback restores the
-    /// node from this backup. Fails if there is no such backup. Otherwise a rollback could report
-    /// success while the node still has the new version.
+    /// node from this backup. Fails if there is no such backup. Without this error, a rollback
+    /// could report success while the node still has the new version.
     pub async fn original(cx: &Context) -> Result<Self, StepFailure> {
         Self::find(cx).await?.filter(|backup| !backup.index.late).ok_or_else(|| {
             StepFailure::Refused(format!(

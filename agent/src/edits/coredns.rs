@@ -10,8 +10,8 @@ use super::{Compared, Patch, PatchType, edit, pod};
 const FIRST_PATCHABLE_MINOR: u16 = 32;
 
 /// The fields of the `CoreDNS` pod template that the agent checks for manual edits. The agent skips
-/// this check if kubeadm is too old to patch the Deployment, because such old versions write
-/// unexpected values.
+/// this check if kubeadm is too old to patch the Deployment. Such a kubeadm writes other values
+/// than the agent expects.
 const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologySpreadConstraints"];
 
 /// The values that kubeadm writes into the Deployment of `CoreDNS`

@@ -37,8 +37,8 @@ pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion
     (kubeadm.minor != running.minor).then(|| {
         format!(
             "the node has kubeadm {kubeadm}, but its API server runs {running}. Liftlock can find edits in \
-             the manifests only if both have the same minor version: install kubeadm {} again, or check \
-             /etc/kubernetes/manifests on this node yourself",
+             the manifests only if kubeadm and the API server have the same minor version. Install kubeadm \
+             {} again, or check /etc/kubernetes/manifests on this node yourself",
             running.minor_name()
         )
     })
@@ -48,9 +48,9 @@ pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion
 /// version `running`. Returns the differences. The installed kubeadm must have the same minor
 /// version as `running`.
 ///
-/// `kubeadm upgrade diff` skips etcd's manifest. If kubeadm is older than [`FIRST_WITH_PATCHES`],
-/// this function also compares etcd's manifest. For all later versions, [`super::Edits::find`]
-/// compares etcd's manifest.
+/// `kubeadm upgrade diff` skips etcd's manifest, so the agent compares that manifest itself. This
+/// function does so if kubeadm is older than [`FIRST_WITH_PATCHES`]. Otherwise
+/// [`super::Edits::find`] does so.
 pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Difference>> {
     let mut found = match host.commands.read(&argv::kubeadm_upgrade_diff(running), LIMIT).await {
         Err(HostError::Command { output, .. }) if output.contains(CRI_SOCKET) => {

@@ -301,7 +301,7 @@ pub fn describe(edit: &Edit) -> String {
             format!("{now} is removed, because the cluster's configuration does not set it")
         }
         EditFate::Replaced => {
-            format!("{now} is replaced by {instead}, which the cluster's configuration sets")
+            format!("{now} is replaced by {instead} from the cluster's configuration")
         }
         EditFate::Lost if instead.is_empty() => format!("{now} is lost: kubeadm removes it"),
         EditFate::Lost => format!("{now} is lost: kubeadm writes {instead}"),

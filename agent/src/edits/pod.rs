@@ -24,9 +24,9 @@ pub(crate) const KEYS: [(&str, &str); 8] = [
     ("volumes", "name"),
 ];
 
-/// The multi-value flags that kubeadm sets. Liftlock does not patch these flags. A patch would add
-/// the flag a second time. The component would then use both kubeadm's value and the patched value.
-/// Also, an API server does not start if a value appears twice.
+/// The multi-value flags that kubeadm sets. Liftlock does not patch these flags, because a patch
+/// would repeat the flag instead of replacing it. The component would then use both kubeadm's value
+/// and the patched value. If the same value appeared twice, an API server would not even start.
 const LISTS: [&str; 9] = [
     "--authorization-mode",
     "--controllers",

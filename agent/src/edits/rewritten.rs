@@ -12,9 +12,10 @@ use crate::host::{Host, HostResult};
 /// Lists the files and objects that kubeadm overwrites. Each entry includes the operator's settings
 /// that an upgrade would lose.
 ///
-/// - `edits` is `None` if the installed kubeadm cannot keep any setting.
+/// - `edits` describes the operator's changes. It is `None` if the installed kubeadm cannot
+///   preserve any of them.
 /// - `manifests` contains the differences that `kubeadm upgrade diff` found.
-/// - `unread` says why these differences could not be read. It is empty if they were read.
+/// - `unread` is the error message if these differences could not be read, and is empty otherwise.
 pub async fn rewritten(
     host: &Host,
     edits: Option<&EditFacts>,

@@ -45,8 +45,8 @@ pub enum TimeSpent {
     Snapshot,
 }
 
-/// Maps the name of each step to the node's state from before that step. If a step's work was
-/// already done, the engine skips the step and adds no entry.
+/// For each step, by name: the state that the node had before the step ran. A step has no entry if
+/// the engine skipped it because its work was already done.
 ///
 /// If a failed node gets another lease for the same plan, the new lease reuses the states from the
 /// first lease. The first lease may have changed the node, so the original state cannot be captured
@@ -112,8 +112,8 @@ impl Context {
     }
 
     /// Looks for a command that an earlier agent process started, and returns its full command
-    /// line. `what` is the command's short name. The line is split at every space, even inside an
-    /// argument.
+    /// line. `what` is the command's short name. The command line is split at every space, even if
+    /// the space is inside an argument.
     ///
     /// Returns `None` if there is no such command, or if an agent has already read its result.
     pub async fn running(&self, what: &str) -> HostResult<Option<Argv>> {

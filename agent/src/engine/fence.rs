@@ -72,8 +72,9 @@ impl Fence {
     }
 
     /// Rewrites the damaged file that stores the highest fencing token. The new file contains
-    /// `newest`, which is the token of this node's newest journal. No lease with a higher token can
-    /// have changed the node, because the agent writes a lease's journal before any change.
+    /// `newest`, the token in this node's newest journal. This is safe because the agent writes a
+    /// lease's journal before it changes anything. So no lease with a higher token has changed the
+    /// node.
     pub fn restore(disk: Arc<dyn Disk>, path: Utf8PathBuf, newest: FencingToken) -> Result<Self, FenceError> {
         tracing::warn!(
             %path, lease = %newest,

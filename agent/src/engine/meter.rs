@@ -1,5 +1,6 @@
 //! Measures how much time the steps of a lease spend on child processes, on waiting and on the etcd
-//! snapshot. The meter wraps the real reporter, and forwards every report to it.
+//! snapshot. The meter receives the steps' progress reports, and forwards each one to the real
+//! reporter.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -272,9 +272,9 @@ impl Journals {
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
 ///
-/// Returns true if the step `back-up-node` found an existing backup, but no journal mentions making
-/// that backup. In that case, an earlier lease made the backup, and its journal is lost. That lease
-/// may also have run other steps, which a rollback has to undo.
+/// Returns true if the step `back-up-node` found an existing backup, but no journal records the
+/// creation of that backup. Then an earlier lease must have made the backup, and that lease's
+/// journal is lost. That lease may also have run other steps, which a rollback has to undo.
 fn lacks_first_lease(JournalContents { header, state, .. }: &JournalContents) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })

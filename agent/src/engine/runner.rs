@@ -102,8 +102,7 @@ pub(crate) struct Engine {
     journal: Box<Journal>,
     gear: EngineDeps,
     meter: Arc<Meter>,
-    /// Two values from the moment when this engine was created: the time on the monotonic clock,
-    /// and the age of the lease.
+    /// The monotonic time at which this engine was created, and the age of the lease at that time.
     began: (Duration, Duration),
 }
 

@@ -40,9 +40,9 @@ impl StepPolicy {
     /// attempts so far. Returns `None` if no attempts are left, or if the step was refused for a
     /// reason that only an operator can remove.
     ///
-    /// The engine does not wait if a command was killed during the step's first attempt. It does
-    /// wait if a command is killed during a later attempt, because the machine may be short of
-    /// memory.
+    /// If a command was killed during the step's first attempt, the engine retries at once. If a
+    /// command was killed during a later attempt, the machine may be short of memory, so the engine
+    /// waits as usual.
     pub fn pause_after(&self, failed: u32, failure: &StepFailure) -> Option<Duration> {
         if failed >= self.attempts || matches!(failure, StepFailure::Refused(_)) {
             return None;

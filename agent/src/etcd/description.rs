@@ -54,8 +54,8 @@ async fn required(host: &Host, pod: &str) -> HostResult<StaticPod> {
     })
 }
 
-/// The URLs of an external etcd, which kubeadm does not manage. `None` if etcd is a static pod on
-/// this node. Also `None` if the node has no manifest for etcd and none for the API server.
+/// The URLs of an external etcd, which kubeadm does not manage. Returns `None` if etcd is a static
+/// pod on this node, or if the node has neither an etcd manifest nor an API server manifest.
 async fn external(host: &Host) -> HostResult<Option<String>> {
     let (files, layout) = (host.files.as_ref(), &host.layout);
     if StaticPod::read(files, layout, "etcd").await?.is_some() {

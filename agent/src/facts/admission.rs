@@ -22,10 +22,10 @@ pub(crate) async fn admission(host: &Host, nodes: &[NodeState]) -> AdmissionFact
     or_unread(found.await, |facts| &mut facts.unread)
 }
 
-/// Whether the health check Job of `kubeadm upgrade` would have no node to run on. The
-/// Job needs a Ready node, and tolerates only the control-plane taint. Returns false if every node
-/// is cordoned, because kubeadm then creates no Job (cmd/kubeadm/app/phases/upgrade/health.go,
-/// `createJob`).
+/// `kubeadm upgrade` runs a Job as a health check. This function returns true if no node can run
+/// that Job. The Job needs a Ready node, and tolerates only the control-plane taint. Returns false
+/// if every node is cordoned, because kubeadm then creates no Job
+/// (cmd/kubeadm/app/phases/upgrade/health.go, `createJob`).
 fn has_no_node(nodes: &[NodeState]) -> bool {
     let mut open = nodes.iter().filter(|node| !node.unschedulable).peekable();
     open.peek().is_some() && open.all(|node| !node.ready || node.dedicated)

@@ -62,16 +62,16 @@ impl Lease {
         Self { token, state: Arc::new(Mutex::new(State::Held { deadline })), known: Vec::new() }
     }
 
-    /// Attaches a report about the files that kubeadm will overwrite, for use by
-    /// [`Self::rewritten_files`]. The agent made this report earlier, and the coordinator returned
-    /// it together with the lease.
+    /// Stores a report about the files that kubeadm will overwrite. [`Self::rewritten_files`]
+    /// returns this report. The agent made this report earlier, and the coordinator returned it
+    /// together with the lease.
     #[must_use]
     pub fn with_rewritten_files(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }
     }
 
-    /// Describes the files that kubeadm will overwrite. The agent sent this description to the
-    /// coordinator earlier, and got it back with the lease. Empty if the lease came without a
+    /// Describes the files that kubeadm will overwrite. The agent reported this description
+    /// earlier, and the coordinator included it in the lease. Empty if the lease came without a
     /// description.
     pub fn rewritten_files(&self) -> &[RewrittenFile] {
         &self.known

@@ -99,8 +99,9 @@ pub struct Shortcuts {
     /// Whether the agent may delete the mirror pod of the old controller-manager or scheduler after
     /// that component has stopped.
     pub delete_outdated_mirror_pods: bool,
-    /// Whether the agent may set a mirror pod's phase to `Running` as soon as all containers of the
-    /// new static pod are running.
+    /// Whether the agent may report a new static pod as `Running`, instead of waiting for the
+    /// kubelet to do so. The agent sets the mirror pod's phase as soon as all containers of the
+    /// static pod are running.
     pub report_running_static_pods: bool,
 }
 
@@ -542,7 +543,8 @@ pub trait Kube: Send + Sync {
     async fn wait_for_leader(&self, component: &str, limit: Duration) -> HostResult<()>;
     /// Waits until every node runs a kube-proxy pod with the current template of the `DaemonSet`.
     /// Returns whether this happened within the time limit. Returns true at once if the `DaemonSet`
-    /// does not exist, or if its number of nodes exceeds the limit `few`. Needs admin.conf.
+    /// does not exist, or if it runs on more nodes than the argument `few` allows. Needs
+    /// admin.conf.
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool>;
     /// Waits until the taint `node.kubernetes.io/unschedulable` is removed from this node. Returns
     /// false if this takes longer than `limit`. The node controller removes the taint some time

@@ -13,9 +13,9 @@ use crate::host::{Files, HostError, HostResult, Layout, inspected};
 /// command's output is in a file with the same name and the extension `.log`.
 const RECORD: &str = ".json";
 
-/// The maximum number of bytes of command output that the agent sends in one message. Three times
-/// this size must still fit within the coordinator's message size limit. The reason is that each
-/// byte of invalid UTF-8 is replaced with a three-byte character.
+/// The maximum number of bytes of command output that the agent sends in one message. The output
+/// can triple in size, because each byte of invalid UTF-8 is replaced with a three-byte character.
+/// Even then, the message must not exceed the coordinator's size limit.
 const PAGE: u64 = 256 * 1024;
 
 /// The largest number of commands that `liftlock logs` lists for a node. If there are more, only

@@ -137,9 +137,9 @@ pub const PART: &str = ".liftlock-part";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tree {
-    /// The time at which the scan of the folder started. The next scan rereads every file that
-    /// changed less than two seconds before this time. The reason is that file timestamps can be
-    /// coarse, so two quick changes may get the same timestamp.
+    /// The time at which the scan of the folder started. If a file changed less than two seconds
+    /// before this time, the next scan reads the file again. File timestamps can be coarse, so a
+    /// second change might have left the timestamp the same.
     pub began: Moment,
     /// The file system that contains the root folder of this tree. `None` if this folder does not
     /// exist.
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn is_within_returns_true_only_for_the_path_itself_and_its_ancestors() {
+    fn path_is_within_itself_and_its_ancestors_but_no_other_path() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

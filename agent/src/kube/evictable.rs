@@ -209,10 +209,9 @@ impl PodSpec {
         })
     }
 
-    /// Evaluates the pod's scheduling rules, and returns two booleans. `labels` are the pod's own
-    /// labels. The first result is true if an anti-affinity rule forbids two pods with these labels
-    /// on the same node. The second result is true if any other rule, such as a host port,
-    /// restricts where the pod may run.
+    /// Evaluates the pod's scheduling rules, and returns two booleans. The first is true if an
+    /// anti-affinity rule forbids two pods with this pod's `labels` on the same node. The second is
+    /// true if any other rule, such as a host port, restricts where the pod may run.
     fn bounds(&self, labels: &BTreeMap<String, String>) -> (bool, bool) {
         let Affinity { to_pods, against_pods, .. } = &self.affinity;
         let own = |term: &&AffinityTerm| {
@@ -328,8 +327,8 @@ impl DrainForecastInput {
         u32::try_from(at).unwrap_or(u32::MAX)
     }
 
-    /// Adds a pod to the input of the drain forecast. Ignores pods that a drain does not move:
-    /// unscheduled, finished and terminating pods.
+    /// Adds a pod to the input of the drain forecast. Ignores unscheduled, finished and terminating
+    /// pods, because a drain does not move them.
     pub(super) fn add_pod(&mut self, pod: PodObject) {
         let PodObject { metadata, spec, status } = pod;
         if spec.node_name.is_empty() || status.is_finished() || metadata.deletion_timestamp.is_some() {

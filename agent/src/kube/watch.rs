@@ -48,7 +48,7 @@ pub(super) enum WatchFailure {
     Unasked(HostError),
 }
 
-/// Watches the objects that the API lists at `path`, until the closure `decide` returns a result.
+/// Watches the API objects at `path` until the closure `decide` returns a result.
 /// Error messages start with the text in `what`. `path` must contain a `?`, because this function
 /// appends more parameters with `&`. If the API server is unavailable, for example while it is
 /// being upgraded, this function retries until the time limit.

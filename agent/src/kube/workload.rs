@@ -49,8 +49,9 @@ impl Workload {
     }
 
     /// Whether the agent can stop waiting for the update of a `DaemonSet`. True if all its pods are
-    /// available and use the current template. Also true if the `DaemonSet` runs on more nodes than
-    /// the limit `few`, because the agent does not wait in large clusters.
+    /// available and use the current template. The agent does not wait in large clusters, so the
+    /// result is also true if the `DaemonSet` runs on too many nodes. The argument `few` is the
+    /// limit.
     pub(super) fn is_settled(&self, few: u32) -> bool {
         let Status { desired_number_scheduled: desired, updated_number_scheduled, .. } = self.status;
         desired > few
@@ -78,11 +79,11 @@ impl Workload {
         unready.then(|| (format!("{kind} {}", self.metadata.name), pods))
     }
 
-    /// The number of ready pods that use the current template.
+    /// The number of ready pods that use the current pod template.
     ///
     /// Returns 0 if the controller has not observed the current template yet. In that case, the
-    /// counts in the status still refer to the old pods. With the update strategy `OnDelete`, all
-    /// ready pods count.
+    /// counts in the status still refer to the old pods. With the update strategy `OnDelete`, the
+    /// template is ignored, and all ready pods count.
     fn ready(&self) -> u32 {
         let status = &self.status;
         let ready = status.ready_replicas + status.number_ready;

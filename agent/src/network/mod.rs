@@ -2,8 +2,9 @@
 //! or listens on a port.
 //!
 //! The network half ([`half`]) has no privileges and no files. It speaks TLS and HTTP, and passes
-//! typed messages over a Unix socket. The root half connects to this socket ([`relay`]), and trusts
-//! these messages no more than it trusts the coordinator. `network.proto` lists the messages.
+//! typed messages over a Unix socket. The root half connects to this socket ([`relay`]), and checks
+//! these messages as strictly as if they came directly from the coordinator. `network.proto` lists
+//! the messages.
 
 mod frames;
 pub mod half;

@@ -112,10 +112,10 @@ impl InstalledPackage {
         Ok(Self { commands, installer, version })
     }
 
-    /// Returns the version to which the agent's package can be upgraded. The argument `wanted`
-    /// names the version. If `wanted` is empty, the package manager's preferred version is used.
-    /// Returns `None` if that version is not offered or is not newer than the installed one. Fails
-    /// if that version is newer but the package is on hold.
+    /// Returns the version to which the agent's package can be upgraded. `wanted` is the requested
+    /// version. If `wanted` is empty, the package manager's preferred version is used. Returns
+    /// `None` if that version is not offered or is not newer than the installed one. Fails if an
+    /// upgrade is available but the package is on hold.
     async fn offered(&self, wanted: &str) -> HostResult<Option<String>> {
         let (format, versions) = match self.installer {
             None => {
@@ -210,8 +210,8 @@ mod tests {
         run(&twin, describe(&host, &wanted))
     }
 
-    /// The test also checks requests for a specific version. In that case, the agent must offer the
-    /// requested version or none.
+    /// The test also requests specific versions. The agent must then offer exactly the requested
+    /// version, or no version at all.
     #[test]
     fn agent_offers_the_newest_allowed_package_version_by_default() {
         for (by_dnf, wanted, offered) in [

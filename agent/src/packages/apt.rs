@@ -51,8 +51,8 @@ impl Apt {
         serde_json::from_slice(&note).map_err(|error| HostError::Malformed {
             what: self.pending_holds_path().to_string(),
             why: format!(
-                "this file lists the packages that must be put on hold again, but it is damaged \
-                 ({error}). If the packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm \
+                "this file is damaged ({error}). The agent uses it to remember which packages to put back \
+                 on hold. If the packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm \
                  kubelet kubectl`. In any case, remove this file"
             ),
         })

@@ -3,8 +3,8 @@
 //!
 //! The agent must not change the node's source files without a lease. So it gives apt separate
 //! source files and package lists, which are in the agent's state folder. Downloaded packages go to
-//! apt's normal archive folder. apt can still use these packages after the agent has switched the
-//! node's source files to the later minor version.
+//! apt's normal archive folder. So apt finds these packages later, when the agent has switched the
+//! node's own source files to the new minor version.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ pub(super) struct LaterRepositories {
     folder: Folder,
 }
 
-/// The package sources that apt will have after the node switches to the repository of another
-/// Kubernetes minor version.
+/// A preview of apt's package sources. It shows them as they will be after the node has switched to
+/// the repository of another Kubernetes minor version.
 pub(super) struct View {
     list: Utf8PathBuf,
     parts: Utf8PathBuf,
@@ -106,8 +106,8 @@ impl LaterRepositories {
     }
 
     /// Returns the node's package sources as they will be after a switch to the minor release of
-    /// `version`. Returns `None` if no switch is needed: either the sources already point to this
-    /// minor release, or they have no separate repository for each minor release.
+    /// `version`. Returns `None` if no switch is needed. This is the case if the sources already
+    /// point to this minor release, or if one repository serves all minor releases.
     pub(super) async fn view(&self, version: KubernetesVersion) -> HostResult<Option<View>> {
         let Machine { layout, files, .. } = &*self.machine;
         let led = switched_to_minor(&self.machine.per_minor_sources().await?, version.minor);

@@ -31,9 +31,10 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The maximum number of later Kubernetes minor versions for which the agent searches for a package
-/// repository. The search starts after the newest minor version in the node's package sources. For
-/// comparison, Kubernetes releases about three minor versions a year.
+/// The agent searches for the package repositories of later Kubernetes minor versions. This
+/// constant limits how many minor versions it tries. The search starts after the newest minor
+/// version in the node's package sources. For comparison, Kubernetes releases about three minor
+/// versions a year.
 pub(super) const MAX_MINORS_AHEAD: u16 = 8;
 
 /// The operations that differ between package managers. A method without a comment does the same as
@@ -174,8 +175,8 @@ impl Machine {
         }
     }
 
-    /// Returns the restrictions for the package manager during an installation. Protected paths of
-    /// the class `sealed` are read-only. The exceptions are a few folders in which packages install
+    /// Returns the restrictions for the package manager during an installation. It may not write to
+    /// protected paths of the class `sealed`, except for a few folders in which packages install
     /// configuration files.
     pub(super) async fn bounds(&self) -> HostResult<Bounds> {
         let rules = Rules::load_from(self.files.as_ref(), &self.layout).await?;
@@ -190,9 +191,9 @@ impl Machine {
 
     /// Fills the folder `to` with package source files for another Kubernetes minor version.
     ///
-    /// The folder `from` contains the original files. The argument `edited` lists the files that
-    /// change, and this function writes their new content. If `all` is true, the function also
-    /// creates a link to each unchanged file.
+    /// The folder `from` contains the original files. `edited` lists the files that change. This
+    /// function writes their new content into `to`. If `all` is true, the function also creates a
+    /// link to each unchanged file.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

@@ -67,9 +67,9 @@ pub fn minors_of(files: &[PerMinorSource]) -> BTreeSet<u16> {
 }
 
 /// Computes the edits that switch the package source files to the minor version `minor`. Returns
-/// each changed file with its new content, and writes nothing to disk. If the files refer to
-/// several minor versions, only the URLs of the newest version change. The result is empty if any
-/// file already refers to `minor`.
+/// each changed file with its new content, and writes nothing to disk. Nothing changes if any file
+/// already refers to `minor`. Otherwise, only the URLs with the highest minor version in the files
+/// change.
 pub fn switched_to_minor(files: &[PerMinorSource], minor: u16) -> Vec<PerMinorSource> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };

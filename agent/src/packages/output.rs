@@ -160,8 +160,8 @@ pub(super) fn package_file(text: &str) -> HostResult<PackageFile> {
         .ok_or_else(|| malformed(format!("it contains no package with a checksum: {text:?}")))?;
     let checksum = Checksum::from_apt(&sum).ok_or_else(|| {
         malformed(format!(
-            "the repository lists {name} only with {sum}, and apt does not trust this kind of checksum; add SHA256 or \
-             SHA512 to the repository's index"
+            "the repository's only checksum for {name} is {sum}, and apt does not trust this kind of \
+             checksum; add SHA256 or SHA512 to the repository's index"
         ))
     })?;
     Ok(PackageFile { local, name, checksum })

@@ -31,9 +31,9 @@ pub(super) struct Installer {
     pub(super) commands: &'static dyn RpmCommands,
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
-    /// Selects the repositories for downloading a package of a later Kubernetes minor version. If
-    /// true, all of the node's repositories are used. If false, only the repositories for that
-    /// version are used.
+    /// Whether the package manager uses all of the node's repositories when it downloads a package
+    /// of a later Kubernetes minor version. If false, it uses only the repositories for that
+    /// version.
     ///
     /// zypper uses false, so that it does not download the metadata of all other repositories
     /// again.

@@ -31,8 +31,8 @@ pub const KUBERNETES: &str = "/etc/kubernetes";
 /// this folder.
 pub const LOGS: &str = "/var/log";
 
-/// The paths that are protected by default. The list is based on the Kubernetes distribution of the
-/// hosting platform Jelastic, which keeps certain paths when it replaces a node. Liftlock adds the
+/// The paths that are protected by default. The list comes from Jelastic, a hosting platform.
+/// Jelastic's Kubernetes distribution keeps these paths when it replaces a node. Liftlock adds the
 /// equivalent paths for containerd and for Debian's kubelet package. Paths that do not exist on a
 /// node are ignored. Some files in /root are not protected, because they change when someone logs
 /// in as root.

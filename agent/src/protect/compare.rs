@@ -294,7 +294,7 @@ mod tests {
     /// If a protected path has the class `live`, its content may change. But the path must not be
     /// removed, replaced, or moved to another mount.
     #[test]
-    fn path_with_the_protection_class_live_counts_as_changed_if_it_is_replaced_or_removed() {
+    fn replacing_or_removing_a_protected_path_of_the_live_class_counts_as_a_change() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),

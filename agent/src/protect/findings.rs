@@ -44,8 +44,8 @@ pub enum RepairAction {
     Link(Name),
     /// Move the file or folder to the backup folder, because it did not exist before the upgrade.
     Aside,
-    /// Do nothing for this file. Its content is intact, but some other paths are no longer hard
-    /// links to it. Restoring those other paths recreates the links.
+    /// This file needs no repair of its own, because its content is intact. It has only lost some
+    /// of its hard links. These links are recreated when their paths are restored.
     Follows,
     /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
@@ -93,8 +93,8 @@ impl Finding {
 /// the state was recorded.
 ///
 /// `manifest` comes from the backup that was made for `plan`. If that plan has replaced the node's
-/// whole system, the agent has recreated the saved folders. A recreated folder may have a new inode
-/// or be on another mount. These two differences do not count as changes.
+/// whole system, a folder may have a new inode or be on another mount, because the agent has
+/// recreated the folder. In that case, these two differences do not count as changes.
 pub async fn find(
     host: &Host,
     plan: &PlanId,

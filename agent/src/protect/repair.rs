@@ -1,6 +1,6 @@
 //! Restores changed files of the protection class `sealed`.
 //!
-//! The agent restores only files that the upgrade could have written. Changes to other files are
+//! The agent restores a file only if the upgrade could have written it. Changes to other files are
 //! somebody else's work, and a restore would destroy them.
 //!
 //! Even if the upgrade could have written a file, a person or a network add-on may have made the
@@ -62,8 +62,8 @@ fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
     }
     let kept = if restored.iter().any(Finding::is_kept_aside) {
         format!(
-            "; the changed files are in {aside} on {}. If the changes were intended (made by a person or a \
-             network add-on), copy these files back",
+            "; the changed files are in {aside} on {}. If a person or a network add-on made these changes \
+             on purpose, copy these files back",
             cx.node
         )
     } else {

@@ -195,8 +195,8 @@ pub(super) fn below<'a>(above: &Utf8Path, paths: impl Iterator<Item = &'a Utf8Pa
     below.filter(|rest| !rest.as_str().is_empty()).map(|rest| rest.as_str().into()).collect()
 }
 
-/// Whether this path is in one of the few folders that the package manager may always write to. It
-/// may write there even if the path is protected against changes (class `sealed`).
+/// Whether this path is in one of the few folders that the package manager may always write to.
+/// This applies even if the path is protected against changes (class `sealed`).
 pub fn is_in_package_folder(path: &Utf8Path) -> bool {
     PACKAGE_FOLDERS.iter().any(|folder| path.starts_with(folder))
 }

@@ -1,7 +1,8 @@
 //! An import restores the files that were saved before a node's operating system was replaced.
 //!
-//! The files were saved during a lease. If the current system has a record of that lease or of a
-//! newer one, the system was not replaced. The import then changes nothing.
+//! The import changes nothing if the system was not actually replaced. It detects this case as
+//! follows: the system still has a record of the lease under which the files were saved, or of a
+//! newer lease.
 //!
 //! The import writes the fencing token last. After an interruption the token is still missing, so
 //! the import starts again from the beginning.
@@ -93,9 +94,9 @@ pub enum ImportError {
     /// The file with the fencing token is damaged, and this system has no journal from which to
     /// recover the token.
     #[error(
-        "the file {fence}, which records this node's newest lease, is damaged. Without it, the agent \
-         cannot tell whether the saved files in {saved} are outdated. Nothing was changed. If this node \
-         has been in use since these files were saved, move {saved} to another folder. If the node's \
+        "the file {fence}, which records this node's newest lease, is damaged. Without it, the agent cannot \
+         tell whether the saved files in {saved} are outdated. Nothing was changed. If this node has been \
+         in use since these files were saved, move {saved} to another folder. If the node's operating \
          system is new and still needs these files, remove {fence}. Then run `systemctl start \
          liftlock-agent`"
     )]
@@ -168,8 +169,8 @@ pub async fn import(
     };
     if let Some(seen) = seen_since(host, export, fence.as_deref()).await? {
         return Ok(Imported::Nothing(format!(
-            "this system is not new: it has already received lease {seen}. So it does not need the files in \
-             {}, which were saved during lease {}",
+            "this operating system does not need the files in {}, which were saved during lease {}. The \
+             system is not new: it has already received lease {seen}",
             export.folder, export.token
         )));
     }
@@ -205,9 +206,8 @@ pub async fn import(
 /// `fence` is the content of the fencing token file. If that file is missing or damaged, the
 /// function searches the journals instead.
 ///
-/// There is one exception. If the token file is missing, the function ignores the open journal of
-/// the export's own lease. That journal may come from an import that was interrupted before it
-/// wrote the token file.
+/// An interrupted import may have restored the open journal of the export's lease, but not yet the
+/// token file. So if the token file is missing, the function ignores that journal.
 async fn seen_since(
     host: &Host,
     export: &Export,

@@ -101,8 +101,8 @@ impl Index {
         let malformed = |why: String| HostError::Malformed { what: format!("the index {path}"), why };
         let missing = match key {
             Some(_) => {
-                "it is missing. Because `key-file` is set, the agent refuses saved files that are not encrypted: \
-                 anybody could have written such files"
+                "it is missing. `key-file` is set, so the agent looks only for an encrypted index. The \
+                 agent refuses saved files that are not encrypted, because anybody could have written them"
             }
             None => {
                 "it is missing. If the saved files are encrypted, set `key-file` under [redeploy] in \

@@ -143,9 +143,10 @@ impl Replacement {
         let root = files.space(&host.layout.root).await?.device;
         if files.space(&store).await?.device == root && !self.keeps(&self.store) {
             return Ok(Some(format!(
-                "the folder {store} for this node's saved files is on the file system of /, so the files would be lost \
-                 when the system is replaced; put the folder on a separate file system. Or, if the `command` in \
-                 /etc/liftlock/agent.toml does not change the folder, add the folder to `keeps` in agent.toml"
+                "the folder {store} for this node's saved files is on the file system of /. The files would \
+                 be lost when the operating system is replaced. Put the folder on a separate file system. \
+                 If the `command` in /etc/liftlock/agent.toml leaves the folder intact, you can instead add \
+                 the folder to `keeps` in agent.toml"
             )));
         }
         if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, &store).await? {
@@ -154,8 +155,9 @@ impl Replacement {
         if let Some(file) = &self.key_file {
             if file.starts_with(&self.store) {
                 return Ok(Some(format!(
-                    "the key {file} is in the folder for the saved files, so anybody who can read that folder can \
-                     decrypt the files; put the key into the image of the new system, or on another file system"
+                    "the key {file} is in the folder for the saved files, so anybody who can read that \
+                     folder can decrypt the files; put the key into the image of the new operating system, \
+                     or on another file system"
                 )));
             }
             if let Err(error) = key::read(host, file).await {
@@ -166,7 +168,7 @@ impl Replacement {
         if self.outlives(host, &state).await? {
             return Ok(Some(format!(
                 "the agent's state folder {state} would survive the replacement of the operating system, so \
-                 the agent could not detect that the system was replaced. If `keeps` in \
+                 the agent could not detect that the system was replaced. If the setting `keeps` in \
                  /etc/liftlock/agent.toml lists {state}, remove that entry. If {state} is on the same mount \
                  as {store} (the folder for the saved files), put {store} on a separate file system"
             )));
@@ -190,12 +192,13 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Whether `mount` exposes a part of the folder that another mount exposes. The argument `of` is
-/// that other mount. The caller must check that both mounts belong to the same file system.
+/// Compares the source folders of two mounts. Returns true if the first mount's source folder
+/// equals the second mount's, or is inside it. The caller must check that both mounts belong to the
+/// same file system.
 ///
-/// This check is needed because two mounts of one file system may not both survive a replacement of
-/// the operating system. For example, a node in a container mounts many folders of its host's file
-/// system, and only some of them survive.
+/// This check is needed because a replacement of the operating system may keep one mount of a file
+/// system and lose another. For example, a node in a container mounts many folders of its host's
+/// file system, and only some of them survive.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }

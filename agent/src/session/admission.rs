@@ -43,8 +43,8 @@ pub(crate) enum Refused {
     )]
     Differs(String),
     #[error(
-        "this plan is outdated: the node has already run a plan that was signed later. Run `liftlock \
-         abort` and apply your plan again. If the later plan was signed on a machine with a wrong clock, \
+        "this plan is outdated: the node has already run a plan with a newer signature. Run `liftlock \
+         abort` and apply your plan again. If that other plan was signed on a machine with a wrong clock, \
          first remove {LAST} from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
@@ -269,7 +269,8 @@ async fn own_cluster(place: &AgentContext) -> Result<Vec<String>, Refused> {
     if own.is_empty() { Ok(read(place, PINNED_CA)?.unwrap_or_default()) } else { Ok(own) }
 }
 
-/// Stores the cluster's CA before the machine leaves or joins the cluster.
+/// Stores the hashes of the cluster's CA if the lease makes this machine join or leave the cluster.
+/// The machine may then join only a cluster with this CA.
 async fn pin_cluster(
     place: &AgentContext,
     lease: &Header,

@@ -23,8 +23,8 @@ impl Backoff {
     }
 
     /// Resets the backoff if the last connection was stable. A connection is stable if it lasted at
-    /// least as long as the current maximum delay. Otherwise the delays keep growing. For example,
-    /// connections are short if two agents use the same certificate.
+    /// least as long as the current maximum delay. After a shorter connection, the delays keep
+    /// growing. This happens, for example, if two agents use the same certificate.
     pub(crate) fn was_connected(&mut self, lasted: Duration) {
         if lasted >= self.ceiling() {
             self.failures = 0;

@@ -160,7 +160,7 @@ pub(crate) enum Done {
     /// for the coordinator.
     Queued,
     /// The lease expired before the coordinator renewed it. The session must reconnect, because the
-    /// coordinator grants this lease again only after a new `Hello`.
+    /// coordinator will not grant this lease again until the agent sends a new `Hello`.
     LeaseLapsed,
 }
 
@@ -290,8 +290,8 @@ impl Duties {
     /// Starts a new session with the coordinator. The agent resends its step reports, because the
     /// coordinator may have missed them.
     ///
-    /// A request for facts from the previous session may still be unanswered. The agent sends the
-    /// facts in the new session, but without the number of that request.
+    /// A request for facts from the previous session may still be unanswered. The agent sends those
+    /// facts in the new session, but omits the request's sequence number.
     pub(crate) fn start_new_session(&mut self) {
         self.inquiry.start_new_session();
         self.outbox.clear_facts_request_numbers();
@@ -512,8 +512,8 @@ impl Duties {
     /// Closes the journal of the current lease and forgets the lease.
     ///
     /// If the coordinator revoked the lease, the agent also reports that none of the lease's steps
-    /// is running. The coordinator needs this report if its store was restored from an older copy.
-    /// It then grants no other lease until the report arrives.
+    /// is running. This report matters if the coordinator's store was restored from an older copy.
+    /// In that case, the coordinator grants no other lease until the report arrives.
     async fn close_lease(&mut self) -> Result<(), StartError> {
         if let Some(Held { plan, token, stage }) = self.held.take() {
             if let Stage::Open = stage {
@@ -683,8 +683,8 @@ async fn carry_out(
     }
 }
 
-/// Creates the result for a lease whose end is not recorded in a journal. `failure` says why the
-/// lease failed, or is `None` if there was nothing to do.
+/// Creates the result of a lease when no journal records how the lease ended. `failure` says why
+/// the lease failed. It is `None` if the lease had no work to do.
 fn not_run(failure: Option<String>) -> End {
     End { failure, lease_ms: 0, spent: Spent::default(), blocked: false }
 }

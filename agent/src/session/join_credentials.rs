@@ -18,8 +18,8 @@ use crate::host::{Clock, HostError, HostResult};
 use crate::invitation::{Invitation, Invitations};
 use crate::session::outbox::Outbox;
 
-/// How long the agent waits for an answer after it has requested the credentials for joining the
-/// cluster. After this time it asks again, because the stream to the coordinator may have broken.
+/// How long the agent waits for the coordinator to send the credentials for joining the cluster.
+/// After this time the agent asks again, because the stream to the coordinator may have broken.
 const ANSWER: Duration = Duration::from_secs(30);
 
 /// How long to wait after a refusal before asking again.

@@ -32,8 +32,8 @@ impl Agent {
         }
     }
 
-    /// Stores the CA certificates that the coordinator has sent. Returns true if the agent must
-    /// request a new certificate now, because its certificate is not from the newest CA.
+    /// Stores the CA certificates that the coordinator has sent. Returns true if the newest CA did
+    /// not sign the agent's certificate. The agent must then request a new certificate at once.
     pub(super) fn take_authorities(&mut self, ca_pem: String) -> bool {
         if ca_pem.is_empty() {
             return false;

@@ -141,8 +141,8 @@ impl Stream {
         hear!(self, FromAgent::Facts(facts) => facts.errors.clone())
     }
 
-    /// Receives fact reports from the agent until a report answers the request whose number is in
-    /// the argument `last`. Returns the request number of each report.
+    /// Receives the agent's reports of facts. Each report answers a numbered request. Stops after
+    /// the answer to request number `last`, and returns the request numbers of all reports.
     async fn answered(&mut self, last: u64) -> Vec<u64> {
         let mut answered = Vec::new();
         while answered.last() != Some(&last) {

@@ -25,9 +25,10 @@ pub(super) async fn is_unchanged(host: &Host, journals: &Journals, lease: &Heade
     })
 }
 
-/// Returns true if the node has no backup from this plan, and its kubeadm and kubelet are older
-/// than the versions that the plan installs. Returns false if the plan installs neither program,
-/// because the installed versions then prove nothing.
+/// Returns true if this plan has clearly not changed the node. Two conditions must hold: the node
+/// has no backup from this plan, and its kubeadm and kubelet are older than the versions that the
+/// plan installs. Returns false if the plan installs neither program, because the installed
+/// versions then prove nothing.
 async fn is_as_before(host: &Host, lease: &Header) -> HostResult<bool> {
     // Look for a backup whose name contains the plan's ID. This also finds a backup whose removal
     // has started, because its name still contains the ID.
@@ -131,9 +132,8 @@ mod tests {
         }
     }
 
-    /// The test also covers a node without a journal. If the node's lease installs neither kubeadm
-    /// nor the kubelet, the agent cannot prove that the node is unchanged. So this node counts as
-    /// changed too.
+    /// A node without a journal also counts as changed if its lease installs neither kubeadm nor
+    /// the kubelet. In that case, the agent cannot prove that the node is unchanged.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_journal_counts_as_changed() {

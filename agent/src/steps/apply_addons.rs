@@ -134,8 +134,9 @@ impl ApplyAddons {
         )))
     }
 
-    /// Stores a list of the add-on objects in the cluster: both those applied earlier and those
-    /// about to be applied. Call this method before applying any object.
+    /// Writes the record of add-on objects to the cluster. The record lists the objects that were
+    /// applied earlier, and those that are about to be applied. Call this method before applying
+    /// any object.
     async fn begin(&self, cx: &Context, set: &Set) -> Result<Record, StepFailure> {
         let present = retry_transient(cx, || Record::read(cx.host.objects.as_ref())).await?;
         let applied = present.map_or_else(Vec::new, |record| record.objects);
@@ -245,9 +246,9 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object that Liftlock has applied. The argument `but` lists the uids of objects that
-/// must be kept. Namespaces and some other kinds are never deleted, because deleting them could
-/// also remove objects that Liftlock did not create.
+/// Deletes an object that Liftlock has applied. Keeps the object if its uid is in the list `but`.
+/// Namespaces and some other kinds are never deleted, because deleting them could also remove
+/// objects that Liftlock did not create.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };
     let found = retry_transient(cx, || cx.host.objects.object(&resource, name)).await?;

@@ -16,9 +16,9 @@ use crate::host::{HostResult, PodState};
 /// standby.
 const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
-/// How long the agent watches a component's Lease to find out whether the component has a leader. A
-/// leader renews its Lease every 2 s, and stops leading after 10 s without a renewal
-/// (`--leader-elect-renew-deadline`).
+/// How long the agent watches the Kubernetes Lease object of a component, to find out whether the
+/// component has a leader. A leader renews its Lease every 2 s, and stops leading after 10 s
+/// without a renewal (`--leader-elect-renew-deadline`).
 const QUICK_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the agent waits for kube-controller-manager or kube-scheduler to have a leader. Both
@@ -30,8 +30,8 @@ const LIMIT: Duration = Duration::from_mins(6);
 /// still point at evicted pods, and no new pods replace them.
 ///
 /// On a worker this function returns at once, because a worker is not allowed to read which
-/// instance is the leader. A worker does not need to wait. Only the upgrade of a control plane can
-/// stop a leader, and that upgrade itself waits for a new leader.
+/// instance is the leader. This is safe. A leader stops only during the upgrade of a control plane,
+/// and that upgrade does not end until there is a new leader.
 pub(super) async fn wait_for_leaders(cx: &Context) -> HostResult<()> {
     if have_leaders(cx).await {
         return Ok(());
@@ -62,11 +62,11 @@ async fn wait_for_leaders_within(cx: &Context, limit: Duration) -> HostResult<()
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// A limit on the cluster's number of nodes. In larger clusters, a drain does not wait for the new
-/// kube-proxy pods. This limit applies only if all evicted pods are in `kube-system`, as is usual
-/// on a control plane. Other drains use the higher limit [`MAX_NODES_TO_WAIT_FOR`].
+/// If the cluster has more nodes than this limit, a drain does not wait for the new kube-proxy
+/// pods. This limit applies only if all evicted pods are in `kube-system`, as is usual on a control
+/// plane. Other drains use the higher limit [`MAX_NODES_TO_WAIT_FOR`].
 ///
-/// The wait matters less in `kube-system`: the important pods there have a second replica, and DNS
+/// The limit is lower for `kube-system`, because its important pods have a second replica, and DNS
 /// clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
@@ -75,9 +75,10 @@ const FEW_NODES_WITHOUT_APPS: u32 = 3;
 /// sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Returns the two limits for a drain's wait for the new kube-proxy pods: a number of nodes, and a
-/// timeout. In a cluster with more nodes, the drain does not wait. The argument `going` lists the
-/// pods that the drain will evict after the wait.
+/// Before a drain evicts pods, it waits for the new kube-proxy pods. This function returns two
+/// limits for that wait: a maximum number of nodes, and a timeout. If the cluster has more nodes
+/// than this maximum, the drain does not wait. The argument `going` lists the pods that the drain
+/// will evict after the wait.
 fn kube_proxy_wait_limits(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { MAX_NODES_TO_WAIT_FOR } else { FEW_NODES_WITHOUT_APPS };
@@ -85,16 +86,16 @@ fn kube_proxy_wait_limits(going: &[PodState]) -> (u32, Duration) {
 }
 
 /// Waits until Services can send traffic to the pods that replace evicted ones. This requires that
-/// the controllers have leaders and that every node runs the new kube-proxy. If the cluster uses
-/// another program instead of kube-proxy, the function waits until that program has reconnected to
-/// the API server.
+/// the controllers have leaders and that every node runs the new kube-proxy. If another program
+/// replaces kube-proxy, the function instead waits until that program has reconnected to the API
+/// server.
 ///
 /// From 1.28 on, kubeadm replaces kube-proxy when it upgrades the last control plane. Earlier
 /// releases replace kube-proxy when they upgrade the first control plane. A node without a running
 /// kube-proxy keeps sending traffic to pods that no longer exist.
 ///
-/// Only a control plane has the permissions to check kube-proxy. A worker does not need this check,
-/// because the gate `kube-proxy-rolling` delays the worker's upgrade until the new kube-proxy pods
+/// Only the agent of a control plane has permission to check kube-proxy. Workers do not need this
+/// check: the gate `kube-proxy-rolling` already delays their upgrade until the new kube-proxy pods
 /// run.
 pub(super) async fn wait_until_services_follow(cx: &Context, going: &[PodState]) -> Result<(), StepFailure> {
     wait_for_leaders(cx).await?;
@@ -119,7 +120,7 @@ mod tests {
 
     // Invariant: DRAIN-4
     #[test]
-    fn drain_waits_longer_for_kube_proxy_if_application_pods_are_evicted() {
+    fn drain_waits_longer_for_kube_proxy_if_the_node_has_application_pods() {
         let pod = |namespace: &str| PodState { namespace: namespace.to_owned(), ..PodState::default() };
         assert_eq!(kube_proxy_wait_limits(&[pod("kube-system")]), (3, Duration::from_mins(4)));
         assert_eq!(kube_proxy_wait_limits(&[pod("kube-system"), pod("shop")]), (10, Duration::from_mins(11)));

@@ -116,9 +116,8 @@ impl Drain {
         let nodes = match retry_transient(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "the agent cannot check whether another node can take the pods, because the agent \
-                     cannot list Nodes ({why}). The coordinator already checked this when it created the \
-                     plan"
+                    "the agent cannot list Nodes ({why}), so it cannot check whether another node can take \
+                     the pods. The coordinator already made this check when it created the plan"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());
@@ -232,7 +231,8 @@ struct Blocked {
 
 /// The pods that still run on this node. A terminating pod is left out as soon as its sandbox is
 /// gone. The drain does not wait until the Pod object is deleted, because that can take another
-/// minute: a 1.20 kubelet does not delete the object until it next garbage-collects pod sandboxes.
+/// minute: a 1.20 kubelet deletes the object only during its next garbage collection of pod
+/// sandboxes.
 async fn unfinished(cx: &Context, mut pods: Vec<PodState>) -> HostResult<Vec<PodState>> {
     if pods.iter().any(|pod| pod.terminating) {
         let present = retry_transient(cx, || cx.host.runtime.pods_with_sandboxes()).await?;
@@ -339,8 +339,8 @@ fn remaining(left: &[String], blocked: &[Blocked]) -> String {
 }
 
 /// Whether this machine can have pods. A new machine has no pods until `kubeadm join` has given the
-/// kubelet its credentials. If the join stopped earlier, a rollback of the join has nothing to
-/// drain.
+/// kubelet its credentials. So if `kubeadm join` stopped before that point, its rollback has
+/// nothing to drain.
 async fn is_a_node(cx: &Context) -> HostResult<bool> {
     if cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(true);

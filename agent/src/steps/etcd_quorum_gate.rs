@@ -106,9 +106,9 @@ impl EtcdQuorumGate {
                 "etcd reports no members, so the agent cannot check the quorum: see `{etcdctl} member list`"
             ),
             n => format!(
-                "etcd has {n} member{}, so it would lose its quorum of {quorum} while this node's member restarts, and \
-                 the Kubernetes API would be down during that time: add members, or run `liftlock abort` and apply a \
-                 plan with `--accept api-outage`",
+                "etcd has {n} member{}, so it would lose its quorum of {quorum} while this node's member \
+                 restarts. The Kubernetes API would be down during that time. Add members, or run `liftlock \
+                 abort` and apply a plan with `--accept api-outage`",
                 if n == 1 { "" } else { "s" }
             ),
         }))
@@ -159,10 +159,10 @@ impl StepRunner for EtcdQuorumGate {
         Ok(if open { Observed::Done } else { Observed::Absent })
     }
 
-    /// Restores missing manifests, and then waits until the gate is open. kubeadm replaces a
-    /// manifest with two renames, so a power failure between them leaves the manifest missing.
-    /// Without etcd's manifest, this node's etcd member would not start, and the gate would stay
-    /// closed forever.
+    /// Restores missing manifests, and then waits until the etcd quorum gate is open. kubeadm
+    /// replaces a manifest with two renames, so a power failure between them leaves the manifest
+    /// missing. Without etcd's manifest, this node's etcd member would not start, and the gate
+    /// would stay closed forever.
     ///
     /// The agent restores nothing while kubeadm is running, because kubeadm itself puts the new
     /// manifest in place. A restore could overwrite the new manifest with the old one. kubeadm

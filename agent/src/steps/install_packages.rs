@@ -129,8 +129,9 @@ impl StepRunner for InstallPackages {
 }
 
 impl InstallPackages {
-    /// Returns the packages that the node had before the plan's first change. If there is no backup
-    /// yet, the plan has changed nothing, so this function returns the current packages.
+    /// Returns the packages that the node had before the plan's first change, as recorded in the
+    /// node's backup. If there is no backup yet, the plan has changed nothing, so this function
+    /// returns the current packages.
     async fn before(&self, cx: &Context) -> Result<PackageState, StepFailure> {
         Ok(match Backup::find(cx).await? {
             Some(backup) => PackageState::before(cx, &backup).await?,
@@ -146,8 +147,9 @@ impl InstallPackages {
 }
 
 /// During a rollback, reinstalls the previous package versions. This is needed even if the packages
-/// look unchanged. The agent may have started the package manager before a restart, and that run
-/// may still change the packages. The reinstallation waits until that run releases its lock.
+/// look unchanged. An earlier agent process may have started a package manager command that is
+/// still running and can still change them. The reinstallation waits until that command releases
+/// its lock.
 pub(super) async fn restore(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {

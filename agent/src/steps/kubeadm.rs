@@ -68,8 +68,8 @@ impl Command {
         Self { argv: with_patches(self.argv, folder.map(Utf8Path::as_str)), ..self }
     }
 
-    /// Whether this command is left over from an earlier agent process. The command counts as left
-    /// over until an agent has read its result.
+    /// Returns true if an earlier agent process started this command, and no agent has read the
+    /// command's result yet.
     pub(super) async fn is_there(&self, cx: &Context) -> HostResult<bool> {
         cx.is_running(self.unit).await
     }

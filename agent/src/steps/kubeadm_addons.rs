@@ -86,7 +86,7 @@ pub(super) async fn without_restored(
 
 /// Restores the add-ons that kubeadm has replaced since the backup. A rollback needs this for two
 /// reasons. First, kube-proxy must not be newer than an API server. Second, the older kubeadm
-/// refuses to run if the cluster has a newer `CoreDNS` than kubeadm itself would install.
+/// refuses to run if the cluster's `CoreDNS` is newer than the version that this kubeadm installs.
 pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons. So when this command rolls the
     // cluster back, it overwrites kube-proxy and `CoreDNS`. These add-ons then use the earlier

@@ -160,9 +160,9 @@ impl StepRunner for KubeadmJoin {
             let has_member = cx.host.files.exists(&cx.host.layout.manifests().join("etcd.yaml")).await?;
             let role = if has_member { Role::ControlPlane } else { Role::Worker };
             return Err(StepFailure::Refused(format!(
-                "{0} cannot join: it already belongs to a cluster, or has a cluster's files in /etc/kubernetes. Check \
-                 what this machine is used for. If that cluster no longer needs the machine, run `{1}` on {0} to \
-                 remove it from that cluster. Then run `liftlock retry {0}`",
+                "{0} cannot join: it already belongs to a cluster, or has a cluster's files in \
+                 /etc/kubernetes. Check what this machine is used for. If that cluster no longer needs the \
+                 machine, remove the machine from it: run `{1}` on {0}. Then run `liftlock retry {0}`",
                 cx.node,
                 argv::kubeadm_reset(role).join(" ")
             )));

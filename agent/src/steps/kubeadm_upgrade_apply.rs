@@ -20,7 +20,7 @@ pub(super) struct KubeadmUpgradeApply {
 }
 
 impl KubeadmUpgradeApply {
-    /// The command for the first attempt at `kubeadm upgrade apply` in this plan.
+    /// The `kubeadm upgrade apply` command for the first attempt in this plan.
     fn first_command(&self) -> Command {
         let argv = argv::kubeadm_upgrade_apply(self.version, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply", argv }
@@ -96,10 +96,10 @@ impl StepRunner for KubeadmUpgradeApply {
 
     /// Restores this node's static pods and the add-ons from the backup.
     ///
-    /// If kubeadm-config already has the new version, this method also runs the earlier version of
-    /// kubeadm with `--force`. That run rewrites kubeadm-config and the kubelet's configuration.
-    /// The new kubeadm is still installed at this point of the rollback, so the method first
-    /// installs the earlier kubeadm.
+    /// If kubeadm-config already has the new version, this method also reverts kubeadm-config and
+    /// the kubelet's configuration. This needs the earlier kubeadm, but the new kubeadm is still
+    /// installed at this point of the rollback. So the method installs the earlier kubeadm, and
+    /// then runs it with `--force`.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.first_command().settle(cx).await?;

@@ -98,10 +98,10 @@ impl StepRunner for ControlPlane {
 }
 
 /// Runs `kubeadm upgrade node` on a worker. There, kubeadm rewrites only the kubelet's files,
-/// possibly with the same content. So the files do not show whether kubeadm has run. The step
-/// therefore records kubeadm's success in a [`Mark`]. The mark is valid as long as the files do not
-/// change. If there is no valid mark, the step runs kubeadm again. This takes less than a second
-/// and writes the same files.
+/// possibly with the same content. So the files do not show whether kubeadm has run, and the step
+/// records kubeadm's success in a [`Mark`] instead. The mark is valid as long as the files do not
+/// change. If there is no valid mark, the step runs kubeadm again. The second run takes less than a
+/// second and writes the same files.
 struct Worker(UpgradeNode);
 
 impl Worker {

@@ -25,8 +25,8 @@ const STOPS_WITHIN: Duration = Duration::from_mins(2);
 /// Restores each standard static pod manifest that is missing or invalid. Returns true if at least
 /// one manifest was restored.
 ///
-/// Uses the newest copy that kubeadm saved during this plan. That copy is the last version that was
-/// in use. If kubeadm saved no copy, uses Liftlock's own backup.
+/// Uses the newest copy that kubeadm saved during this plan, because that copy is the manifest that
+/// the node used last. If kubeadm saved no copy, uses Liftlock's own backup.
 pub(super) async fn restore(cx: &Context, backup: Option<&Backup>) -> Result<bool, StepFailure> {
     let missing = find(cx, backup).await?;
     let mut copies = Vec::new();
@@ -53,8 +53,8 @@ pub(super) async fn find(cx: &Context, backup: Option<&Backup>) -> HostResult<Ve
     Ok(missing)
 }
 
-/// Waits until the kubelet has stopped the static pods whose manifests are missing or invalid. Does
-/// not wait if the kubelet is not running, because a stopped kubelet reads all manifests when it
+/// Waits until the kubelet has stopped the static pods whose manifests are missing or invalid. If
+/// the kubelet is not running, no wait is needed: the kubelet will read all manifests when it
 /// starts.
 ///
 /// The kubelet stops a static pod whose manifest is missing or invalid. It does so even if the

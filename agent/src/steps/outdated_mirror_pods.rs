@@ -9,8 +9,8 @@
 //! The agent cannot speed up etcd and the API server in this way, because the API server is down
 //! while either of them restarts.
 //!
-//! After the API server's restart, the agent waits until the kubelet's watch on pods works again,
-//! and only then deletes the mirror pods. Otherwise the kubelet would not notice the deletion, and
+//! A restart of the API server interrupts the kubelet's watch on pods. The agent deletes the mirror
+//! pods only after this watch works again. Otherwise the kubelet would not notice the deletion, and
 //! would create the new mirror pod late.
 //!
 //! If `delete-outdated-mirror-pods = false` is in the agent's configuration, the agent leaves the
@@ -45,10 +45,10 @@ struct Old {
     mirror: PodState,
 }
 
-/// Deletes the mirror pods of the old kube-controller-manager and the old kube-scheduler. For each
-/// component, first waits until kubeadm has replaced the manifest and the old container has
-/// stopped. Then deletes the component's mirror pod. The deletion is not repeated. Skips a
-/// component that kubeadm replaced before this call.
+/// Deletes the mirror pods of the old kube-controller-manager and the old kube-scheduler. Each
+/// mirror pod is deleted only once, after kubeadm has replaced the component's manifest and the old
+/// container has stopped. A component is skipped if kubeadm replaced it before this function was
+/// called.
 pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     for old in find(cx).await? {
         if old.wait_until_stopped(cx).await? {

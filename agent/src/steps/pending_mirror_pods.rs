@@ -2,11 +2,11 @@
 //! sooner.
 //!
 //! After kubeadm has replaced a manifest, it waits until the new mirror pod has the phase
-//! `Running`. The kubelet sets this phase only after its pod watch has delivered the mirror pod.
-//! But the upgrade has just broken this watch twice: first when it replaced etcd, then when it
-//! replaced the API server. So the kubelet usually waits 20 to 45 s before it reconnects. Even with
-//! a working watch, the kubelet may report the phase only at its next periodic update, up to 10 s
-//! later.
+//! `Running`. The kubelet sets this phase only after it has seen the mirror pod through its watch
+//! on pods. But this watch has just been interrupted twice: by the restart of etcd, and by the
+//! restart of the API server. So the kubelet usually waits 20 to 45 s before it reconnects. Even
+//! with a working watch, the kubelet may report the phase only at its next periodic update, up to
+//! 10 s later.
 //!
 //! To avoid these delays, the agent sets the phase once the container runtime says that all
 //! containers of the pod are running. The kubelet would report the same phase for such a pod. The

@@ -20,13 +20,14 @@ use crate::host::{HostResult, ImageStore, Limits};
 const ON_WORKERS: [&str; 3] = ["kube-proxy", "pause", "coredns"];
 
 /// The time limits for importing an archive. The container runtime prints nothing while it unpacks
-/// the archive. So the command may be silent for as long as it may run.
+/// the archive. So the limit for time without output is the same as the limit for the total run
+/// time.
 const IMPORT: Limits = Limits { time: Duration::from_mins(30), silence: Duration::from_mins(30) };
 
 /// containerd's default folder for images.
 const CONTAINERD: &str = "/var/lib/containerd";
 
-/// The disk space that an imported image needs, as a multiple of its archive's size. containerd
+/// An imported image needs this many times as much disk space as its archive. containerd
 /// keeps each layer both compressed and unpacked. For Kubernetes' images, an unpacked layer is
 /// three times as large as the compressed one.
 const UNPACKED: u64 = 4;

@@ -1,7 +1,7 @@
-//! Replaces the host's whole system. First the agent exports the files that the host must keep to
-//! the store. The store is a folder that survives the replacement. Then a command from the agent's
-//! configuration replaces the system. The agent on the new system restores the files and continues
-//! the lease.
+//! Replaces the host's whole system. Some files must survive the replacement. So the agent first
+//! exports them to the store, a folder that the replacement does not touch. Then a command from the
+//! agent's configuration replaces the system. The agent on the new system restores the files and
+//! continues the lease.
 //!
 //! The plan contains the command too, but only to show it to operators. The agent never runs the
 //! plan's copy. It only checks that this copy equals the configured command.
@@ -81,8 +81,8 @@ impl StepRunner for Redeploy {
                 return Ok(());
             }
             return Err(StepFailure::Refused(format!(
-                "the new operating system of {0} does not have Kubernetes {1}: {2}; install the correct \
-                 version of {3} on that system yourself, then run `liftlock retry {0}`",
+                "the new operating system of {0} does not have Kubernetes {1}: {2}. Install the correct \
+                 version of {3} on the node yourself, then run `liftlock retry {0}`",
                 cx.node,
                 self.version,
                 wrong.join(", "),
@@ -147,9 +147,9 @@ impl Redeploy {
         }
     }
 
-    /// Exports the files that the host must keep, and then runs the command that replaces the
-    /// host's operating system. This method returns only if the old system is still running
-    /// afterwards.
+    /// Replaces the host's operating system. First exports the files that the host must keep, and
+    /// then runs the replacement command. This method returns only if the old system is still
+    /// running afterwards.
     async fn replace(&self, cx: &Context) -> Result<(), StepFailure> {
         let replacement = self.replacement(cx).await?;
         let lease = (LEASE.to_owned(), cx.lease.token().to_string());
@@ -227,8 +227,8 @@ impl Redeploy {
         ))
     }
 
-    /// An earlier agent process may have started the command that replaces the system. Waits until
-    /// that command has ended, and ignores its result.
+    /// Waits for the command that replaces the system, if an earlier agent process has started it.
+    /// Ignores the command's result.
     async fn settle(&self, cx: &Context) -> Result<(), StepFailure> {
         if let Some(replacement) = &self.replacement
             && cx.is_running(UNIT).await?

@@ -54,8 +54,8 @@ impl StepRunner for SealProtectedPaths {
         repair::restore(cx).await
     }
 
-    /// The engine retries this step. The step can fail if another program writes a file while the
-    /// step reads it, and that write may finish a moment later.
+    /// The engine retries this step. An attempt can fail if another program writes to a file while
+    /// the step reads the file. That write may be finished by the next attempt.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, pause: Duration::from_secs(5) }
     }

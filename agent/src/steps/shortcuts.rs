@@ -11,7 +11,7 @@ use crate::engine::context::Context;
 use crate::engine::step::{PreState, StepFailure};
 use crate::host::Shortcuts;
 
-/// Returns the settings that say how the agent may speed up kubeadm. The step stores these settings
+/// Returns the settings for speeding up kubeadm. The step stores these settings
 /// in the journal before it runs kubeadm. This function saves no files: the backup already contains
 /// everything that kubeadm changes.
 pub(super) fn capture(cx: &Context) -> Result<PreState, StepFailure> {

@@ -47,9 +47,10 @@ pub(super) async fn check(
 /// Checks the downloaded packages against `digests`. The check happens before the agent runs any
 /// program from these packages. Does nothing if `digests` is empty.
 ///
-/// `step` is the step that has just ended. The function does nothing unless this step is
-/// `fetch-packages`. `all` lists the node's preparation steps. If they include `pull-images`, the
-/// function always checks the kubeadm package, because that step runs the downloaded kubeadm.
+/// `step` is the preparation step that has just ended. The function does nothing unless this step
+/// is `fetch-packages`. `all` lists all preparation steps of the node. One of them may be
+/// `pull-images`, which runs the downloaded kubeadm. In that case, the function checks the kubeadm
+/// package even if the same version is already installed.
 pub(crate) async fn after_preparation(
     host: &Host,
     step: &Step,

@@ -5,8 +5,8 @@
 //! edited copies of the package sources to find the new version. The agent keeps these copies in
 //! its own folder.
 //!
-//! A rollback reinstalls the earlier packages before it undoes this step. So the code that
-//! reinstalls the packages must first switch the repositories back.
+//! A rollback undoes the steps in reverse order, so it reinstalls the earlier packages before it
+//! reaches this step. The reinstallation therefore switches the repositories back itself.
 
 use async_trait::async_trait;
 use camino::Utf8PathBuf;
@@ -89,9 +89,8 @@ impl StepRunner for SwitchRepository {
 /// Switches the node's package repositories to the minor version of `version`. Does nothing if they
 /// are switched already, or if one repository serves all minor versions.
 ///
-/// A rollback calls this function right before it reinstalls the earlier packages. Undoing the step
-/// `switch-repository` would come too late, because the rollback undoes that step after the
-/// reinstallation.
+/// A rollback calls this function right before it reinstalls the earlier packages. The rollback
+/// also undoes the step `switch-repository`, but only after the reinstallation, which is too late.
 pub(super) async fn switch_to(cx: &Context, version: KubernetesVersion) -> Result<(), StepFailure> {
     let found = split(cx).await?;
     if found.is_empty() {

@@ -13,10 +13,10 @@
 //! In both cases the API server serves no one, so the agent stops it. The clients of the API server
 //! would have to reconnect half a minute later anyway.
 //!
-//! In the first case, stopping the API server makes the kubelet's request fail at once, so the
-//! kubelet stops waiting. This works only after the kubelet has sent the request. If the agent
-//! stopped the API server earlier, the server would restart, receive the request, and still be
-//! unable to answer.
+//! In the first case, the kubelet's request fails as soon as the API server stops. The kubelet then
+//! starts the new etcd without further waiting. This works only after the kubelet has sent the
+//! request. If the agent stopped the API server earlier, the server would restart, receive the
+//! request, and still be unable to answer.
 //!
 //! If `end-useless-api-server = false` is in the agent's configuration, the agent does not stop the
 //! API server, and kubeadm waits in both cases.
@@ -67,8 +67,8 @@ enum Useless {
 /// Returns `None` if two API server containers are running. In that case the agent cannot tell
 /// which container uses the port, or which container is the new one.
 ///
-/// `new_image` is the image in the API server's manifest, or `None` if the manifest has not changed
-/// during the upgrade.
+/// `new_image` is the image in the API server's new manifest. It is `None` if the upgrade has not
+/// changed this manifest.
 fn useless<'a>(
     etcd_replaced: bool,
     new_image: Option<&str>,
@@ -86,9 +86,9 @@ fn useless<'a>(
     useless.then_some((why, api_server))
 }
 
-/// Stops this node's API server when the server can no longer serve any client. The server is
-/// stopped at most twice: once after kubeadm has replaced etcd's manifest, and once after kubeadm
-/// has replaced the API server's manifest.
+/// Stops this node's API server as soon as it can no longer serve any client. This can happen twice
+/// during an upgrade: after kubeadm has replaced etcd's manifest, and after kubeadm has replaced
+/// the API server's manifest.
 pub(super) async fn stop_when_useless(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let before = Before::read(cx, backup).await?;
     let clock = &cx.host.clock;
@@ -121,8 +121,9 @@ pub(super) async fn stop_when_useless(cx: &Context, backup: &Backup) -> Result<(
     }
 }
 
-/// Returns the time by which the kubelet will have asked the API server to delete etcd's mirror
-/// pod. The kubelet polls the old etcd, and sends this request when it sees that etcd has stopped.
+/// The kubelet polls the old etcd. When that etcd has stopped, the kubelet asks the API server to
+/// delete etcd's mirror pod. This function returns the latest time at which the kubelet sends this
+/// request.
 fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = KUBELET_BACKOFF_RANGE;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
@@ -132,8 +133,8 @@ fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Dur
 async fn stop_api_server(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "the kubelet starts the new etcd only after a request to this API server has ended. That \
-             request hangs, because the old etcd has stopped",
+            "the kubelet must finish a request to this API server before it starts the new etcd. That \
+             request hangs, because the old etcd has stopped. Stopping the API server ends the request",
             Duration::ZERO,
         ),
         Useless::Replaced => ("the new API server starts only after the old one has stopped", GRACE),
@@ -196,7 +197,7 @@ mod tests {
     /// The kubelet deletes the mirror pod of the old etcd through the API server. The agent must
     /// not stop the API server until the kubelet has sent this request.
     #[test]
-    fn agent_lets_the_kubelet_delete_the_etcd_mirror_pod_before_it_stops_the_api_server() {
+    fn agent_stops_the_api_server_only_after_the_kubelet_has_deleted_the_etcd_mirror_pod() {
         let at = Duration::from_secs;
         assert_eq!(mirror_pod_deletion_time(at(100), at(108)), at(115));
         assert_eq!(

@@ -21,8 +21,8 @@ pub fn database(revision: u64, objects: &[(String, Vec<u8>)]) -> Vec<u8> {
     of_changes(revision, &changes(revision, objects))
 }
 
-/// Like [`database`], but then increases the revision number to the value of the argument `on`.
-/// This imitates etcd's `snapshot restore --bump-revision --mark-compacted`.
+/// Like [`database`], but then makes the revision number jump ahead. The argument `on` is the new
+/// revision number. This imitates etcd's `snapshot restore --bump-revision --mark-compacted`.
 pub fn with_skipped_revisions(revision: u64, objects: &[(String, Vec<u8>)], on: u64) -> Vec<u8> {
     let mut changes = changes(revision, objects);
     changes.push((revision_key(on), Vec::new(), 0));

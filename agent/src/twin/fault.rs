@@ -68,7 +68,7 @@ impl Faults {
     }
 
     /// Counts a change that is about to be made. Returns the fault planned for this change, if any.
-    /// The fault then happens instead of the change.
+    /// If there is one, the caller must inject the fault and skip the change.
     pub(super) fn before(&mut self, node: &str, change: &str) -> Option<Fault> {
         if let Some(armed) = &mut self.armed
             && armed.node == node

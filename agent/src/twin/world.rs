@@ -40,10 +40,9 @@ const SECOND_CHECK: Duration = Duration::from_secs(5);
 const BROKEN_WATCH: Duration = Duration::from_secs(4);
 /// The time between a kubelet's start and its first status report.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
-/// How long a newly started kubelet waits before it stops containers that it does not recognise.
-/// For example, it does not recognise a static pod's container that was started by a kubelet of
-/// another minor version. The kubelet stops such containers only after its node has been Ready for
-/// some time.
+/// How long a newly started kubelet waits before it stops unknown containers. It stops them only
+/// after its node has been Ready for some time. An example of an unknown container: a static pod's
+/// container that a kubelet of another minor version has started.
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
 /// How long a pod needs to start.
 const POD_START: Duration = Duration::from_secs(2);
@@ -308,8 +307,9 @@ impl World {
         self.faults.struck()
     }
 
-    /// Call this before each change on a node. Counts the change, and returns a fault if one is
-    /// due. The fault then happens instead of the change.
+    /// Call this before each change on a node. The function counts the change. If a fault is
+    /// planned for this change, the function injects the fault and returns it. The caller must then
+    /// skip the change.
     pub(super) fn before(&mut self, node: &str, change: &str) -> Option<Fault> {
         let seen = self.watch.clone().and_then(|watch| watch.before(self, node, change));
         let fault = seen.or_else(|| self.faults.before(node, change));
@@ -428,9 +428,10 @@ impl World {
 
     /// Stops a container. A running kubelet restarts it shortly afterwards.
     ///
-    /// Before a kubelet starts a new etcd, it asks the API server to delete the old mirror pod, and
-    /// waits for the answer. If this function stops the API server, that request fails. The kubelet
-    /// then stops waiting and starts etcd.
+    /// If the container is the API server, this function also schedules the start of etcd. This
+    /// imitates a real kubelet. Before it starts a new etcd, the kubelet waits for the API server
+    /// to delete etcd's old mirror pod. When the API server stops, this request fails, so the
+    /// kubelet stops waiting and starts etcd.
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);

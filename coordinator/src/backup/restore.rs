@@ -113,10 +113,10 @@ impl Authorities {
     /// Chooses the active CA and the next CA for the restored state. A next CA exists only during a
     /// CA rotation. `present` is the folder with the coordinator's current CAs.
     ///
-    /// Normally both CAs come from the backup. There is one exception, so that a restore does not
-    /// undo a rotation: if the coordinator's active CA is one of the CAs in the backup, it stays
-    /// active. The coordinator then also keeps its next CA. If it has none, the next CA comes from
-    /// the backup.
+    /// Normally both CAs come from the backup. But a restore must not undo a rotation. So if the
+    /// backup contains the CA that the coordinator uses now, this CA stays active. In that case,
+    /// the coordinator also keeps its own next CA. It takes the backup's next CA only if it has
+    /// none of its own.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];
@@ -132,8 +132,8 @@ impl Authorities {
     }
 }
 
-/// Returns the name of a restore's working folder. The restore builds the new store in this folder,
-/// and then swaps it with the old store. Afterwards, the folder holds the old store.
+/// Returns the name of a restore's working folder. The restore builds the new store in this folder.
+/// Then the old and the new store swap places, so the folder ends up with the old store.
 fn name(clock: &dyn Clock) -> String {
     format!("before-restore-{}", clock.now().strftime("%Y%m%dT%H%M%SZ"))
 }

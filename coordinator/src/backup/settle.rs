@@ -26,9 +26,9 @@ pub enum Stopped {
     /// The rollout had already halted, for example because a node had failed. After the restore, it
     /// is both halted and paused.
     Halted(KubernetesVersion),
-    /// The restore has ended the rollout, because the backup was made during a rollback.
-    /// Continuing the rollback would be unsafe, because nodes may have been upgraded since the
-    /// backup was made.
+    /// The coordinator's backup was made during a rollback, so restoring the backup ended the
+    /// rollout. Continuing the rollback would be unsafe, because nodes may have been upgraded since
+    /// the backup was made.
     Ended(KubernetesVersion),
 }
 

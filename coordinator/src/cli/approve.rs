@@ -211,8 +211,8 @@ impl Signer {
     }
 
     /// Signs the rollback of the current rollout. The caller does not need to call [`review`].
-    /// Agents roll back only signed upgrades, so the plans were already reviewed when the operator
-    /// signed the upgrade.
+    /// Agents roll back an upgrade only if it was signed, and its signer has already reviewed the
+    /// plans.
     pub(super) async fn approve_rollback(
         &self,
         desk: &CliContext,
@@ -254,8 +254,8 @@ pub(super) fn describe_terms(proposal: &Proposal) -> String {
     }
     if !terms.invitation_keys.is_empty() {
         text.push_str(
-            "Only the machines that own these keys get the credentials to join the cluster. Run `liftlock-agent keys` \
-             on each machine, and compare the output with the key listed here:\n",
+            "Only the machines that own the keys below get the credentials to join the cluster. Run \
+             `liftlock-agent keys` on each machine, and compare the output with that machine's key:\n",
         );
     }
     for (node, key) in &terms.invitation_keys {

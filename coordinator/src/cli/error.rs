@@ -246,8 +246,8 @@ pub(crate) fn is_connection_lost(status: &Status) -> bool {
 fn certificate_advice(why: &CertificateError) -> &'static str {
     match why {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "give --coordinator URL with one of the host names that the coordinator's \
-             /etc/liftlock/coordinator.toml lists under `names`"
+            "give --coordinator URL with a host name from the setting `names` in \
+             /etc/liftlock/coordinator.toml on the coordinator's machine"
         }
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }

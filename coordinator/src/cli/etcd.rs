@@ -28,9 +28,9 @@ pub struct EtcdArgs {
 enum EtcdVerb {
     /// Show the commands that restore etcd from a backup.
     ///
-    /// The commands are only printed, not run. Before they are printed, the agent that has the
-    /// backup verifies it and tests that it can be restored. A restore loses everything that was
-    /// written to etcd after the backup. Accept this loss with `--accept data-loss`.
+    /// The commands are only printed, not run. First, the agent that has the backup verifies the
+    /// backup and tests a restore from it. A restore loses everything that was written to etcd
+    /// after the backup. Accept this loss with `--accept data-loss`.
     Restore(RestoreArgs),
 }
 
@@ -128,8 +128,8 @@ fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
             format!("Nothing was written after the snapshot (revision {revision}, {taken_at}).")
         }
         Loss::Revisions(count) => format!(
-            "The restore loses everything that was written after the snapshot (revision {revision}, {taken_at}): {count} \
-             revisions."
+            "The restore loses everything that was written after the snapshot (revision {revision}, \
+             {taken_at}). The loss is {count} revisions."
         ),
         Loss::AnotherHistory => format!(
             "The restore loses all data of the running etcd. The snapshot (revision {revision}, {taken_at}) has a higher \

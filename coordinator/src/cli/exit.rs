@@ -70,17 +70,18 @@ impl Exit {
                  target version"
             }
             Self::Error | Self::Different => {
-                "an error occurred that has no exit code of its own. `liftlock diff` uses this code only if \
-                 it finds differences"
+                "the command failed, and no other exit code applies. For `liftlock diff`, this code means \
+                 only that differences were found"
             }
             Self::Usage => "the command line or the document is invalid",
             Self::Refused => {
                 "the command was refused and changed nothing, for example because a gate is closed. \
-                 `liftlock doctor` uses this code if it finds a problem"
+                 `liftlock doctor` also exits with this code if it reaches the coordinator and finds a problem"
             }
             Self::NotRaised => {
-                "the rollout halted, was aborted or was rolled back. `liftlock backups verify` and \
-                 `liftlock protect verify` use this code if a backup or a protected path has changed"
+                "the rollout halted, was aborted or was rolled back. `liftlock backups verify` also exits \
+                 with this code if a backup has changed, and so does `liftlock protect verify` if a \
+                 protected path has changed"
             }
             Self::Unreachable => "the coordinator does not answer",
             Self::NotPermitted => "your certificate has expired or does not permit this command",

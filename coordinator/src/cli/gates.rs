@@ -14,8 +14,8 @@ use crate::view::gates::GatesView;
 #[derive(Debug, Args)]
 pub struct GatesArgs {
     /// The version to upgrade to. If the upgrade spans several minor versions, the gates are
-    /// checked for each minor version [default: the newest version that every node can install and
-    /// that is at most one minor version newer than the cluster].
+    /// checked for each minor version [default: the newest version that every node can install, up
+    /// to the cluster's next minor version].
     #[arg(value_name = "VERSION")]
     version: Option<LenientVersion>,
     /// Show the result as if you accepted these gates, such as api-outage. Repeatable.

@@ -22,8 +22,7 @@ enum ProtectVerb {
     /// Show the protected paths of a node.
     ///
     /// Liftlock checks that an upgrade does not damage these files and folders. The column CLASS
-    /// says which changes are allowed. The column SOURCE says where the rule that protects the path
-    /// comes from.
+    /// says which changes are allowed. The column SOURCE says where the path's rule is defined.
     Show(NodeArgs),
     /// Compare the protected paths of a node with their state before the node's last upgrade.
     ///

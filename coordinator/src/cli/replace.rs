@@ -1,9 +1,9 @@
 //! `liftlock replace OLD --with NEW`
 //!
-//! Only the command line can request the replacement of a specific node. In an `UpgradePlan`
-//! document, such a request would never be complete: a coordinator that watches the document would
-//! replace the node again and again. Documents can use the strategies `surge` and `blue-green`
-//! instead. These strategies stop replacing nodes when the cluster has reached the target version.
+//! Only the command line can request the replacement of a specific node. An `UpgradePlan` document
+//! cannot, because a coordinator that watches the document would replace the node again and again.
+//! Documents can use the strategies `surge` and `blue-green` instead. These strategies stop
+//! replacing nodes when the cluster has reached the target version.
 
 use clap::Args;
 use liftlock_proto::name::NodeName;

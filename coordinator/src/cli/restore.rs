@@ -98,8 +98,8 @@ fn read_keys(path: &Path) -> Result<Vec<SecretKey>, CliError> {
 }
 
 /// Returns the message that `liftlock restore` prints: what was restored, what is lost, and what to
-/// do next. `use_saved` is the command that restores the configuration file, or `None` if that is
-/// not needed.
+/// do next. `use_saved` is the command that restores the configuration file, or `None` if the file
+/// does not need to be restored.
 fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Option<&str>) -> String {
     let taken = format_timestamp(from_unix_ms(taken_at_ms));
     let mut text = format!("Restored the coordinator's state as of {taken} to {}.", state_dir.display());
@@ -115,7 +115,7 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
     if restored.dropped_ca {
         text.push_str(
             "\nThe restore has replaced the coordinator's CA with a different CA from the backup. Agents \
-             and users with a certificate from the replaced CA must enrol again.",
+             and users with a certificate from the previous CA must enrol again.",
         );
     }
     match restored.stopped {

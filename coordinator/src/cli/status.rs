@@ -17,7 +17,7 @@ use crate::view::rollout::RolloutView;
 /// Options of `status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// The id of the plan to show, or the name of a single node to show [default: the newest
+    /// Show only this plan or node. Give the plan's id or the node's name [default: the newest
     /// rollout].
     #[arg(value_name = "PLAN|NODE", default_value = "", hide_default_value = true)]
     about: PlanOrNode,

@@ -37,9 +37,9 @@ enum TokenVerb {
     List(OutputArgs),
     /// Revoke a token.
     ///
-    /// If the token was already used, all certificates of the node or user that used it are revoked
-    /// too. If that user is an operator other than you, the unused tokens that this operator
-    /// created are also revoked.
+    /// If a node or a user has already used the token, all their certificates are revoked too. If
+    /// that user is another operator, Liftlock also revokes the unused tokens that this operator
+    /// created.
     Revoke(RevokeArgs),
 }
 
@@ -101,8 +101,8 @@ struct RevokeArgs {
     #[arg(value_name = "ID")]
     id: String,
     /// Confirm that the token's node is switched off or isolated from the cluster. This option is
-    /// required if the node may still hold a lease. If the node does hold a lease, its upgrade
-    /// counts as failed, and the rollout halts.
+    /// required if the node may still hold a lease. If the node holds a lease, the node's upgrade
+    /// is marked as failed, and the rollout halts.
     #[arg(long)]
     fenced: bool,
 }

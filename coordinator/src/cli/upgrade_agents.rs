@@ -149,9 +149,9 @@ async fn check_for_upgrade(mut client: Client, node: NodeName, wanted: String) -
         }
         Ok(package) => {
             let why = format!(
-                "the nodes' package repository offers no upgrade of the agent to version {wanted}: add the \
-                 package of this version to the repository. Liftlock does not downgrade an agent that \
-                 already has a newer version"
+                "the nodes' package repository offers no upgrade of the agent to version {wanted}. If the \
+                 repository lacks this version, add its package. If the agent already has a newer version, \
+                 Liftlock does not downgrade it"
             );
             (package.installed, AgentState::Skipped(why))
         }
@@ -219,7 +219,7 @@ async fn upgrade(
     waited.map_err(|_elapsed| {
         CliError::Agent(format!(
             "the agent did not connect with version {version} within {} s ({seen}): `journalctl -u liftlock-agent` on \
-             {node} shows why. Repair this agent: until it is connected, this command upgrades no other agent",
+             {node} shows why. Repair this agent. No other agent can be upgraded until this one is connected",
             limit.as_secs()
         ))
     })

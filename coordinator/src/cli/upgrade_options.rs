@@ -63,8 +63,8 @@ struct PolicyArgs {
     #[arg(long, help_heading = "Policy")]
     redeploy: bool,
     /// In an upgrade over several minor versions, let workers skip the intermediate versions. A
-    /// worker does not skip a version that the version catalogue requires. It also does not skip a
-    /// version if its kubelet would then be too old for the control planes.
+    /// worker still gets an intermediate version in two cases: the version catalogue requires that
+    /// version, or the worker's kubelet would otherwise be too old for the control planes.
     #[arg(long, help_heading = "Policy")]
     workers_skip_stops: bool,
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout.
@@ -76,8 +76,8 @@ struct PolicyArgs {
     on_blocked: Vec<BlockedArg>,
     /// The control planes that the cluster should have after the upgrade. The number of control
     /// planes must stay the same. Liftlock first upgrades the current control planes. Then it
-    /// replaces those that are not in the list with the new machines in the list, one at a time.
-    /// [default: the current control planes]
+    /// replaces the control planes that you did not list, one at a time. The new machines in your
+    /// list take their place. [default: the current control planes]
     #[arg(long, help_heading = "Control planes", value_name = "NODE,…", value_delimiter = ',')]
     control_planes: Vec<String>,
     /// How many workers may be unavailable at once, such as 2 or 20%. Workers in different zones

@@ -87,8 +87,8 @@ pub struct Admission {
     /// The reason why the API server refuses kubeadm's health check Job. Empty if the API server
     /// accepts the Job.
     pub job_refused: String,
-    /// Whether kubeadm's health check Job would find no node to run on. If all nodes are cordoned,
-    /// the value is false, because kubeadm then skips this Job.
+    /// True if kubeadm's health check Job cannot be scheduled on any node. As an exception, the
+    /// value is false if all nodes are cordoned, because kubeadm then skips this Job.
     pub job_without_node: bool,
     /// The admission webhooks whose pods all run on one node. A webhook is listed only if its
     /// outage would block every new pod, including the webhook's own pods.
@@ -318,9 +318,9 @@ impl AgentReport {
         found.map(|one| one.message.as_str())
     }
 
-    /// Returns a phrase for messages that names the package repository that the node lacks for
-    /// `version`. For v1.36.2, the phrase is `a repository that offers v1.36.2`. If the node's
-    /// repositories have no v1.36 release at all, the phrase is `the repository of v1.36`.
+    /// Describes the package repository that the node needs in order to install `version`. Messages
+    /// use this phrase. For v1.36.2, the phrase is `a repository that offers v1.36.2`. If the
+    /// node's repositories have no v1.36 release at all, the phrase is `the repository of v1.36`.
     pub fn missing_repository(&self, version: KubernetesVersion) -> String {
         if self.offered.iter().any(|offered| offered.minor == version.minor) {
             format!("a repository that offers {version}")

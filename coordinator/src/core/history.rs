@@ -98,8 +98,8 @@ impl HistoryKind {
     }
 
     /// Whether the event records that an operator has paused, resumed, edited or signed the
-    /// rollout. Such events never halt a rollout, so they are ignored when Liftlock determines when
-    /// a halt began.
+    /// rollout. Such events never halt a rollout, so Liftlock ignores them when it looks for the
+    /// start time of a halt.
     pub fn only_changes_settings(self) -> bool {
         matches!(self, Self::Paused | Self::Resumed | Self::Edited | Self::PlanSigned)
     }

@@ -20,8 +20,8 @@ pub use self::tools::Tools;
 
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
 /// The title of the first stage of every etcd restore. This stage installs missing programs and
-/// stops no pods. It comes first because programs are harder to install while the control plane is
-/// down.
+/// stops no pods. The stage comes first because the later stages stop the control plane, which
+/// makes programs harder to install.
 const PREPARE: &str = "prepare etcd's tools";
 /// The manifests of the static pods that need etcd.
 const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
@@ -242,10 +242,10 @@ impl Situation {
         stages
     }
 
-    /// The command that updates kubeadm's objects in the cluster to the version that the nodes run.
-    /// These objects are kubeadm-config, kube-proxy and the kubelets' configuration. They are
-    /// outdated if the snapshot was taken before the last upgrade. kubeadm, Liftlock and operators
-    /// rely on these objects, so they must be up to date.
+    /// Returns the command that updates kubeadm's objects after an etcd restore: kubeadm-config,
+    /// kube-proxy and the kubelets' configuration. If the snapshot was taken before the last
+    /// upgrade, these objects are outdated. The command sets them to the version that the nodes
+    /// run. kubeadm, Liftlock and operators rely on these objects, so they must be up to date.
     ///
     /// The command does not touch the static pod manifests. The manifests already have the current
     /// version and contain the operators' settings.
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_list_includes_unhealthy_members_when_an_etcd_member_is_replaced() {
+    fn etcd_member_replacement_keeps_unhealthy_members_in_the_peer_list() {
         let lines = replaced(&situation(5, &[2, 3, 4]), "cp1");
         let start = line(&lines, "sed --in-place");
         assert!(start.contains(",cp5=https://10.0.0.5:2380,cp1=https://10.0.0.1:2380"), "{start}");

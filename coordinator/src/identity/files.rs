@@ -169,8 +169,8 @@ pub fn write(path: &Path, content: &str) -> Result<(), FileError> {
 }
 
 /// Replaces a file atomically, with mode 0600. Use this function if a user has chosen the file's
-/// name. [`write()`] could destroy another of the user's files. For example, it overwrites `a.new`,
-/// its temporary file, when it writes `a.yaml`.
+/// name. Do not use [`write()`] in that case, because its temporary file could overwrite another of
+/// the user's files. For example, `write()` uses `a.new` as the temporary file for `a.yaml`.
 pub fn write_named(path: &Path, content: &[u8]) -> Result<(), FileError> {
     replace(path, &hidden(path), content, |_| Ok(()))
 }

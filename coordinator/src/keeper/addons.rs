@@ -54,8 +54,9 @@ impl Keeper {
 }
 
 /// Checks the add-ons of the path's first stop. Returns a refusal for each add-on object that the
-/// API server would reject now, because such an object would halt the upgrade halfway. The add-ons
-/// of later stops cannot be checked, because the API server will have another version by then.
+/// API server would reject now. Without this check, such an object would halt the upgrade halfway.
+/// The add-ons of later stops cannot be checked, because the API server will have another version
+/// by then.
 pub fn refused(path: &Path, previews: &[v1::StopAddons]) -> Vec<Refusal> {
     let first = path.first.to_version.to_string();
     let of_first = previews.iter().filter(|stop| stop.to_version == first);

@@ -2,11 +2,11 @@
 //! coordinator only tells the agent to start the upgrade.
 //!
 //! The coordinator upgrades one agent at a time, and waits until this agent has reconnected with
-//! the new version. This rule also holds across a restart of the coordinator, because the
-//! coordinator stores the new version number before it tells the agent to upgrade.
+//! the new version. The coordinator stores the new version number before it tells the agent to
+//! upgrade. So it still waits for this agent after its own restart.
 //!
-//! A node gets no lease while its agent is being upgraded, unless the coordinator restarts during
-//! that upgrade. If the old agent does get a lease, it runs none of the lease's steps while the
+//! A node normally gets no lease while its agent is being upgraded. But if the coordinator restarts
+//! during that upgrade, the old agent may get a lease. The old agent then runs no steps while the
 //! package manager is running.
 
 use liftlock_proto::name::NodeName;
@@ -89,8 +89,9 @@ impl Keeper {
 }
 
 impl State {
-    /// If this node's agent must not be upgraded now, refuses two kinds of request: to upgrade the
-    /// agent, and to search for a newer agent version. Allows all other requests.
+    /// Refuses a request to upgrade this node's agent if the agent must not be upgraded now. The
+    /// same applies to a request to search for a newer agent version. All other requests are
+    /// allowed.
     pub(super) fn refuse_agent_upgrade(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         let belongs_to_an_upgrade = match &asked.kind {
             Some(Asked::UpgradeAgent(_)) => true,

@@ -27,8 +27,8 @@ pub(super) struct Alerts {
 struct Answer {
     /// The time at which Prometheus answered, in milliseconds, as returned by `Clock::steady_ms`.
     at_ms: u64,
-    /// The fencing token of the last lease that was granted before Prometheus answered. The answer
-    /// becomes invalid as soon as a newer lease is granted.
+    /// The fencing token of the newest lease at the time when Prometheus answered. The answer
+    /// becomes invalid as soon as the coordinator grants another lease.
     after: FencingToken,
     /// The alerts, or why Prometheus could not be asked.
     result: Result<Vec<Alert>, String>,

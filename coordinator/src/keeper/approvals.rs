@@ -62,7 +62,8 @@ impl Keeper {
             || !terms.package_digests.iter().all(|sum| is_sha256(sum))
         {
             return Err(KeeperError::Invalid(format!(
-                "a signed plan can list at most {MAX_DIGESTS} packages, each by its SHA-256"
+                "a signed plan can list at most {MAX_DIGESTS} packages, and must give the SHA-256 checksum \
+                 of each"
             )));
         }
         let mut state = self.lock();
@@ -145,8 +146,8 @@ impl State {
         approved.approval(stop, node)
     }
 
-    /// Returns whether the agent would refuse the order in `decision` because signatures are
-    /// missing. If so, also saves a message that tells operators why the node waits.
+    /// Returns true if the order in `decision` lacks signatures that the node's agent requires. In
+    /// that case, also saves a message that tells operators why the node waits.
     pub(super) fn awaits_signatures(&mut self, decision: &Decision, clock: &dyn Clock) -> bool {
         let (node, purpose) = match decision {
             Decision::Prepare { node } => (node, Purpose::Raise),
@@ -201,8 +202,8 @@ impl State {
     }
 
     /// Returns the [`Proposal`] that operators must sign for the current rollout. If no proposal is
-    /// stored, makes one that contains only the rollout's current plan. As long as no operator has
-    /// signed, the proposal's [`Terms`] are recomputed from the newest facts.
+    /// stored, makes one that contains only the rollout's current plan. Until the first operator
+    /// signs, each call recomputes the proposal's [`Terms`] from the newest facts.
     fn to_sign(&self, now_ms: u64) -> Result<Approved> {
         let (number, rollout) = self.require_rollout()?;
         if rollout.is_final() {

@@ -23,11 +23,12 @@ use crate::store::records::{Change, Enrolled, Issued};
 use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// The maximum age of a certificate that an agent can exchange for a new one, in seconds (30 days).
-/// Even an expired certificate can be exchanged. So an upgrade can continue without an operator,
-/// even if a node or the coordinator was switched off for a while.
+/// Even an expired certificate can be exchanged. So if a node or the coordinator was switched off
+/// for a while, the upgrade can continue without an operator.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
-/// The coordinator issues a certificate only if it becomes valid within this many seconds.
+/// The coordinator does not issue a certificate whose validity starts more than this many seconds
+/// in the future.
 ///
 /// The reason is that a TLS server refuses a not-yet-valid certificate without telling the client
 /// why.
@@ -40,8 +41,8 @@ pub struct Certified {
     pub certificate_pem: String,
     /// The CA certificates that the client must trust, in PEM format.
     pub ca_pem: String,
-    /// The time until the certificate becomes valid. Usually zero. It is longer only if earlier
-    /// certificates of the same owner were revoked a moment ago.
+    /// The time until the certificate becomes valid. This is zero unless the owner's earlier
+    /// certificates were revoked a moment ago.
     pub valid_in: Duration,
 }
 
@@ -160,8 +161,9 @@ impl Keeper {
     }
 
     /// Issues a short-lived certificate to an agent, and stores it as the agent's newest
-    /// certificate. Returns the certificate even if the disk is too full to store it. Otherwise the
-    /// agent could not connect after its old certificate expires, which happens within a day.
+    /// certificate. Returns the certificate even if the disk is too full to store it. The agent's
+    /// old certificate expires within a day, and without a new one the agent could no longer
+    /// connect.
     fn certify_agent(
         &self,
         state: &mut State,
@@ -179,9 +181,9 @@ impl Keeper {
         Ok(certificate_pem)
     }
 
-    /// Signs a certificate. Normally its validity starts at the current second. If the subject's
-    /// earlier certificates were revoked in this same second, the validity starts one second later.
-    /// Without this delay, the revocation would also apply to the new certificate.
+    /// Signs a certificate. Normally the certificate is valid from now on. But if the subject's
+    /// earlier certificates were revoked within the current second, the new one becomes valid a
+    /// second later. Without this delay, the revocation would also apply to the new certificate.
     fn certify(
         &self,
         state: &State,
@@ -198,8 +200,8 @@ impl Keeper {
                 format_timestamp(from_unix_ms(after_revocation.unsigned_abs().saturating_mul(1000)));
             return Err(KeeperError::NotNow(format!(
                 "{subject} cannot get a new certificate yet: its certificates were revoked at {revoked}, \
-                 and the coordinator's clock shows an earlier time. If the clock is wrong, correct it. \
-                 Otherwise wait until {revoked}, or create a token for a different name"
+                 which is in the future according to the coordinator's clock. If the clock is wrong, \
+                 correct it. Otherwise wait until {revoked}, or create a token for a different name"
             )));
         }
         let from_s = now_s.max(after_revocation);
@@ -213,8 +215,8 @@ impl Keeper {
     /// Fails if the certificate is revoked, or if a user's certificate has expired. This check is
     /// needed because TLS checks the expiry only when a connection starts.
     ///
-    /// An agent's expired certificate is accepted, because an open connection keeps using the old
-    /// certificate even after the agent has renewed it.
+    /// An agent's expired certificate is accepted. The reason is that an open connection keeps
+    /// using the old certificate, even after the agent has received a new one.
     ///
     /// This function never waits for the disk.
     pub fn check_peer(&self, peer: &Peer) -> Result<()> {
@@ -233,8 +235,9 @@ impl Keeper {
         )))
     }
 
-    /// Creates a revocation that covers all certificates issued so far to this node or user. It
-    /// covers a node's newest known certificate even if the system clock has since been set back.
+    /// Creates a revocation that covers all certificates issued so far to this node or user. The
+    /// revocation covers a node's newest known certificate even if the system clock was set back
+    /// after that certificate was issued.
     pub(super) fn revocation(&self, state: &State, subject: Subject) -> Revocation {
         let enrolled = node_of(&subject).and_then(|node| state.saved.enrolled.get(&node));
         let issued_s =
@@ -296,8 +299,9 @@ impl Keeper {
     pub(super) fn require_lasting_ca(&self) -> Result<()> {
         let Some(installation) = &self.installation else { return Ok(()) };
         if rotation::is_finished(&installation.state_dir.join("ca")).map_err(IdentityError::from)? {
-            let why = "cannot create a join token now: `liftlock ca finish` has run, so the next restart would \
-                       revoke the token. First run `systemctl restart liftlock` on the coordinator's machine";
+            let why = "cannot create a join token now: `liftlock ca finish` has run, so the coordinator \
+                 would revoke the token at its next restart. First run `systemctl restart liftlock` on the \
+                 coordinator's machine";
             return Err(KeeperError::NotNow(why.to_owned()));
         }
         Ok(())

@@ -129,12 +129,12 @@ fn check_disk(state_dir: &Path) -> Check {
 }
 
 fn check_server_certificate(path: &Path, now_s: i64) -> Check {
-    let fix = "run `systemctl restart liftlock` on the coordinator's machine, which renews the certificate";
+    let fix = "to renew the certificate, run `systemctl restart liftlock` on the coordinator's machine";
     check_certificate("certificate", "the coordinator's certificate", path, now_s, fix)
 }
 
-/// Checks the CA in `folder`. `running` is the CA rotation that was in progress when the
-/// coordinator started, if any.
+/// Checks the CA in `folder`. If a CA rotation was in progress when the coordinator started, the
+/// argument `running` describes that rotation.
 fn check_ca(folder: &Path, running: Option<&v1::CaRotation>, clock: &dyn Clock) -> Result<Check, FileError> {
     let restart = |finding: &str| {
         Check::warning("ca", finding, "run `systemctl restart liftlock` on the coordinator's machine")

@@ -25,9 +25,9 @@ impl Keeper {
         self.edit_as(document, operator, None)
     }
 
-    /// Changes the windows, alerts and hooks of the current rollout to those in `document`. Use
-    /// this method instead of [`Keeper::edit`] if the document comes from a watched folder or from
-    /// the cluster. `hash` is the document's hash.
+    /// Replaces the maintenance windows, alerts and hooks of the current rollout with those in
+    /// `document`. Use this method instead of [`Keeper::edit`] if the document comes from a watched
+    /// folder or from the cluster. `hash` is the document's hash.
     pub fn edit_by_document(&self, document: &UpgradePlan, followed: &Followed, hash: String) -> Result<()> {
         self.edit_as(document, &followed.to_string(), Some((followed, hash)))
     }

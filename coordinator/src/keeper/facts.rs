@@ -57,8 +57,8 @@ impl CoordinatorHost {
 impl Keeper {
     /// Asks every connected agent for new facts and waits at most one minute for the answers.
     /// Returns the nodes that did not answer. If `refresh_packages` is true, the agents also update
-    /// their package lists. They skip this update during a rollout, because a step may need the
-    /// lock of the package manager.
+    /// their package lists. During a rollout, the package lists are not updated, because a step may
+    /// need the package manager's lock.
     pub async fn refresh_facts(&self, refresh_packages: bool) -> Vec<NodeName> {
         let asked = self.lock().ask_for_facts(refresh_packages);
         self.wait_for_facts(&asked, LIMIT).await;

@@ -120,8 +120,9 @@ impl State {
         Clearance::Closed(hold)
     }
 
-    /// Whether the coordinator is still waiting for this worker to report the files that kubeadm
-    /// overwrites. This function requests a new report each time a lease has started or ended.
+    /// Whether the coordinator is still waiting for this worker's report on the files that kubeadm
+    /// overwrites. This function also requests the report, unless it was already requested after
+    /// the last start or end of a lease.
     ///
     /// The coordinator compares the report with the files that the rollout has recorded for this
     /// worker. If no files are recorded, no report is requested.
@@ -211,9 +212,9 @@ impl State {
         (!answered || !silent.is_empty()).then_some(silent)
     }
 
-    /// Returns the machines that replace the node `planned` and take over its pods. These machines
-    /// joined the cluster under the previous plan. The list is empty if `planned` stays in the
-    /// cluster, or if any machines join under the current plan.
+    /// Returns the machines that joined the cluster under the previous plan in order to take over
+    /// the pods of the node `planned`. Returns an empty list if `planned` stays in the cluster, or
+    /// if the current plan adds machines itself.
     fn joined_before(&self, planned: &PlannedNode, membership: &Membership) -> Vec<NodeName> {
         if planned.part() != Part::Leave || !membership.joins.is_empty() {
             return Vec::new();

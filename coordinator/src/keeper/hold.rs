@@ -30,9 +30,9 @@ impl Keeper {
         if refusals.is_empty() { Ok(path) } else { Err(refusals) }
     }
 
-    /// Estimates when the upgrade along `path` can start and how many maintenance windows it needs.
-    /// Returns the estimate as a text for operators. Returns `None` if there are no windows, or if
-    /// one of the leases fits into no window.
+    /// Estimates when the upgrade can start, and how many maintenance windows the whole `path`
+    /// needs. Returns the estimate as a text for operators. Returns `None` if there are no windows,
+    /// or if one of the leases fits into no window.
     pub fn fit_into_windows(&self, path: &Path, conduct: &Conduct) -> Option<String> {
         let expected = Expected::of(&path.first.policy, self.lock().saved.rollouts.values());
         hold::estimate_schedule(path, conduct, self.clock.now(), &expected)
@@ -59,9 +59,9 @@ impl State {
     /// Checks whether the next node may get its lease. If the node must wait, remembers the reason.
     ///
     /// A node normally waits only before its first lease. Later leases are granted at once, because
-    /// an earlier lease may have left the node unhealthy, and only a new lease can repair it. There
-    /// is one exception: if a new machine replaces the node, a retry of the drain waits until the
-    /// new machine accepts pods.
+    /// an earlier lease may have left the node unhealthy, and only a new lease can repair it. The
+    /// one exception is a node that is being replaced by a new machine. If the drain of such a node
+    /// is retried, the retry waits until the new machine accepts pods.
     pub(super) fn may_begin(&mut self, rollout: &Rollout, node: &NodeName, clock: &dyn Clock) -> bool {
         let Some((planned, state)) = rollout.node(node) else { return true };
         if rollout.is_retrying_drain(node) {

@@ -138,9 +138,9 @@ fn about(call: &Call, record: HistoryRecord) -> HistoryRecord {
 }
 
 impl State {
-    /// Schedules the hook call `call`, if one is given and no other call is scheduled. Returns a
-    /// [`Hold`] that makes the next node wait for the scheduled call. Returns `None` if no call is
-    /// scheduled.
+    /// Makes `call` the pending hook call, unless another call is already pending. Returns a
+    /// [`Hold`] that makes the next node wait for the pending call, or `None` if there is no such
+    /// call.
     pub(super) fn held_by_hook(&mut self, call: Option<Call>) -> Option<Hold> {
         if self.hook.is_none() {
             self.hook = call;

@@ -3,8 +3,8 @@
 //! the order until the update is confirmed, even after the rollout has ended. Each order says how
 //! long the agent must wait before the update. This delay grows after each failure.
 //!
-//! The taint is only a hint for the scheduler. So the next node's upgrade waits only for the first
-//! attempt to update the taint, even if that attempt fails. The wait lasts at most
+//! The taint is only a hint for the scheduler. So the next node's upgrade waits for only one
+//! attempt to update the taint, and starts even if that attempt fails. The wait lasts at most
 //! [`TAINT_UPDATE_TIMEOUT_MS`].
 
 use std::collections::BTreeSet;
@@ -70,8 +70,8 @@ impl TaintState {
 }
 
 impl Keeper {
-    /// Stops waiting for an agent if its taint update takes too long. Returns true if the wait has
-    /// timed out. The next node's upgrade may then be able to start.
+    /// Stops waiting for an agent if its taint update takes too long. Returns true in that case.
+    /// The update then no longer delays the next node's upgrade.
     pub(super) fn time_out_taint_update(&self, state: &mut State) -> bool {
         let Some(order) = state.marks.as_mut().and_then(|marks| marks.pending.as_mut()) else { return false };
         if !order.awaited || self.clock.steady_ms().saturating_sub(order.at_ms) < TAINT_UPDATE_TIMEOUT_MS {
@@ -205,9 +205,9 @@ impl State {
 
     /// Chooses which connected control plane updates the taint next.
     ///
-    /// Prefers an agent that may still be working on an earlier update. If there is none, prefers
-    /// an agent that holds no lease and is not about to get one. If an update has failed, the agent
-    /// that failed most recently is the last choice.
+    /// The first choice is an agent that may still be working on an earlier update. The second
+    /// choice is an agent that holds no lease and is not about to get one. The agent whose update
+    /// failed most recently is always the last choice.
     fn choose_taint_updater(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();

@@ -118,8 +118,9 @@ struct State {
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The request for new facts that the keeper sent when the last lease ended.
     after_leases: facts::PendingFactsRequest,
-    /// The last request for facts that the keeper sent to recheck the gates. It rechecks them
-    /// before each node's upgrade. `None` if the gates are checked only before the rollout.
+    /// The keeper rechecks the gates before each node's upgrade, and needs new facts for this. This
+    /// field holds its last request for these facts. `None` if the gates are checked only before
+    /// the rollout.
     between: Option<gate_recheck::GateRecheck>,
     /// The machine that the coordinator runs on, if it is known.
     machine: Option<CoordinatorHost>,
@@ -134,9 +135,8 @@ struct State {
     hooks: Option<BTreeSet<String>>,
     /// The URLs that an `UpgradePlan` document is allowed to use as hooks.
     hook_urls: HookUrls,
-    /// A message that names the node that is waiting for signatures. This field is set if the plan
-    /// has fewer signatures than the node's agent requires. The keeper then sends no order to this
-    /// agent.
+    /// A message that says which node is waiting for signatures. A node waits if its agent requires
+    /// more signatures than the plan has. The keeper sends no order to that agent in the meantime.
     unsigned: Option<String>,
     /// The next hook to call. The rollout waits until this hook has succeeded.
     hook: Option<Call>,
@@ -276,8 +276,8 @@ impl Keeper {
     }
 
     /// Enables Liftlock's taint management. The control plane agents set and remove the taint. If
-    /// `wished` is true, each node stays tainted until the rollout has upgraded it. Otherwise the
-    /// taint is removed from every node.
+    /// `wished` is true, each node stays tainted until the rollout has upgraded it. If `wished` is
+    /// false, the taint is removed from every node.
     #[must_use]
     pub fn with_taints(self, wished: bool) -> Self {
         self.lock().marks = Some(marks::TaintState::new(wished));

@@ -171,7 +171,7 @@ impl Keeper {
             return Err(KeeperError::NotNow(format!(
                 "the rollout of plan {} has ended, but one of its hooks has not finished ({}). No \
                  other rollout can start until this hook ends; see `liftlock status`. To stop waiting for \
-                 the hook, remove it from spec.hooks of the document and run `liftlock edit`",
+                 the hook, remove it from spec.hooks in the UpgradePlan and run `liftlock edit`",
                 present.plan.id,
                 call.waiting()
             )));
@@ -278,12 +278,12 @@ impl State {
     /// history entry.
     ///
     /// There are two special cases:
-    /// - If a node is waiting because its upgrade would discard an operator's settings, `retry`
-    ///   allows the upgrade to discard them.
+    /// - A node may be waiting because its upgrade would discard an operator's settings. Then
+    ///   `retry` accepts the loss of these settings.
     /// - If a rollback is stuck, `abort` ends it.
     fn event_of(&self, order: &Order, at_ms: u64) -> (Event, HistoryKind, String) {
         if *order == Order::Abort && self.rollback_is_stuck(at_ms) {
-            let text = "the rollout is aborted, and not every node is rolled back";
+            let text = "the rollout is aborted, although some nodes are not rolled back";
             return (Event::RollbackGivenUp { at_ms }, HistoryKind::Aborted, text.to_owned());
         }
         if let Order::Retry(node) = order {

@@ -42,9 +42,9 @@ pub(super) struct StopCheck {
     /// The id of a request for new facts. Every agent must answer this request before the rollout
     /// to the next stop starts.
     asked: u64,
-    /// The problem that keeps the path's next rollout from starting, if any. The first value is the
-    /// time at which the problem began, in milliseconds on the monotonic clock. The second value
-    /// describes the problem.
+    /// The reason why the next rollout of the upgrade path cannot start, if any. The first value is
+    /// the time at which the problem began, in milliseconds on the monotonic clock. The second
+    /// value describes the problem.
     against: Option<(u64, String)>,
 }
 
@@ -158,8 +158,8 @@ impl Keeper {
         Ok(self.commit(state, Change { rollouts, history, ..Change::default() })?)
     }
 
-    /// Remembers why the next stop cannot start. Halts the path if that stop has been blocked for
-    /// at least [`NEXT_STOP_TIMEOUT_MS`].
+    /// Remembers why the upgrade to the next stop cannot start. Halts the rollout if that upgrade
+    /// has been blocked for at least [`NEXT_STOP_TIMEOUT_MS`].
     fn hold(&self, state: &mut State, reached: &Rollout, next: &Stop, against: String) -> Result<()> {
         let Some(look) = &mut state.look else { return Ok(()) };
         let now_ms = self.clock.steady_ms();
@@ -185,8 +185,8 @@ impl Keeper {
 }
 
 impl State {
-    /// If the path is between two stops, returns the current rollout's number, the rollout, and the
-    /// next stop.
+    /// If the upgrade is between two stops of its path, returns three values: the current rollout's
+    /// number, that rollout, and the next stop.
     fn between_stops(&self) -> Option<(u64, Rollout, Stop)> {
         let (number, rollout) = self.saved.newest()?;
         if rollout.phase() != Phase::BetweenStops {

@@ -56,8 +56,9 @@ impl Followed {
 }
 
 impl State {
-    /// Returns the hash that the document had when the coordinator last handled it. A document is
-    /// handled if it has started a rollout or needs no upgrade.
+    /// Returns the hash of the last version of this `UpgradePlan` that the coordinator has handled.
+    /// A version counts as handled if the coordinator started a rollout for it, or found that no
+    /// upgrade was needed.
     pub(super) fn acted_on(&self, followed: &Followed) -> Option<&str> {
         match followed {
             Followed::File { .. } => Some(self.saved.acted_on.as_ref()?.document.as_str()),

@@ -45,8 +45,8 @@ impl Keeper {
     }
 
     /// Lists every gate with its result for an upgrade to `target`. The default target is the
-    /// newest version to which every node can be upgraded. A gate is listed as closed if it would
-    /// make [`Keeper::plan`] fail, or if it blocks the active rollout.
+    /// newest version to which every node can be upgraded. A gate is listed as closed if it
+    /// prevents a new plan ([`Keeper::plan`]), or if it blocks the active rollout.
     pub fn gates(&self, target: Option<KubernetesVersion>, policy: &Policy) -> Result<v1::ListGatesResponse> {
         if let Some(unknown) = refuse_unknown_gates(policy).next() {
             return Err(KeeperError::Invalid(unknown.message));
@@ -169,8 +169,8 @@ impl Keeper {
 }
 
 /// Returns the newest version to which the cluster can be upgraded. Every node's repository must
-/// offer this version, and the catalogue must allow it. It must be at most one minor version ahead
-/// of the cluster. If there is no such version, returns the cluster's version.
+/// offer this version, and the catalogue must allow it. The version must be at most one minor
+/// version ahead of the cluster. If there is no such version, returns the cluster's version.
 fn newest_offered(report: &ClusterReport, catalogue: &Catalogue) -> Option<KubernetesVersion> {
     let present = report.cluster.as_ref()?.kubeadm_config_version;
     let agents = || report.nodes.values().filter_map(|node| node.agent.as_ref());
@@ -195,9 +195,10 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// Returns a message that tells the operator to plan again after the active rollout has ended.
-    /// During a rollout, the gates would mistake unfinished changes for cluster problems. Returns
-    /// `None` if no rollout is active, or if every node has reached the current stop.
+    /// If a rollout is active, returns a message that tells the operator to wait for its end and
+    /// then plan again. Planning during a rollout does not work, because the gates would mistake
+    /// unfinished changes for cluster problems. Returns `None` if no rollout is active, or if every
+    /// node has reached the current stop.
     pub(super) fn active_rollout_message(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {
@@ -307,8 +308,9 @@ impl State {
 
     /// Returns why the current rollout is blocked: a `Cause`, and a text for operators.
     ///
-    /// Returns `None` if the rollout is not blocked, but only waiting for a lease to end or for an
-    /// operator's command. Always returns `None` for an older rollout (`newest` is false).
+    /// Returns `None` if the rollout is not blocked. Waiting for the end of a lease or for an
+    /// operator's command does not count as being blocked. Always returns `None` for an older
+    /// rollout (`newest` is false).
     fn obstacle(&self, newest: bool, now_ms: u64) -> Option<(Cause, String)> {
         if !newest {
             return None;

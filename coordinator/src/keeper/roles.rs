@@ -46,8 +46,9 @@ impl State {
     }
 
     /// Removes the facts that this node is not allowed to report. Only a known control plane may
-    /// claim to be a control plane, or report facts about the cluster. If another node does either,
-    /// this function removes the claim and the cluster facts, and adds an error to `facts`.
+    /// claim to be a control plane, or report facts about the cluster. If any other node sends such
+    /// a claim or such facts, this function removes the claim and the cluster facts, and adds an
+    /// error to `facts`.
     pub(super) fn within_role(&mut self, node: &NodeName, facts: v1::NodeFacts) -> v1::NodeFacts {
         self.unconfirmed.remove(node);
         if !(facts.control_plane || facts.cluster.is_some()) || self.is_control_plane(node) {
@@ -74,7 +75,7 @@ impl State {
         }
     }
 
-    /// Restores the full facts of each newly confirmed control plane.
+    /// Starts to use the complete report of each node that was just confirmed as a control plane.
     ///
     /// A node counts as a control plane only after a known control plane has confirmed this role.
     /// Until then, [`Self::within_role`] removes the claimed role and the cluster facts from the

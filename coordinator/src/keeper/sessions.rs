@@ -132,8 +132,8 @@ impl Keeper {
         };
         if let Some(earlier) = state.sessions.insert(node.clone(), session) {
             earlier.end(Status::aborted(format!(
-                "a newer connection from {node} has replaced this one; if this happens again and again, a second machine uses \
-                 the certificate of {node}: stop the agent on that machine"
+                "a newer connection from {node} has replaced this one. If this happens repeatedly, a second \
+                 machine uses the certificate of {node}: stop the agent on that machine"
             )));
         }
         let (version, lease) = (clipped(&hello.agent_version), (held != 0).then_some(held));
@@ -393,8 +393,8 @@ impl Keeper {
     }
 
     /// Creates a history record for an event that happened `age_ms` ago. Agents report events late
-    /// if the coordinator was unavailable. The record gets the time of the event, but is never
-    /// dated before the last recorded step of the same lease.
+    /// if the coordinator was unavailable. The record's timestamp is the time of the event. If the
+    /// lease already has a step record with a later timestamp, that timestamp is used instead.
     fn record_of_lease(
         &self,
         state: &State,

@@ -1012,7 +1012,7 @@ fn rollout_does_not_wait_for_a_node_whose_certificate_was_revoked() {
 }
 
 #[test]
-fn agent_is_refused_if_it_supports_another_version_of_the_step_list() {
+fn agent_with_a_different_step_list_version_is_refused() {
     let (outbox, _inbox) = mpsc::channel(64);
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION + 1, ..v1::Hello::default() };
     let error =

@@ -88,8 +88,8 @@ impl Keeper {
             }
             _ => {
                 return Err(KeeperError::Invalid(format!(
-                    "the token for {subject} cannot have the scope {scope}: only a node's token can have a role, and \
-                     only an operator's token can have rights"
+                    "the token for {subject} cannot have the scope {scope}: only a node's token can have a \
+                     node role, and only an operator's token can have rights"
                 )));
             }
         };
@@ -121,11 +121,11 @@ impl Keeper {
     /// subject (a node or a user).
     ///
     /// If a node has used the token, the function also ends the node's session and lease. If the
-    /// node may hold a lease, the function fails unless `fenced` is true. With `fenced`, the caller
-    /// confirms that the machine is switched off or isolated from the cluster.
+    /// node might hold a lease, the function fails unless `fenced` is true. By setting `fenced`,
+    /// the caller confirms that the machine is switched off or isolated from the cluster.
     ///
-    /// If an operator has used the token, the function also revokes the unused tokens that this
-    /// operator has created. It skips this if operators revoke their own token.
+    /// If a user has used the token, the function also revokes all unused tokens that this user has
+    /// created. These tokens stay valid if the caller (`operator`) is that same user.
     ///
     /// Returns a message about the lease or the unused tokens, if there are any.
     pub fn revoke_token(&self, id: &str, fenced: bool, operator: &str) -> Result<Option<String>> {
@@ -206,7 +206,7 @@ impl Keeper {
     }
 
     /// Revokes the unused tokens that `user` has created, so that `user` cannot log in again with
-    /// one of them. If `user` has requested the revocation, the tokens stay valid, so that `user`
+    /// one of them. Exception: users who revoke their own access keep these tokens, so that they
     /// can log in again.
     ///
     /// Returns a message that lists the revoked tokens, and any tokens that may still give `user`

@@ -159,7 +159,8 @@ impl Notice {
             coordinator: coordinator.to_owned(),
             rollout: None,
             title: format!("Liftlock on {coordinator}: this is a test"),
-            text: "An operator has run `liftlock notify --test`. Messages about rollouts arrive in the same way."
+            text: "An operator has run `liftlock notify --test`. Notifications about rollouts will arrive \
+                 here too."
                 .to_owned(),
         }
     }

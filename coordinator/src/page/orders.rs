@@ -158,8 +158,8 @@ pub(super) async fn give(
 ) -> Result<Redirect, Failure> {
     let order = order_of(&visitor, &name, &node)?;
     if !same(&token, &visitor.form_token) {
-        let why = "The form belongs to an earlier sign-in, so nothing was changed: go back to the upgrade's \
-             page, and try again.";
+        let why = "This form was opened before your latest sign-in, so nothing was changed: go back to the \
+             upgrade's page, and try again.";
         return Err(Failure::new(StatusCode::FORBIDDEN, why));
     }
     blocking(move || {

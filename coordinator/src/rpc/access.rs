@@ -54,8 +54,8 @@ pub(super) fn operator<T>(
 }
 
 /// Fails if the client's certificate was revoked while the request waited for the [`Keeper`]. Call
-/// this function before sending new tokens. Without this check, a revoked client could receive new,
-/// valid tokens, because a revocation affects only the tokens that already exist.
+/// this function before sending new tokens. A revocation affects only the tokens that already
+/// exist. So without this check, a revoked client could receive new, valid tokens.
 pub(super) fn recheck<T>(keeper: &Keeper, request: &Request<T>) -> Result<(), Status> {
     authenticated(keeper, request).map(drop)
 }

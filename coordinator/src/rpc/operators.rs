@@ -521,13 +521,13 @@ impl OperatorService for Operators {
     }
 }
 
-/// Adds a hint to a `version-not-offered` refusal if the nodes have not updated their package
-/// lists. The hint says that the lists may be old.
+/// If the nodes have not updated their package lists, adds a hint that these lists may be outdated.
+/// Only a refusal of the gate `version-not-offered` gets this hint.
 fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
     if !refreshed && refusal.rule == "version-not-offered" {
         refusal.message.push_str(
-            ". The nodes' package lists may be old, because you lack the right to update them: ask an operator to run \
-             `liftlock versions`",
+            ". The nodes' package lists may be old, and you lack the right to update them. To update them, \
+             ask an operator to run `liftlock versions`",
         );
     }
     refusal

@@ -40,9 +40,9 @@ const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 256;
 /// enrolment needs one call.
 pub(super) const MAX_UNAUTHENTICATED_CALLS: u64 = 16;
 
-/// How often the coordinator looks for connections whose certificate was revoked. The same duration
-/// is also the delay before the coordinator closes such a connection, so that the client can still
-/// receive the last answer.
+/// How often the coordinator looks for connections whose certificate was revoked. When it finds
+/// one, it waits this long again before it closes the connection. The client can then still receive
+/// the last answer.
 const REVOKED_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the server waits if it fails to accept a connection, for example because the system has
@@ -183,10 +183,9 @@ impl Open {
         self.strangers.remove_entry(&number)
     }
 
-    /// Closes one unauthenticated connection. Finds the IP address with the most unauthenticated
-    /// connections, and closes the oldest unauthenticated connection from that address. This way, a
-    /// flood of connections from one machine does not disconnect an agent that is still in its TLS
-    /// handshake.
+    /// Closes one unauthenticated connection. Finds the IP address that has the most such
+    /// connections, and closes the oldest of them. This way, a flood of connections from one
+    /// machine does not disconnect an agent that is still in its TLS handshake.
     fn close_one_unauthenticated(&mut self) {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
         for stranger in self.strangers.values() {

@@ -197,7 +197,7 @@ impl HookTarget {
                 if self.bearer_token_file.is_some() || self.ca_file.is_some() {
                     return Err(
                         "the settings `bearer-token-file` and `ca-file` work only with `url`, not with \
-                         `command`: remove them"
+                         `command`: remove these settings"
                             .to_owned(),
                     );
                 }

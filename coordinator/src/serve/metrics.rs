@@ -58,7 +58,7 @@ fn metrics(keeper: &Keeper, notifier: &Notifier, state_dir: &Path) -> Metrics {
     );
     metrics.durations(
         "liftlock_step_duration_seconds",
-        "The durations of the steps completed since the coordinator started",
+        "The durations of the steps that have completed since the coordinator started",
         &keeper.measured().steps,
     );
     let ends = CERTIFICATES
@@ -86,7 +86,7 @@ fn of_agents(metrics: &mut Metrics, health: &Health) {
     metrics.gauge("liftlock_agents", "The number of agents", counts);
     metrics.gauge(
         "liftlock_agent_disconnected_seconds",
-        "How long an agent has been disconnected. Connected agents have no value",
+        "How long an agent has been disconnected. Not reported for connected agents",
         health.disconnected_ms.iter().map(|(node, ms)| (with("node", node.as_str()), seconds(*ms))),
     );
 }

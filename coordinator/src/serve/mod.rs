@@ -373,7 +373,7 @@ fn services(
     Ok((reporter, router))
 }
 
-/// Waits until the coordinator can no longer store changes, and then reports this failure to
+/// Waits for a failure that keeps the coordinator from storing changes. Then reports the failure to
 /// systemd and to gRPC health checks.
 async fn report_failure(keeper: Arc<Keeper>, health: HealthReporter) {
     let mut changes = keeper.changes();

@@ -269,8 +269,9 @@ async fn serve_connection(
     }
 }
 
-/// Answers a browser's requests on one connection. The limits for unauthenticated clients apply to
-/// the connection until a signed-in user sends a request on it.
+/// Answers a browser's requests on one connection. At first, the connection has the limits for
+/// unauthenticated clients. They are lifted when a signed-in user sends a request on the
+/// connection.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,

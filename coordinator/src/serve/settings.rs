@@ -36,8 +36,8 @@ pub struct ServeOptions {
     /// Address and port to listen on; port 0 selects a free port [default: 0.0.0.0:7443]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
-    /// Folder for the coordinator's database and CA. It also holds the client certificate that
-    /// `liftlock` commands use when root runs them on the coordinator's machine [default:
+    /// Folder for the coordinator's database and CA. It also holds the client certificate with
+    /// which root runs `liftlock` commands on the coordinator's machine [default:
     /// /var/lib/liftlock-coordinator]
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
@@ -256,8 +256,9 @@ impl Settings {
         names
     }
 
-    /// Returns the URL at which agents reach the coordinator. The URL has the first host name from
-    /// the server's certificate, and the port of the listening address `bound`.
+    /// Returns the URL at which agents reach the coordinator. Its host is the first name in the
+    /// server's certificate. Its port comes from `bound`, the address on which the coordinator
+    /// listens.
     pub(super) fn url(&self, bound: SocketAddr) -> String {
         let name = self.names(bound).into_iter().next().unwrap_or_default();
         let host = if name.parse::<Ipv6Addr>().is_ok() { format!("[{name}]") } else { name };

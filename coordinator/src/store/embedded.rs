@@ -4,17 +4,17 @@
 //! flushes the disk's cache nor makes the file's length durable. So each commit ends with an
 //! `fdatasync` of sled's single data file, `db`. The following measures make sure that this one
 //! sync is enough:
-//! - The store writes long values and large batches in [`pieces`]. Small writes have two effects.
-//!   sled never moves a page into a separate file under `blobs/`. And sled does not reuse a freed
-//!   segment until a later `fdatasync` has completed.
+//! - The store writes long values and large batches in [`pieces`]. Because the writes are small,
+//!   sled never moves a page into a separate file under `blobs/`. For the same reason, sled does
+//!   not reuse a freed segment until a later `fdatasync` has completed.
 //! - sled's own flush thread is off, so nothing is written outside a commit.
 //! - The store syncs the file before sled opens it. A killed process may have left data only in the
 //!   page cache, and sled's recovery relies on this data.
 //!
 //! The store also works around these weaknesses of sled:
 //! - sled mistakes a damaged record for the end of its log, and does not report the lost commits.
-//!   So the number of commits is kept both in sled and in the [`CommitCountFile`]. If sled's number
-//!   is lower, commits were lost.
+//!   So the store keeps the number of commits in two places: in sled and in the
+//!   [`CommitCountFile`]. If the number in sled is lower, commits were lost.
 //! - sled's writer thread keeps the file open for a short time after its last write. So closing the
 //!   store waits for this thread.
 //! - If the first start is interrupted, sled refuses to open the incomplete files. So a marker file
@@ -43,8 +43,8 @@ use super::{Batch, Store, StoreError, leftovers};
 /// the key of a record.
 const COMMITS: &[u8] = b"\xffcommits";
 
-/// The name of a marker file that exists until the store has been opened successfully for the first
-/// time.
+/// The name of a file that marks a new store as incomplete. The file is removed once the store has
+/// been opened successfully.
 const UNFINISHED: &str = "unfinished";
 
 /// The name of the store's lock file. A process locks this file when it opens the store.
@@ -66,13 +66,13 @@ struct Sled {
     data: Data,
 }
 
-/// A handle to sled's data file. sled holds a lock on this file. Rust drops the sled database
-/// first, and then this handle. The handle's `drop` waits until sled has released the lock.
+/// A handle to sled's data file. When the handle is dropped, it waits until sled has released its
+/// lock on this file. The handle is dropped right after the sled database.
 ///
-/// sled can still hold the lock after the database was dropped. The cause is a sled thread that
-/// first reports a write as finished, and only then releases the file. Without the wait, this
-/// process might fail to open the store again. No other process can take sled's lock during the
-/// wait, because this process still holds the lock on [`LOCK`].
+/// The wait is needed because sled can keep the lock after the database was dropped: one of sled's
+/// threads reports a write as finished before it releases the file. Without the wait, this process
+/// might fail to open the store again. No other process can take sled's lock during the wait,
+/// because this process still holds the lock on [`LOCK`].
 struct Data(File);
 
 impl Drop for Data {
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn store_with_a_missing_or_damaged_commit_count_is_refused() {
+    fn store_does_not_open_if_its_commit_count_file_is_missing_or_damaged() {
         let folder = filled(3);
         let path = folder.path().join("witness");
         OpenOptions::new().write(true).open(&path).unwrap().set_len(4).unwrap();

@@ -1,10 +1,10 @@
-//! Removes the incomplete snapshot file that sled leaves behind if its start is interrupted. With
-//! this file in place, sled would report that the store is damaged.
+//! Removes sled's incomplete snapshot file. sled leaves this file behind if it is interrupted
+//! during startup. If the file stayed, sled would report that the store is damaged.
 //!
 //! At each start, sled writes the positions of its pages to `snap.<number>.generating`, followed by
 //! the length and the checksum of this content. sled syncs the file, renames it to `snap.<number>`,
 //! and only then removes the previous snapshot file. A kill, a power cut or a full disk can leave
-//! an incomplete file. At the next start, sled takes the incomplete file for the newest snapshot,
+//! an incomplete file. At the next start, sled treats the incomplete file as the newest snapshot,
 //! because the file's name sorts last. Then sled reports a damaged store (sled 0.34.7,
 //! `write_snapshot` and `read_snapshot`).
 //!

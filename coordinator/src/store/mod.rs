@@ -95,9 +95,9 @@ pub enum StoreError {
     #[error(
         "the coordinator's database {} is damaged ({why}): restore a backup with `liftlock restore FILE \
          --replace`. If you have no backup, move the database's folder away and start the coordinator with \
-         an empty database. The agents then reconnect, but the current upgrade and the history are lost. In \
-         both cases, certificates that you had revoked may become valid again: check this, and revoke them \
-         again", path.display()
+         an empty database. The agents then reconnect, but the current upgrade and the history are lost. \
+         With a backup or an empty database, certificates that you had revoked may become valid again. \
+         Check them, and revoke them again if necessary", path.display()
     )]
     Corrupt {
         /// The store's folder.

@@ -29,8 +29,8 @@ pub(super) const MAX_WRITES: usize = 192 * 1024;
 /// record's key from the piece's number.
 const PIECE_SEPARATOR: char = '\0';
 
-/// The key that stores the number of staged writes. A staged write is a part of a large batch that
-/// is stored under a temporary key, and must still be copied to its real key.
+/// The key that stores the number of staged writes. A staged write is a part of a large batch. The
+/// write is stored under a temporary key, and must still be copied to its real key.
 pub(super) const STAGED_COUNT_KEY: &[u8] = b"\xffto-take-up";
 
 /// The prefix of the temporary keys that hold a large batch. No record's key can start with this
@@ -40,11 +40,12 @@ const STAGED_PREFIX: &[u8] = b"\xffset-aside/";
 /// A key in sled and its new value.
 pub(super) type Write = (Vec<u8>, Vec<u8>);
 
-/// Splits the records of a batch into pieces, and returns one write for each piece. If a record has
-/// shrunk, additional writes set its surplus pieces to an empty value.
+/// Splits the records of a batch into pieces, and returns one write for each piece. A record that
+/// has shrunk needs fewer pieces than before. Additional writes set these surplus pieces to an
+/// empty value.
 ///
-/// `left_over(key, n)` finds the surplus pieces of a record. It returns the keys of the non-empty
-/// pieces with the number `n` or higher.
+/// `left_over(key, n)` finds the surplus pieces of a record. It returns the keys of the record's
+/// non-empty pieces, starting with piece number `n`.
 pub(super) fn of<E>(
     batch: &Batch,
     left_over: impl Fn(&str, usize) -> Result<Vec<Vec<u8>>, E>,
@@ -123,8 +124,9 @@ pub(super) fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
     full
 }
 
-/// Returns a write that sets the counter [`STAGED_COUNT_KEY`] to `count`. The counter says how many
-/// writes of a large batch must still be copied from their temporary keys.
+/// Returns a write that sets the counter [`STAGED_COUNT_KEY`] to `count`. The store first saves the
+/// writes of a large batch under temporary keys. The counter says how many of them must still be
+/// copied to their final keys.
 pub(super) fn set_staged_count(count: usize) -> Write {
     (STAGED_COUNT_KEY.to_vec(), u64::try_from(count).unwrap_or(u64::MAX).to_be_bytes().to_vec())
 }

@@ -194,7 +194,7 @@ impl View for BackupsView {
         if !self.kubeadm_leftovers.is_empty() {
             let _ = writeln!(
                 text,
-                "kubeadm has left {} of its own on this node ({} in total); `liftlock backups prune {} \
+                "kubeadm itself has left {} on this node ({} in total); `liftlock backups prune {} \
                  --kubeadm-leftovers` deletes these folders.",
                 counted(self.kubeadm_leftovers.len(), "backup folder"),
                 size(self.kubeadm_leftovers_bytes),

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 
+use crate::core::rollout::cause::Cause;
 use crate::view::Named as _;
 use crate::view::paint::Tone;
 use crate::view::rollout::{LeaseTime, RolloutNodeView, RolloutView};
@@ -63,6 +64,8 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
         changes.push(phase(now));
     } else if let Some(waits) = now.wait_reason()
         && before.and_then(RolloutView::wait_reason) != Some(waits)
+        // The reason for a soak contains the remaining time, so its text differs in every report.
+        && !(changes.is_empty() && is_soaking(now) && before.is_some_and(is_soaking))
     {
         changes.push(Change::of(Tone::Notice, format!("on hold: {waits}")));
     }
@@ -127,6 +130,10 @@ fn outcome(before: Option<&RolloutNodeView>, now: &RolloutNodeView) -> Option<Ch
         }
     };
     Some(Change::of(tone, format!("{}: {text}", now.name)).with_time(now.lease_ended_at))
+}
+
+fn is_soaking(rollout: &RolloutView) -> bool {
+    rollout.waits_for == Some(Cause::Soak)
 }
 
 /// Whether the current stop is complete and another stop follows.

@@ -31,7 +31,7 @@ pub struct DifferenceView {
     pub document: Value,
     /// The value that the field has in the rollout or on the node; null if it is unknown.
     pub runs: Value,
-    /// The node whose value differs from the `UpgradePlan` document. Null if the document was
+    /// The node that does not match the `UpgradePlan` document. Null if the document was
     /// compared with a rollout instead of with nodes.
     pub node: Option<String>,
     /// The component whose version differs: `kubelet` or `control-plane`. Null if the document was

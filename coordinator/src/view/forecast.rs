@@ -212,7 +212,7 @@ impl ForecastView {
         if self.left_out > 0 {
             let _ = writeln!(
                 text,
-                "  Not listed: {} (workloads that go down, or pods that fit on no other node)",
+                "  Not listed: {} about workloads that go down, or about pods that fit on no other node",
                 counted(self.left_out, "more finding")
             );
         }
@@ -261,7 +261,7 @@ impl ForecastView {
             .map(|known| format!("{} takes {}", known.what(), format_duration(known.lease_s)))
             .collect();
         if known.is_empty() {
-            "the duration is unknown, as no similar node of this cluster was upgraded before".to_owned()
+            "the duration is unknown, because Liftlock has no timings from a comparable upgrade".to_owned()
         } else {
             format!("the total duration is unknown, but {}", known.join(", "))
         }

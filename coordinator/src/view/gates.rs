@@ -26,9 +26,8 @@ pub struct GateView {
     pub name: String,
     /// The condition that the gate checks.
     pub about: String,
-    /// Whether an operator can accept this gate with `--accept`: `always`, `never` or `unknown`.
-    /// With the value `unknown`, an operator can accept the gate only if Liftlock was unable to
-    /// check the gate's condition.
+    /// When an operator can accept this gate with `--accept`. The value is `always`, `never` or
+    /// `unknown`. `unknown` means: only if Liftlock could not check the gate's condition.
     pub consent: &'static str,
     /// Whether the gate is checked again before the upgrade of each node.
     pub between_nodes: bool,

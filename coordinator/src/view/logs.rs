@@ -56,9 +56,9 @@ pub struct CommandView {
 }
 
 impl LogsView {
-    /// Creates the view. By default, the view shows output only for the newest command. `of_step`
-    /// is true if the user asked for one step. The view then lists only the commands that this step
-    /// ran in the newest plan, each with its output.
+    /// Creates the view. By default, the view shows the output of only the newest command. If the
+    /// user asked for one step (`of_step` is true), the view lists that step's commands from the
+    /// newest plan, and shows the output of each.
     pub fn new(node: &NodeName, message: v1::Commands, of_step: bool) -> Self {
         let mut commands: Vec<CommandView> = message.commands.into_iter().map(Into::into).collect();
         if of_step && let Some(plan) = commands.last().map(|newest| newest.plan.clone()) {

@@ -214,7 +214,7 @@ fn when_a_node_fails(policy: OnFailure) -> &'static str {
     match policy {
         OnFailure::Halt => "no other node is upgraded, and you decide how to continue (--on-failure)",
         OnFailure::RollBackNode => "it is rolled back, and you decide how to continue",
-        OnFailure::RollBackCluster => "every changed node is rolled back, the last one first",
+        OnFailure::RollBackCluster => "every changed node is rolled back, in reverse order",
     }
 }
 
@@ -445,10 +445,8 @@ impl PlanView {
             let _ = writeln!(
                 text,
                 "\n{}",
-                paint.paint(
-                    Tone::Strong,
-                    &format!("Preparation, on {who} at the same time, without disruption:")
-                )
+                paint
+                    .paint(Tone::Strong, &format!("Preparation of {who} (in parallel, without disruption):"))
             );
             for (number, step) in (1..).zip(group.iter().take(1).flat_map(|node| &node.prepare)) {
                 write_step(&mut text, number, step, None, paint);
@@ -632,16 +630,16 @@ fn point_of_no_return_text(cause: Cause, to: KubernetesVersion) -> String {
     let minor = to.minor_name();
     match cause {
         Cause::EtcdMinor => format!(
-            "This step starts another minor version of etcd, and the old version cannot read the new data. \
-             After this step, you must finish the upgrade to {minor}. The only way back is to restore the \
-             etcd snapshot, which loses all later writes"
+            "This step upgrades etcd to a new minor version. The old version cannot read the data that the \
+             new version writes. After this step, you must finish the upgrade to {minor}. The only way back \
+             is to restore the etcd snapshot, which loses all later writes"
         ),
         Cause::Membership => "Until this step starts, `liftlock rollback --cluster` brings back the old \
             nodes. After the step has started, a machine that has left the cluster can return only by \
             joining again. If a node fails, retry it"
             .to_owned(),
-        Cause::Replaced => "This step replaces the whole system of the node, and no copy of the old system remains. If a node fails, \
-                            retry it"
+        Cause::Replaced => "This step replaces the node's whole operating system, and no copy of the old \
+             system remains. If a node fails, retry it"
             .to_owned(),
         Cause::ApiMinor => format!(
             "After this step, API servers of {minor} may store objects in a format that older API \
@@ -747,7 +745,7 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         Step::MeasureSpace { .. } => "fails if there is not enough free space for packages and backups".to_owned(),
         Step::EtcdQuorumGate { allow_api_outage } => {
             let may_be_missed = if *allow_api_outage {
-                "an outage of the API is accepted"
+                "the plan allows an outage of the API"
             } else {
                 "the other members must have a quorum without this node's member"
             };
@@ -775,8 +773,8 @@ fn describe_agent_work(step: &Step) -> Option<String> {
                 (*delete_unmanaged_pods, "deletes pods that no controller would recreate"),
                 (*delete_empty_dir_data, "deletes pods with emptyDir data"),
                 (*allow_only_schedulable_node, "continues even if no other node accepts pods"),
-                (*on_blocked == OnBlocked::Skip, "if disruption budgets still protect pods after the time \
-                    limit, rolls the node back and skips it"),
+                (*on_blocked == OnBlocked::Skip, "rolls the node back and skips it if disruption budgets \
+                     still protect pods after the time limit"),
                 (*on_blocked == OnBlocked::Force, "if disruption budgets still protect pods after the \
                     time limit, deletes these pods"),
             ];
@@ -792,9 +790,9 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         Step::KubeadmJoin { role, .. } => {
             let also = if role.is_control_plane() { " and a key that decrypts the cluster's certificates" } else { "" };
             format!(
-                "joins the cluster with credentials that a control plane creates for this lease: a \
-                 bootstrap token{also}. The credentials are never shown. They are kept in a private file \
-                 that exists only while kubeadm runs"
+                "joins the cluster with a bootstrap token{also}. A control plane creates these credentials \
+                 for this lease. The credentials are never shown. They are kept in a private file that \
+                 exists only while kubeadm runs"
             )
         }
         Step::KubeadmReset { role: Role::Worker } => {

@@ -79,7 +79,7 @@ impl Preview {
                 let reason = self.rollout.reason.as_ref();
                 let reason = reason.map_or_else(|| ".".to_owned(), |reason| format!(": {reason}"));
                 let resume = if phase == RolloutPhase::Paused {
-                    "To continue the rollout, run `liftlock resume` afterwards.\n"
+                    "To continue the rollout, run `liftlock resume`.\n"
                 } else {
                     ""
                 };
@@ -182,9 +182,9 @@ impl Preview {
         text
     }
 
-    /// Whether the rollback undoes every change of the rollout. If so, the rollout ends when the
-    /// rollback is complete. Returns false if the rollback covers only the workers whose drain
-    /// failed.
+    /// Whether the current rollback will undo all changes that the rollout has made. In that case,
+    /// the rollout ends when the rollback is complete. Returns false if the rollback covers only
+    /// the workers whose drain failed.
     fn leaves_no_change(&self) -> bool {
         use NodePhase::{Gone, Leased, Quarantined, RolledBack, ToRollBack};
         let is_undone = |node: &RolloutNodeView| {
@@ -199,11 +199,12 @@ impl Preview {
         let Plan { nodes, from_version, to_version, .. } = &self.plan;
         let heading = self.heading("Ends the rollout of", nodes.len(), *from_version, *to_version);
         let mut text = format!("{}\n", paint.paint(Tone::Strong, &heading));
-        let waits = |phase| matches!(phase, NodePhase::Pending | NodePhase::Prepared);
+        let is_old =
+            |phase| matches!(phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::RolledBack);
         for (fate, nodes) in [
             ("Finishes first", self.in_phase(|phase| phase == NodePhase::Leased)),
-            ("Is not upgraded", self.in_phase(waits)),
-            ("Stays as it is", self.in_phase(|phase| phase != NodePhase::Leased && !waits(phase))),
+            ("Is not upgraded", self.in_phase(is_old)),
+            ("Stays as it is", self.in_phase(|phase| phase != NodePhase::Leased && !is_old(phase))),
         ] {
             let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
             if !names.is_empty() {
@@ -344,7 +345,7 @@ mod tests {
         assert_eq!(halted.continuation(Paint::OFF), text);
         let paused = preview(RolloutPhase::Paused, [Raised, NodePhase::ToRetry, Prepared]);
         let text = "Nothing starts yet. The rollout stays paused.\nTo continue the rollout, run `liftlock \
-             resume` afterwards.\n";
+             resume`.\n";
         assert_eq!(paused.continuation(Paint::OFF), text);
     }
 
@@ -355,6 +356,9 @@ mod tests {
                     w2\n  Stays as it is: cp1\nThis cannot be undone. After the abort, this rollout cannot be \
                     resumed or rolled back.\n";
         assert_eq!(preview(RolloutPhase::Aborting, [Raised, Leased, Prepared]).abort_text(Paint::OFF), text);
+        let rolled_back = preview(RolloutPhase::Aborted, [Raised, NodePhase::RolledBack, Prepared]);
+        let text = rolled_back.abort_text(Paint::OFF);
+        assert!(text.contains("Is not upgraded: w1, w2\n  Stays as it is: cp1\n"), "{text}");
     }
 
     #[test]

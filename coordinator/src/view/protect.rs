@@ -65,7 +65,8 @@ pub struct SealView {
 pub struct ProtectionVerdictView {
     /// The node's name.
     pub node: String,
-    /// The recorded state that the agent compared the protected paths against.
+    /// The recorded earlier state of the protected paths. The agent compared their current state
+    /// with it.
     pub seal: Option<SealView>,
     /// The number of compared paths.
     pub paths: u32,
@@ -84,8 +85,8 @@ pub struct FindingView {
     pub differences: Vec<String>,
     /// Whether the agent would restore the path if the node's upgrade ended now.
     pub curable: bool,
-    /// Why the agent cannot restore the path. Null if the agent can restore it, or if the agent
-    /// deliberately leaves the change in place.
+    /// Why the agent cannot restore the path. Null if the path can be restored, or if the agent
+    /// deliberately leaves it changed.
     pub why_not: Option<String>,
 }
 

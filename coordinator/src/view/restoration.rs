@@ -58,9 +58,9 @@ pub struct StageView {
 pub struct InstructionView {
     /// The command with its arguments.
     pub run: Option<Vec<String>>,
-    /// The condition that ends the repetition of the command. With `succeeds`, repeat the command
-    /// until it succeeds. With `prints-nothing`, repeat it until it succeeds without output. Null
-    /// if the command runs only once.
+    /// When to stop repeating the command. The value `succeeds` means: repeat until the command
+    /// succeeds. The value `prints-nothing` means: repeat until it succeeds without output. Null if
+    /// the command runs only once.
     pub until: Option<&'static str>,
     /// The description of a manual task; null if the instruction is a command.
     pub r#do: Option<String>,

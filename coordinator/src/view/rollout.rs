@@ -47,8 +47,8 @@ pub struct RolloutView {
     pub stops: u32,
     /// The remaining stops of the path, in order.
     pub onward: Vec<StopView>,
-    /// The coordinator can watch an `UpgradePlan` document and apply it automatically. This field
-    /// says why the document was not applied. Null if there is no problem.
+    /// Why the coordinator has not applied the `UpgradePlan` document that it watches. Null if
+    /// there is no problem.
     pub plans: Option<String>,
     /// A text that says which nodes join the cluster and which leave it; omitted if all nodes stay.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -331,9 +331,9 @@ impl RolloutView {
         }
     }
 
-    /// Returns whether this node holds a lease or still waits for one. The result is always false
-    /// if the rollout has ended. It is also false if the rollout has halted and no node holds a
-    /// lease. See [`Self::is_at_rest`].
+    /// Returns whether this node holds a lease or still waits for one. Always returns false if the
+    /// rollout is at rest ([`Self::is_at_rest`]). A rollout is at rest if it has ended, or if it
+    /// has halted and no node holds a lease.
     pub(crate) fn is_unfinished(&self, node: &str) -> bool {
         use NodePhase::{Leased, Pending, Prepared, ToRetry, ToRollBack};
         let node = self.nodes.iter().find(|one| one.name == node);
@@ -398,8 +398,8 @@ impl RolloutView {
     }
 
     /// Returns whether `liftlock retry` is useful for this node. It is useful if the node has
-    /// failed or was rolled back. It is also useful if the upgrade of the node is on hold because
-    /// it would overwrite an operator's changes.
+    /// failed or was rolled back. It is also useful if the node is waiting because its upgrade
+    /// would overwrite an operator's changes.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
         // A node in the phase `Failed` may have failed during its rollback. So the cluster's
@@ -486,8 +486,7 @@ impl RolloutView {
             // A node that failed before its first step has nothing to undo.
             let has_started =
                 |name: &&String| self.nodes.iter().any(|node| node.name == **name && node.step.is_some());
-            let rollback =
-                commands("rollback --node", rollback.iter().filter(has_started).map(String::as_str));
+            let rollback = commands("rollback", rollback.iter().filter(has_started).map(String::as_str));
             ways.extend((!rollback.is_empty()).then(|| format!("undo the changes with {rollback}")));
         } else if *rollback_of_all && failed.is_empty() {
             ways.push("roll back the other nodes, too, with `liftlock rollback --cluster`".to_owned());

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn stuck_time_of_a_halted_rollout_is_measured_from_the_halt() {
+    fn halted_rollout_counts_as_stuck_from_the_time_of_the_halt() {
         let rollout = v1::Rollout {
             phase: v1::RolloutPhase::Halted.into(),
             halted_at_ms: minutes_ago(90),
@@ -351,7 +351,7 @@ mod tests {
     /// A rollback is shown as "on hold" only if the coordinator reports, in the field `waits_for`,
     /// what the rollback is waiting for.
     #[test]
-    fn rollback_is_shown_as_on_hold_only_if_its_waits_for_field_is_set() {
+    fn rollback_is_shown_as_on_hold_only_if_the_coordinator_reports_a_reason_to_wait() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),

@@ -242,6 +242,18 @@ fn status_keeps_showing_a_warning_but_the_log_prints_it_only_once() {
 }
 
 #[test]
+fn log_reports_a_soak_only_once() {
+    let waiting = |cause: &str, reason: &str| {
+        let (waits_for, reason) = (cause.to_owned(), reason.to_owned());
+        RolloutView::from(v1::Rollout { waits_for, reason, ..running() })
+    };
+    let (started, later) = (waiting("soak", "ends in 10 min"), waiting("soak", "ends in 9 min 55 s"));
+    assert_eq!(texts(Some(&running().into()), &started), ["on hold: ends in 10 min"]);
+    assert!(texts(Some(&started), &later).is_empty());
+    assert_eq!(texts(Some(&later), &waiting("alerts", "an alert fires")), ["on hold: an alert fires"]);
+}
+
+#[test]
 fn halted_rollout_is_still_active_while_a_node_has_a_lease() {
     let halted = rollout(v1::RolloutPhase::Halted, leased());
     assert!(!RolloutView::from(halted).is_at_rest());
@@ -391,8 +403,11 @@ fn forecast() -> v1::Forecast {
         leases: 7,
         ..v1::RoleDuration::default()
     }];
-    let no_room =
-        finding(v1::ForecastKind::NoRoom, "w1", "1 pod of Deployment shop/cart will not fit elsewhere");
+    let no_room = finding(
+        v1::ForecastKind::NoRoom,
+        "w1",
+        "1 pod of Deployment shop/cart will have no other node to run on",
+    );
     v1::Forecast {
         findings: downs.chain([no_room, v1::ForecastFinding { budgets: vec![budget], ..blocked }]).collect(),
         bound_otherwise: 3,
@@ -681,7 +696,7 @@ fn status_shows_why_and_how_long_a_rollout_waits() {
 #[test]
 fn plan_shows_whether_the_upgrade_fits_into_the_maintenance_windows() {
     let windows =
-        "the upgrade of the first node can start now, and the upgrades of all nodes fit into one window"
+        "the upgrade of the first node can start now. Together, the upgrades of all nodes fit into one window"
             .to_owned();
     let forecast = v1::Forecast { windows: windows.clone(), ..v1::Forecast::default() };
     let answer = PlanAnswerView { conduct: saturday_nights(), forecast: Some(forecast.into()), ..path() };

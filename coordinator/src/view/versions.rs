@@ -137,7 +137,7 @@ impl View for VersionsView {
             let silent = paint.paint(Tone::Notice, "No answer:");
             let _ = writeln!(
                 text,
-                "{silent} {}. The output shows the versions that these nodes last reported.",
+                "{silent} {}. For these nodes, the output shows the versions that they last reported.",
                 self.silent.join(", ")
             );
         }

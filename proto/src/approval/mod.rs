@@ -53,8 +53,8 @@ pub struct NodeAuthorization {
     pub package_digests: Vec<String>,
 }
 
-/// The position of a plan in the sequence of all signed plans. A node refuses any plan that comes
-/// before a plan that the node has already run. Such an earlier plan would install older packages.
+/// The position of a plan in the sequence of all signed plans. After a node has run a plan, the
+/// node refuses all plans with an earlier position, because they would install older packages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Position {
@@ -64,8 +64,8 @@ pub struct Position {
     pub stop: usize,
 }
 
-/// The kind of work that a node is told to do under a signed plan. The kind determines which
-/// signatures the node requires.
+/// The kind of work that the coordinator orders a node to do under a signed plan. The kind
+/// determines which signatures the node requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
     /// Prepare the node, or run the steps that upgrade it.
@@ -83,8 +83,9 @@ pub enum Work {
 impl Work {
     /// Returns the kind of rollback.
     ///
-    /// `undoes_finished` says whether the rollback undoes a finished upgrade. Pass true if the node
-    /// has completed all its steps, or if the rollback runs [`NodeAuthorization::rollback_steps`].
+    /// Set `undoes_finished` to true if the rollback undoes a finished upgrade. There are two such
+    /// cases: the node has completed all its steps, or the rollback runs
+    /// [`NodeAuthorization::rollback_steps`].
     ///
     /// `on_failure` is true if the plan's failure policy is to roll back the whole cluster.
     pub fn rollback(undoes_finished: bool, on_failure: bool) -> Self {
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_requires_the_upgrade_to_be_signed_but_accepts_expired_upgrade_signatures() {
+    fn expired_upgrade_signatures_still_count_for_a_rollback_but_missing_ones_prevent_it() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

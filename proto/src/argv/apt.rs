@@ -59,7 +59,7 @@ pub fn apt_hold(packages: &[&str]) -> Argv {
 }
 
 /// The options for every `apt` installation. They keep the operator's configuration files. They
-/// also let apt change packages that are on hold. The hold is not needed here, because the command
+/// also let apt change packages that are on hold. Overriding the hold is safe, because the command
 /// names the exact version to install.
 fn apt_options() -> Argv {
     argv(&[

@@ -10,9 +10,10 @@ pub struct Dnf;
 /// The option that makes dnf ignore the line `exclude=kubelet kubeadm kubectl` in the repository's
 /// file. That line prevents accidental upgrades, but Liftlock upgrades these packages on purpose.
 ///
-/// The option has values for both versions of dnf. dnf 4 needs the value `all`. dnf 5 needs two
-/// values: `main` for the main configuration file, and `?*` for every repository. With a plain `*`,
-/// dnf 5 would also ignore the locks that the `versionlock` plugin sets.
+/// The option lists several values, so that it works with both dnf 4 and dnf 5. dnf 4 needs the
+/// value `all`. dnf 5 needs two values: `main` for the main configuration file, and `?*` for every
+/// repository. With a plain `*`, dnf 5 would also ignore the locks that the `versionlock` plugin
+/// sets.
 const NO_EXCLUDES: &str = "--setopt=disable_excludes=all,main,?*";
 
 fn dnf(verb: &str) -> Argv {

@@ -63,9 +63,9 @@ pub struct RestoredMember<'a> {
     /// cluster joins the restored cluster.
     pub token: &'a str,
     /// If true, the restored etcd jumps to a much higher revision, and marks all earlier revisions
-    /// as compacted. Clients that watch Kubernetes objects must then list them again. Without the
-    /// jump, etcd would reuse revisions that clients have already seen, and the clients would miss
-    /// changes. This setting must be the same for all members.
+    /// as compacted. Clients that watch Kubernetes objects must then list these objects again.
+    /// Without the jump, etcd would reuse revisions that clients have already seen, and the clients
+    /// would miss changes. This setting must be the same for all members.
     pub skip_revisions: bool,
 }
 

@@ -14,13 +14,14 @@ pub fn kubeadm_upgrade_apply(version: KubernetesVersion, ignored: &[String]) -> 
 /// The name of kubeadm's preflight check that runs a Job in the cluster. The Job must complete
 /// within 15 s, or within 60 s from 1.36 on.
 ///
-/// Liftlock tells kubeadm to ignore this check in a repeated upgrade and in a rollback. In these
-/// cases the API server may have been unavailable shortly before. After such an outage, a kubelet
-/// can take up to 60 s to notice the Job's pod, so the check could fail. The repair of a
-/// half-upgraded control plane must not depend on this check.
+/// Liftlock tells kubeadm to ignore this check when it repeats an upgrade or rolls one back. In
+/// these cases the API server may just have had an outage. After such an outage, a kubelet can take
+/// up to 60 s to notice the Job's pod, so the check could fail. The repair of a half-upgraded
+/// control plane must not depend on this check.
 const CREATE_JOB_CHECK: &str = "CreateJob";
 
-/// Repeats or reverts an upgrade: `kubeadm upgrade apply v1.36.2 --force --yes
+/// Returns the command that repeats or reverts an upgrade: `kubeadm upgrade apply v1.36.2 --force
+/// --yes
 /// --ignore-preflight-errors=CreateJob`. The command also ignores errors of the preflight checks in
 /// `ignored`.
 pub fn kubeadm_upgrade_apply_force(version: KubernetesVersion, ignored: &[String]) -> Argv {
@@ -56,8 +57,8 @@ pub fn kubeadm_upgrade_apply_rollback(version: KubernetesVersion, ignored: &[Str
 
 /// The kubeadm command to run after etcd is restored. It updates kubeadm-config, kubelet-config and
 /// kube-proxy to the version that the nodes run. From Kubernetes 1.32 on, the command does not
-/// change `CoreDNS` or the files on the node. This preserves the operator's settings in both.
-/// kubeadm ignores failures of the preflight checks in `ignored`.
+/// change `CoreDNS` or the files on the node, so the operator's settings there are kept. kubeadm
+/// ignores failures of the preflight checks in `ignored`.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= SKIP_PHASES_MIN_MINOR {
@@ -88,8 +89,8 @@ pub fn kubeadm_join(configuration: &str, ignored: &[String]) -> Argv {
 }
 
 /// `kubeadm reset --force`, which asks no questions. On a worker it skips the phase
-/// `remove-etcd-member`. The reason is that this phase deletes everything in /var/lib/etcd in newer
-/// releases of kubeadm. On a worker, that folder may hold the data of an etcd that kubeadm did not
+/// `remove-etcd-member`. In newer releases of kubeadm, this phase deletes everything in
+/// /var/lib/etcd. On a worker, that folder may hold the data of an etcd that kubeadm did not
 /// install (kubernetes/kubeadm issue 3225).
 pub fn kubeadm_reset(role: Role) -> Argv {
     let mut argv = argv(&["kubeadm", "reset", "--force"]);

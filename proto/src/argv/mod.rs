@@ -101,8 +101,8 @@ fn package_command(step: &Step, by: &dyn PackageCommands) -> Option<Argv> {
 
 /// Returns the commands that a step runs to change a node, in order. A step that only calls an API
 /// or handles files has no commands. The list leaves out two commands that the agent runs only if
-/// necessary: [`dpkg_configure`] before an installation, and [`apt_hold`] afterwards for the
-/// packages that were on hold.
+/// necessary. [`dpkg_configure`] runs before an installation. [`apt_hold`] runs after it, and puts
+/// held packages back on hold.
 pub fn commands(step: &Step, source: &PackageSource) -> Vec<Argv> {
     let from_repositories = source.directory.is_none();
     let by = package_commands(source.manager).filter(|_| from_repositories);

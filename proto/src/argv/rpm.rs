@@ -25,8 +25,8 @@ pub trait RpmCommands: PackageCommands {
     /// Installs package files that were downloaded from a repository. Their dependencies come from
     /// the repositories.
     fn downloaded_files(&self, files: &[String]) -> Argv;
-    /// Changes a command so that it respects the operator's list of excluded packages. By default,
-    /// commands ignore this list, because the list could block the Kubernetes packages.
+    /// Changes a command so that it respects the operator's list of excluded packages. Liftlock's
+    /// other commands ignore this list, because the list may exclude the Kubernetes packages.
     fn with_excludes(&self, argv: Argv) -> Argv {
         argv
     }
@@ -50,7 +50,7 @@ pub fn rpm_check(file: &str) -> Argv {
 
 /// `rpm --erase`: removes exact package versions such as `kubeadm-1.30.4-150500.1.1`. An
 /// interrupted rpm transaction can leave two versions of a package installed. Use this command only
-/// to remove one of them. rpm keeps the files that both versions share.
+/// in that case, to remove one of the two versions. rpm keeps the files that both versions share.
 pub fn rpm_erase(packages: &[String]) -> Argv {
     [argv(&["rpm", "--erase", "--nodeps", "--noscripts", "--notriggers"]), packages.to_vec()].concat()
 }

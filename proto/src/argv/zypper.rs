@@ -39,9 +39,9 @@ impl RpmCommands for Zypper {
         argv(&["zypper", "--version"])
     }
 
-    /// Makes zypper read the repository files in `folder` and keep its cache in `cache`. zypper
-    /// names each cache after its repository, and the repositories of all minor versions have the
-    /// same name. Without a separate folder, these repositories would share one cache.
+    /// Makes zypper read the repository files in `folder` and keep its cache in `cache`. Each minor
+    /// version needs its own `cache` folder. The reason is that zypper names a cache after the
+    /// repository, and the repository has the same name for all minor versions.
     fn with_repositories(&self, mut argv: Argv, folder: &str, cache: &str) -> Argv {
         argv.splice(1..1, [format!("--reposd-dir={folder}"), format!("--cache-dir={cache}")]);
         argv

@@ -36,7 +36,7 @@ pub const CLUSTER_CA: &str = "sha256:0000000000000000000000000000000000000000000
 /// advances between two polls.
 const POLLS: usize = 2000;
 
-/// If the agent is busy, it is polled this many times before it gets the next message. An idle
+/// How many times the fuzz target polls a busy agent before delivering the next message. An idle
 /// agent gets the message at once.
 const POLLS_BETWEEN_MESSAGES: usize = 100;
 
@@ -44,8 +44,8 @@ const POLLS_BETWEEN_MESSAGES: usize = 100;
 /// prefixed with its length. If the first byte of the input is odd, the agent requires signed
 /// plans. No input can contain a valid signature.
 ///
-/// Returns `Some` if the agent reports that a lease ended successfully. If the agent requires
-/// signed plans, a failed lease also gives `Some`.
+/// Returns `Some` if the agent reports the end of a lease. If the agent accepts unsigned plans,
+/// that lease must also have succeeded.
 ///
 /// # Panics
 ///

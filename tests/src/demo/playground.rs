@@ -177,8 +177,8 @@ mod tests {
         assert_eq!(offered, ["v1.34.0", "v1.35.0", "v1.36.2"]);
     }
 
-    /// A target version is invalid if Liftlock does not know its minor version, or if it is not
-    /// newer than the cluster's version.
+    /// The target version must be newer than the cluster's version, and Liftlock must know the
+    /// target's minor version.
     #[test]
     fn demo_refuses_an_invalid_target_version() {
         releases("v1.33.4", "v1.33.5").check().unwrap();

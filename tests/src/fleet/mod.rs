@@ -96,7 +96,7 @@ pub struct Terms {
     /// Whether each agent is configured with a command that replaces its node's whole operating
     /// system.
     pub redeploy: bool,
-    /// Each agent's configuration has the hook `note`, which runs the program [`NOTE`].
+    /// Whether each agent's configuration has the hook `note`, which runs the program [`NOTE`].
     pub hooks: bool,
     /// Whether each node gets its packages and images from the folder [`OFFLINE`] instead of the
     /// network.
@@ -111,14 +111,14 @@ pub struct Terms {
     pub catalogue: bool,
     /// The coordinator's setting `on-node`: the node on which the coordinator runs.
     pub on_node: Option<&'static str>,
-    /// The agents serve metrics.
+    /// Whether the agents serve metrics.
     pub metrics: bool,
     /// How many of the operators in [`keys::SIGNERS`] must sign a plan before the agents run it.
     /// With 0, the agents accept unsigned plans.
     pub signatures: usize,
-    /// Before a node's operating system is replaced, the agent saves the node's data. If this is
-    /// true, the agent encrypts that data. Has an effect only with [`Self::redeploy`]. The test
-    /// must write the key to the file [`EXPORT_KEY`] on each node.
+    /// Whether the agent encrypts its export. The export is the data that the agent saves before
+    /// the node's operating system is replaced. This field has an effect only with
+    /// [`Self::redeploy`]. The test must write the key to the file [`EXPORT_KEY`] on each node.
     pub export_key: bool,
     /// The executable to run as the coordinator, for example that of an earlier release. `None`
     /// selects the current version.

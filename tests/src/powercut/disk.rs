@@ -123,9 +123,10 @@ impl Recording {
     /// Returns the distinct disk states that a power cut can leave. Simulates a cut before and
     /// after each system call.
     ///
-    /// A [`Mixture`] decides which unsynced data survives a cut. Each cut is simulated once with
-    /// every non-random variant of `Mixture`, and `mixtures` more times with a random variant. If
-    /// there are more than `limit` states, returns an evenly spread sample.
+    /// A [`Mixture`] decides which unsynced data survives a cut. Each cut is simulated with every
+    /// non-random variant of `Mixture`, and also with random variants. The argument `mixtures` is
+    /// the number of random variants per cut. If there are more than `limit` states, returns an
+    /// evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();
         let mut seen = BTreeSet::new();

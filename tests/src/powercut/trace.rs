@@ -20,8 +20,8 @@ use nix::unistd::Pid;
 
 use super::disk::{Call, Recording};
 
-/// Returns the path of the acknowledgement file, which is next to the traced `folder`. In this
-/// file, the child process reports which data it has stored durably.
+/// Returns the path of the acknowledgement file, which is next to the traced `folder`. The traced
+/// process uses this file to report which data it has stored durably.
 pub fn acknowledgements(folder: &Path) -> PathBuf {
     folder.with_extension("acknowledged")
 }
@@ -284,7 +284,7 @@ struct OpenFile {
     file: Option<u64>,
 }
 
-/// `AT_FDCWD` as the argument of a call.
+/// `AT_FDCWD` (the current directory), as it appears in the argument of a system call.
 const HERE: u64 = libc::AT_FDCWD.cast_unsigned() as u64;
 
 /// Returns the full path that a system call such as `openat` refers to. Such a system call takes

@@ -44,8 +44,8 @@ pub struct Features {
     /// The behaviour of the coordinator's hook, if there is one. The hook runs before and after the
     /// whole plan, and also before and after each node.
     pub hooks: Option<HookTerms>,
-    /// How far the coordinator's clock is ahead when the simulation starts. This offset decides
-    /// whether a maintenance window is open at that time.
+    /// The offset that is added to the coordinator's clock when the simulation starts. This offset
+    /// decides whether a maintenance window is open at that time.
     pub clock_ahead: Duration,
     /// The periods in which upgrades are blocked because an alert fires or Prometheus is down.
     /// `None` if the coordinator does not query Prometheus.

@@ -54,8 +54,8 @@ struct NodeLaws {
     /// Maps each of the agent's leases to its expiry time, as the agent last learned it.
     held_until: BTreeMap<u64, Duration>,
     /// The plan for which the node was last backed up. Later leases of the same plan reuse that
-    /// backup. Because the backup already exists, a change to the node during their backup step
-    /// does not violate `Invariant::BackupFirst`.
+    /// backup. Such a lease may therefore change the node during its backup step, without violating
+    /// `Invariant::BackupFirst`.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -133,8 +133,8 @@ impl Invariants {
         self.lock().strikes(misfortune);
     }
 
-    /// Records that an agent has read the grant of a lease. From then on the agent may change its
-    /// node.
+    /// Records that an agent has read the message that grants it a lease. From then on the agent
+    /// may change its node.
     pub(super) fn granted(&self, node: &str, token: u64, ttl: Duration) {
         let mut state = self.lock();
         let until = state.now + ttl;
@@ -340,8 +340,8 @@ impl State {
         self.log(|| format!("fault: {misfortune:?}"));
     }
 
-    /// Kills a node's agent or stops its machine if a planned fault is due. The callback `now`
-    /// decides whether a fault is due. Each fault occurs only once. Returns whether a fault
+    /// Injects a planned fault that kills a node's agent or stops its machine. The callback `now`
+    /// decides whether the fault is due. Each fault occurs only once. Returns whether a fault
     /// occurred.
     fn end_at(&mut self, node: &str, mut now: impl FnMut(&Moment) -> bool) -> bool {
         let position = self

@@ -75,8 +75,9 @@ pub(super) struct LeaseInvariants {
     hooked: BTreeSet<String>,
     /// The hooks that have succeeded in any rollout.
     ever_hooked: BTreeSet<String>,
-    /// The node roles for which the coordinator knows how long an upgrade takes, because it has
-    /// already upgraded such a node. `c` stands for control plane, and `w` for worker.
+    /// The roles of the nodes that the coordinator has already upgraded. For these roles, the
+    /// coordinator knows how long an upgrade takes. `c` stands for control plane, and `w` for
+    /// worker.
     known: BTreeSet<char>,
 }
 
@@ -148,8 +149,8 @@ impl Bounds {
         node != other && worker.is_some() && worker == beside && self.at_once(node) > 1
     }
 
-    /// How many nodes may hold a lease at once while `node` holds one. The number includes `node`
-    /// itself.
+    /// The maximum number of simultaneous leases while `node` holds a lease. The number includes
+    /// the lease of `node`.
     pub(super) fn at_once(&self, node: &str) -> usize {
         self.pool(node).and_then(|pool| pool.limit).unwrap_or(1)
     }
@@ -357,8 +358,8 @@ impl LeaseInvariants {
     }
 
     /// Returns whether this node has failed in a way that must halt the rollout. The rollout
-    /// tolerates only failed upgrades of workers that are not canaries, and at most
-    /// `failure_budget` of them.
+    /// tolerates up to `failure_budget` workers whose upgrade has failed, unless they are canaries.
+    /// Every other failure halts the rollout.
     fn is_beyond_the_failure_budget(&self, entry: &NodeEntry) -> bool {
         let bearable = |entry: &NodeEntry| {
             matches!(entry.state, NodeState::Failed { purpose: Purpose::Raise, .. })

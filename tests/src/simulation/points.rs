@@ -24,8 +24,8 @@ use super::violation::{Invariant, Violation};
 /// agent's lease to expire.
 const AWAY: Duration = Duration::from_secs(45);
 
-/// The interval between the start times that are tested for an outage. The nth simulation run
-/// starts the outage at n × `EVERY`.
+/// The test tries many start times for an outage, and this is the interval between them. The nth
+/// simulation run starts the outage at n × `EVERY`.
 const EVERY: Duration = Duration::from_secs(3);
 
 /// The number of the change that fails on the worker `w1`. The failure triggers the rollback of the

@@ -409,7 +409,7 @@ impl<'a> Simulation<'a> {
     }
 
     /// Returns the static pod manifest that was last written or moved on the node `name`. Returns
-    /// `None` unless that change is so recent that a power cut could still undo it.
+    /// `None` if a power cut can no longer undo that change, or if there was no change.
     fn manifest_in_flight(&self, name: &str) -> Option<String> {
         let world = self.twin.world();
         let unsynced = world.machine(name)?.unsynced.iter();
@@ -1146,8 +1146,8 @@ impl<'a> Simulation<'a> {
 }
 
 /// Gives the workers their labels and zones from the schedule. If the schedule says that a worker's
-/// drain is blocked, adds a disruption budget that blocks the drain. The schedule can also give
-/// this worker an annotation, which says how to handle the blocked drain.
+/// drain is blocked, adds a disruption budget that blocks the drain. Also adds the annotation that
+/// says how to handle the blocked drain, if the schedule has one for this worker.
 fn set_up_pools(world: &mut World, schedule: &Schedule) {
     let Some(pools) = schedule.wanted.pools() else { return };
     for (position, standing) in pools.workers.iter().enumerate() {

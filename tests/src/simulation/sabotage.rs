@@ -50,8 +50,8 @@ pub enum Sabotage {
     OldFirst,
 }
 
-/// Returns the function that creates the runner for each step. If `sabotage` selects a deliberate
-/// bug in a step, the runner of that step has the bug.
+/// Returns the function that creates the runner for each step. `sabotage` selects a deliberate bug.
+/// If this bug belongs to a step, it is injected into that step's runner.
 pub(super) fn step_table(sabotage: Option<Sabotage>) -> Arc<LeasedSteps> {
     Arc::new(move |step, resources| {
         let runner = steps::runner(step, resources)?;

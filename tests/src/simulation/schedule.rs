@@ -59,8 +59,8 @@ pub enum Misfortune {
     ChildDies {
         /// The node's name.
         node: String,
-        /// The point at which the command is killed: just before the nth change that commands make
-        /// to this node. The changes of all commands are counted together, starting at 1.
+        /// The command is killed just before it makes the nth change to this node. The count starts
+        /// at 1, and includes the changes that earlier commands have made.
         nth: u64,
     },
     /// A component does not work for some time.
@@ -347,9 +347,9 @@ impl Schedule {
     }
 
     /// Returns whether the simulation expects a plan to be applied eventually. This is normally
-    /// true, because every simulated failure is temporary. It is false if the coordinator is
-    /// restored from an old copy of its store. The restored coordinator may have forgotten a
-    /// running rollout, and then cannot make another plan.
+    /// true, because every simulated failure is temporary. The result is false if the schedule
+    /// restores the coordinator from an old copy of its store. The restored coordinator may have
+    /// forgotten a running rollout, and then cannot make another plan.
     pub fn must_be_applied(&self) -> bool {
         !self.misfortunes.iter().any(|one| matches!(one, Misfortune::CoordinatorRestored { .. }))
     }
@@ -368,9 +368,9 @@ impl Schedule {
 /// Returns two faults. First an operator pauses the rollout. Later, while no node has a lease, the
 /// coordinator's store is restored from an old copy.
 ///
-/// In this case the coordinator has little evidence that its store is outdated. If a node had a
-/// lease, the node's journal would reveal this. Without a lease, the coordinator can rely only on
-/// the fencing tokens that the nodes have seen.
+/// In this case the coordinator has little evidence that its store is outdated. If a node held a
+/// lease, its journal would show that the store is outdated. Without a lease, the coordinator can
+/// rely only on the fencing tokens that the nodes have seen.
 fn restored_in_a_pause(random: &mut Random) -> [Misfortune; 2] {
     let paused = random.time(START_SPAN..START_SPAN + NODE_SPAN);
     let restored = paused + random.time(NODE_SPAN..3 * NODE_SPAN);

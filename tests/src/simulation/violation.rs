@@ -44,8 +44,8 @@ pub enum Invariant {
     EditsConduct,
     /// Violated if the rollout of a plan never starts, although nothing prevents it.
     Applied,
-    /// Violated if a skipped node is not reported as skipped, or is not restored to its earlier
-    /// state.
+    /// Violated if the rollout skips a node, but does not report the skip or does not restore the
+    /// node's earlier state.
     PassedOver,
     /// Violated if etcd loses its quorum when a control plane joins or leaves. Also violated if two
     /// etcd members then have the same name.
@@ -57,8 +57,9 @@ pub enum Invariant {
     TokensRise,
     /// Violated if the coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// Violated if an agent changes its node although some node was already changed under a newer
-    /// lease. This rule does not apply to workers that may be upgraded in parallel.
+    /// Violated if an agent changes its node under an outdated lease. A lease is outdated once any
+    /// node has been changed under a newer lease. This rule does not apply to workers that may be
+    /// upgraded in parallel.
     StaleLease,
     /// Violated if a node is changed under an expired lease.
     LapsedLease,

@@ -42,8 +42,9 @@ const WINDOWS_EVERY: Duration = Duration::from_hours(3);
 /// The deliberate bug `Sabotage::LongWindows` extends each maintenance window by this time.
 pub(super) const TOO_LONG: Duration = Duration::from_mins(29);
 
-/// How long the coordinator assumes that a node's upgrade takes, as long as it has not measured
-/// one. A node's upgrade starts only if the maintenance window stays open for at least this time.
+/// The assumed duration of a node's upgrade. The coordinator uses this value until it has measured
+/// a real duration. A node's upgrade starts only if the maintenance window stays open for at least
+/// this time.
 const UNKNOWN_LEASE: Duration = Duration::from_mins(30);
 
 /// What a rollout does.
@@ -79,7 +80,7 @@ pub struct Pools {
     pub failure_budget: u32,
     /// A worker whose drain is blocked.
     pub blocked: Option<Blocked>,
-    /// Whether a node's upgrade may start only during a maintenance window. See [`inside`].
+    /// If true, a node's upgrade starts only during a maintenance window. See [`inside`].
     pub windows: bool,
 }
 
@@ -133,8 +134,9 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 
 impl Wanted {
     /// Chooses a kind of rollout at random, and returns its schedule. `raise` is the schedule of a
-    /// plain upgrade. For most seeds, the function returns it unchanged. For the other seeds, the
-    /// function adapts the schedule to the chosen kind, and may also change the simulated cluster.
+    /// plain upgrade. A plain upgrade is the most likely choice, and `raise` is then returned
+    /// unchanged. For other kinds of rollout, the function adapts `raise`, and may also change the
+    /// simulated cluster.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let random = &mut Random::apart(raise.seed, 7);
         match random.within(0..100) {

@@ -388,8 +388,8 @@ impl Cluster {
         self.machines.get(node).map(|machine| machine.runtime.containers()).unwrap_or_default()
     }
 
-    /// The lowest number of ready pods that a workload has had. Counting starts when all of its
-    /// pods are ready for the first time.
+    /// The lowest number of ready pods that a workload has had. The measurement starts the first
+    /// time that all of the workload's pods are ready.
     pub fn lowest_ready(&self, workload: &str) -> Option<usize> {
         self.lock().controllers.lowest_ready(workload)
     }

@@ -96,8 +96,8 @@ impl Ensemble {
         }
     }
 
-    /// The highest number of etcd members that were stopped at the same time. Counting starts when
-    /// all members have run together for the first time.
+    /// The highest number of etcd members that were stopped at the same time. Counting starts once
+    /// all members are running.
     pub fn most_stopped(&self) -> usize {
         self.lock().most_stopped
     }

@@ -81,8 +81,8 @@ impl Fault {
         Ok(fault)
     }
 
-    /// The path of a file that turns on a fault. A user can create this file by hand. While the
-    /// file exists and is empty, every program of this node fails when it reaches `point`.
+    /// The path of a file that turns on a fault. A user can create this file by hand. As long as an
+    /// empty file exists at this path, every program of this node fails when it reaches `point`.
     pub fn file(node: &NodeTree, point: &Point) -> Result<Utf8PathBuf> {
         fs::create_dir_all(node.faults())?;
         Ok(Self::at(node, point).armed)

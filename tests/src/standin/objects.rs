@@ -63,8 +63,8 @@ struct State {
     revision: u64,
     noticed: u64,
     uids: u64,
-    /// The deprecated API versions that clients have requested, such as `batch/v1beta1/cronjobs`.
-    /// Each entry also has the Kubernetes release that removes the version.
+    /// The deprecated APIs that clients have requested, such as `batch/v1beta1/cronjobs`. Each API
+    /// is paired with the Kubernetes release that removes it.
     deprecated: Vec<(String, String)>,
 }
 

@@ -66,8 +66,9 @@ async fn interrupted_dnf_transaction_is_completed() {
     has(&fleet, TO);
 }
 
-/// Checks that `liftlock versions` lists a release of the next minor version, although the nodes
-/// use the repository of the current minor version. The command must not change the nodes.
+/// The nodes use the package repository of their current minor version. Checks that `liftlock
+/// versions` still lists a release of the next minor version. The command must not change the
+/// nodes.
 async fn finds_the_next_minor(fleet: &Fleet) {
     run(fleet, &["versions", "-o", "json"]).await.must_contain(&["v1.31.2"]);
     has(fleet, FROM);

@@ -38,8 +38,9 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
     fleet.cluster.add_budget("shop", 2);
     run(&fleet, &PLAN).await.must_contain(&[
         "Forecast: the rollout will halt at a drain",
-        "the drain of w2 will wait for the PodDisruptionBudget default/shop (minAvailable: 2; 0 can be evicted, 2 are healthy, 2 must stay healthy)",
-        "2 pods of Deployment default/shop cannot be evicted",
+        "the drain of w2 will wait for the PodDisruptionBudget default/shop (minAvailable: 2; of its pods, \
+         2 are healthy, 2 must stay healthy, and 0 can be evicted)",
+        "blocks the eviction of 2 pods of Deployment default/shop",
     ]);
     let forecast = forecast(&fleet, &PLAN).await;
     assert_eq!(kinds_and_nodes(&forecast), [("blocked", "w2")]);
@@ -128,7 +129,7 @@ async fn forecast_includes_the_capacity_of_new_machines() {
     assert_eq!(kinds_and_nodes(&report), [("blocked", "w2"), ("no-room", "w2")]);
     let message = report["findings"][1]["message"].as_str().unwrap();
     message.must_contain(&[
-        "1 pod of Deployment default/shop will not fit elsewhere once w2 is drained",
+        "1 pod of Deployment default/shop will have no other node to run on once w2 is drained",
         "no other suitable node has more than 1.5 CPU",
         "the drained node leaves the cluster",
     ]);

@@ -10,8 +10,8 @@ use liftlock_tests::standin::fault::{Fault, Point};
 use crate::{Printed, TO, ends, leases_of, node, raised, run, small_fleet, tree, upgrade_until};
 
 const CNI: &str = "/etc/cni/net.d/10-flannel.conflist";
-/// A file that the operator protects with a rule in [`RULES`]. Packages are allowed to write to the
-/// file's folder.
+/// A file that the operator protects with a rule in [`RULES`]. The file is in a folder to which
+/// packages may write.
 const DATA: &str = "/etc/default/shop/orders";
 const RULES: &str = "/etc/liftlock/protect.d/shop.conf";
 

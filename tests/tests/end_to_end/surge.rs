@@ -262,7 +262,7 @@ async fn old_worker_stays_in_the_cluster_if_its_replacement_node_was_deleted() {
 }
 
 #[tokio::test]
-async fn retry_keeps_the_old_worker_while_the_new_node_is_missing() {
+async fn retry_does_not_remove_the_old_worker_while_its_replacement_is_missing() {
     let fleet = fleet(1, 1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w1");
     apply(&fleet, by(Strategy::Surge, None)).await;

@@ -154,8 +154,8 @@ fn everything(node: &NodeTree) {
     put(&node.at("/etc/default/shop/order"), b"1", 0o600);
 }
 
-/// Protects `/etc/default/shop`, which is not protected by default. The package manager can still
-/// write to this path.
+/// Adds `/etc/default/shop` to the protected paths. This path does not become read-only, so the
+/// package manager can still write to it.
 fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }
@@ -163,7 +163,7 @@ fn seal_shop(node: &NodeTree) {
 /// The test edits files in `/root`. The upgrade cannot write to this folder, so it cannot have
 /// caused these changes.
 #[tokio::test]
-async fn edited_protected_file_is_not_restored_if_it_was_read_only_for_the_upgrade() {
+async fn edit_of_a_protected_file_is_kept_if_the_upgrade_could_not_write_to_the_file() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();
@@ -240,7 +240,8 @@ async fn protected_file_gets_its_original_owner_back() {
     assert_eq!(node.picture(), before);
 }
 
-/// The backup has no copy of the file, but the other hard link still has the old content.
+/// The file has two hard links, and the test replaces one of them. The backup has no copy of the
+/// file, but the other link still has the old content.
 #[tokio::test]
 async fn protected_file_is_restored_from_a_hard_link_that_still_has_the_old_content() {
     let node = Sealed::new(|tree| {

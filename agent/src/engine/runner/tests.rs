@@ -226,9 +226,9 @@ impl Bench {
         self.run(lease).done().expect("the engine is stuck").expect("the lease has ended")
     }
 
-    /// Runs the lease until a write to the journal fails with `fault`. The argument `at` is the
-    /// number of writes that succeed first. Checks that the number of changes that the steps have
-    /// made by then equals `effects`. Then continues the lease, and returns how it ended.
+    /// Runs the lease with a simulated crash, and returns how the lease ends. The first `at` writes
+    /// to the journal succeed, and the next write fails with `fault`. The function checks that the
+    /// steps have made exactly `effects` changes so far. Then it continues the lease.
     fn ended_after_a_crash(&self, lease: &Header, at: usize, fault: AppendFault, effects: usize) -> End {
         let mut engine = self.engine(lease.clone());
         self.disk.fail_append(at, fault);

@@ -93,8 +93,8 @@ pub(super) fn folder_above<'a>(top: &Utf8Path, path: &'a Utf8Path) -> HostResult
     }
 }
 
-/// Opens the parent folder of the file or folder at `place`. Returns the parent folder, and the
-/// name of the entry in it. `place` must be below `top`.
+/// Opens the folder that contains `place`. Returns this folder, and the name that `place` has in
+/// it. `place` must be below `top`.
 pub(super) fn folder_of(top: &Utf8Path, place: &Place) -> HostResult<(OwnedFd, Vec<u8>)> {
     let (above, root) = folder_above(top, &place.root)?
         .ok_or_else(|| failed("cannot open the folder of", &place.root)(Errno::NOENT))?;

@@ -183,8 +183,8 @@ pub(super) struct OutputRecorder {
     /// The file with the stored output. `None` after a write has failed, because further writes
     /// would leave a gap in the output.
     text: Option<File>,
-    /// The size of the first part of the command's output, in bytes. Counts only what is already
-    /// stored. When this number exceeds [`HEAD_BYTES`], the field `full` becomes true.
+    /// How many bytes from the start of the command's output have been stored so far. When this
+    /// number exceeds [`HEAD_BYTES`], the field `full` becomes true.
     beginning: usize,
     full: bool,
     /// The last lines of a long output. Lines are collected here only after the first

@@ -39,8 +39,8 @@ const BATCH: usize = 16;
 /// KiB at a time.
 const CHUNK: usize = 128 << 10;
 
-/// The coarsest timestamp resolution that a node's file system may have, in seconds. Examples of
-/// coarse file systems are ext3 and FAT.
+/// The coarsest timestamp resolution that a node's file system may have, in seconds. For example,
+/// ext3 and FAT have coarse timestamps.
 const COARSEST_TIMESTAMP_SECS: i64 = 2;
 
 const FILE: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);

@@ -173,8 +173,8 @@ type Visit<'a> = dyn FnMut(&Entry<'_>) -> HostResult<()> + 'a;
 
 /// Calls `visit` for every file and folder at or below `path`. A folder is visited after its
 /// content. Does nothing if the path does not exist. With [`Mounts::Crossed`], `path` itself may be
-/// a mount point. The walk then also enters the mount points below `path` that belong to the same
-/// file system.
+/// a mount point. In this mode, the walk also enters a mount point below `path` if it is on the
+/// same file system as `path`.
 fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
     if !exists(path)? {
         return Ok(());
@@ -227,8 +227,8 @@ fn exists(path: &Utf8Path) -> HostResult<bool> {
 
 struct Copy {
     device: u64,
-    /// The already copied files that have several hard links. Maps the original file's device and
-    /// inode to the first copy of that file.
+    /// Tracks the copies of files that have several hard links. The key is the original file's
+    /// device and inode. The value is the first copy that was made of this file.
     links: HashMap<(u64, u64), (CopiedFile, Utf8PathBuf)>,
     files: Vec<CopiedFile>,
 }

@@ -340,7 +340,7 @@ async fn restoring_a_file_fails_if_its_parent_folder_was_replaced_by_a_symbolic_
 
 /// Repeatedly restores a named pipe and a symbolic link. Each restore first creates a temporary
 /// file. Meanwhile, another thread tries to replace the temporary file with a link that points
-/// outside the restored folder. `swaps` is the minimum number of these attempts.
+/// outside the restored folder. That thread makes at least `swaps` attempts.
 async fn restore_during_swaps(swaps: u64) {
     let bench = Bench::new();
     mknodat(CWD, bench.at("d/pipe").as_str(), FileType::Fifo, Mode::RUSR, 0).unwrap();

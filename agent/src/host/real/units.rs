@@ -38,7 +38,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
 /// The extension of an empty marker file next to a systemd unit's log. The marker means that the
-/// unit's command runs without a lease. Only commands that do not disturb the node may do so.
+/// unit's command runs without a lease. A command may run without a lease only if it does not
+/// disturb the node.
 const UNDISTURBING: &str = "undisturbing";
 
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Result,MainPID,ExecMainCode,ExecMainStatus,\
@@ -171,11 +172,11 @@ impl Units {
         })
     }
 
-    /// Removes the systemd unit that upgraded the agent's package, unless the unit is still
-    /// running.
+    /// Removes the transient systemd unit that ran the upgrade of the agent's package. Does nothing
+    /// if the unit is still running.
     ///
-    /// The agent normally removes a unit as soon as it has read the unit's result. That is not
-    /// possible for the upgrade's unit, because the upgrade restarts the agent.
+    /// The agent normally removes a unit as soon as it has read the unit's result. This unit is an
+    /// exception, because the package upgrade restarts the agent before it can read the result.
     pub(super) async fn forget_ended(&self, name: &str) -> HostResult<()> {
         let unit = format!("{name}.service");
         let shown = self.show(&unit).await?;
@@ -265,8 +266,8 @@ impl Units {
     /// Starts saving a command's output to a file on the node. The command runs even if its output
     /// cannot be saved.
     ///
-    /// The argument `there` contains the initial state of the command's systemd unit, from the
-    /// agent's first query.
+    /// The argument named `there` is the state of the command's systemd unit when the agent first
+    /// queried it.
     async fn keep_output(
         &self,
         log: &mut UnitLog,

@@ -126,8 +126,9 @@ fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Dur
 }
 
 /// Returns the two steps that must wait for the Service proxy after a restart of the API server.
-/// Without this wait, pods would be evicted too early. One is `drain` on a control plane. The other
-/// is `verify-node`: it evicts no pods, but the next node's drain may start right after it.
+/// Without this wait, pods would be evicted too early. The first step is `drain` on a control
+/// plane. The second step is `verify-node`, which evicts no pods itself, but may be followed at
+/// once by the next node's drain.
 fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
@@ -143,7 +144,8 @@ fn evictions_are_delayed_after_an_api_server_restart_if_the_cluster_has_no_kube_
     }
 }
 
-/// The test also checks that evictions are not delayed in a single-node cluster without kube-proxy.
+/// The test also covers a single-node cluster without kube-proxy. There, a restart of the API
+/// server must not delay evictions either.
 #[test]
 fn api_server_restart_does_not_delay_evictions_if_the_cluster_uses_kube_proxy() {
     for step in steps_before_evictions() {

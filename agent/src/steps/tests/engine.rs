@@ -1,6 +1,5 @@
 //! Runs complete leases with the real engine and its journal. Each test runs its lease many times.
-//! The first run has a fault before the first change to the node, the second run before the second
-//! change, and so on.
+//! Run number n injects a fault just before the nth change to the node.
 
 use std::sync::Arc;
 

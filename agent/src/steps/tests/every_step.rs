@@ -197,7 +197,7 @@ pub(super) fn retry_after_faults(kind: &str, leased: &Leased, faults: &[(Fault, 
 }
 
 #[test]
-fn new_lease_completes_an_interrupted_upgrade_without_the_old_journal() {
+fn new_lease_can_complete_an_interrupted_upgrade_even_if_the_old_journal_is_missing() {
     for (kind, leased) in &one_of_each() {
         retry_after_faults(kind, leased, &FAULTS[2..]);
     }
@@ -220,8 +220,8 @@ fn interrupted_steps_can_be_undone() {
     }
 }
 
-/// Rolls back all steps of the lease many times. In each run, a fault is injected before a
-/// different change. Checks that the rollback can still finish.
+/// Checks that an interrupted rollback can still finish. Repeats the rollback of the whole lease
+/// many times, and injects a fault at a different point each time.
 pub(super) fn interrupt_undo(kind: &str, leased: &Leased) {
     let before = leased.picture();
     let mut raised = leased.fork();

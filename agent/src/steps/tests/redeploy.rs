@@ -304,7 +304,7 @@ fn files_are_restored_only_once_after_a_redeploy() {
 /// After a redeploy, the agent restores its exported files only if the new system has not been used
 /// yet. A system counts as used if it already has journals.
 #[test]
-fn exported_files_are_restored_only_if_the_new_operating_system_is_still_unused() {
+fn import_is_skipped_if_the_new_operating_system_has_already_been_used() {
     let leased = bare();
     bring_back(&leased, "w1").unwrap();
     let state = Utf8Path::new("/var/lib/liftlock");

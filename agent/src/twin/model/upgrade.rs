@@ -86,8 +86,8 @@ impl State {
         version.parse().map(Release).map_err(|error| format!("{error}"))
     }
 
-    /// Returns the manifest of `component` after an upgrade to `release`. If the node already runs
-    /// a newer etcd than `release` has, etcd's manifest stays unchanged.
+    /// Returns the manifest of `component` after an upgrade to `release`. etcd's manifest stays
+    /// unchanged if the node's etcd is newer than the etcd of `release`.
     pub fn manifest(&self, component: &str, release: Release) -> String {
         let image = image(component, release, &self.configuration);
         let etcd = |image: &str| image.rsplit_once("/etcd:")?.1.parse::<EtcdRelease>().ok();

@@ -62,8 +62,8 @@ pub(super) struct Examination {
     /// its version is too old to make this report.
     pub(super) coordinator: Option<CheckCoordinatorResponse>,
     /// The exit code for a failed connection to the coordinator, or `None` if the coordinator has
-    /// answered. `liftlock doctor` uses the same exit code for this failure as the other
-    /// subcommands.
+    /// answered. If the connection fails, `liftlock doctor` exits with the same code as any other
+    /// subcommand.
     failure: Option<Exit>,
 }
 

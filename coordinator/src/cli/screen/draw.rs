@@ -24,8 +24,8 @@ const BAR: usize = 10;
 const REASON: usize = 5;
 
 /// The number of lines reserved below the table of nodes for command output and events. If the page
-/// has fewer than 20 lines, half of them are reserved instead. Command output then has priority
-/// over events.
+/// has fewer than 20 lines, only half of the page is reserved. In that case, command output has
+/// priority over events.
 const DETAILS: usize = 10;
 
 /// The line that is shown at the end of a truncated text.
@@ -81,8 +81,8 @@ fn head(rollout: &RolloutView, now: Timestamp, paint: Paint, most: usize) -> Vec
     head
 }
 
-/// Truncates `lines`. `most` is the maximum number of lines to keep. If lines were removed, the
-/// last kept line is replaced with `mark`, unless it is the only line.
+/// Truncates `lines`. `most` is the maximum number of lines to keep. If lines were removed and
+/// `most` is greater than 1, `mark` replaces the last remaining line.
 fn cut(lines: &mut Vec<Line<'static>>, most: usize, mark: &'static str) {
     if lines.len() > most {
         lines.truncate(most);

@@ -52,9 +52,8 @@ pub(super) async fn invite(
     }
     if args.output == Format::Table && !nodes.is_empty() {
         output::note(&format!(
-            "Install the package liftlock-agent on each node. Then, as root on each node, run the line that \
-             was printed for this node. Each line works once, until {until}. `liftlock nodes` shows which \
-             agents are connected."
+            "Install the package liftlock-agent on each node. Then, on each node, run that node's line as \
+             root. Each line works once, until {until}. `liftlock nodes` shows which agents are connected."
         ));
     }
     Ok(Exit::Done)

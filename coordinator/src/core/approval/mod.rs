@@ -56,8 +56,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Whether the timestamp of the first signature is too far ahead of `now_ms`. Such a timestamp
-    /// shows that a machine's clock is wrong.
+    /// Whether the timestamp of the first signature is too far in the future, compared with
+    /// `now_ms`. Such a timestamp shows that a machine's clock is wrong.
     pub fn is_from_the_future(&self, now_ms: u64) -> bool {
         self.proposed_at_ms > now_ms.saturating_add(CLOCK_SKEW_MS)
     }

@@ -106,8 +106,9 @@ pub struct RewrittenFile {
 }
 
 impl RewrittenFile {
-    /// Compares this report with `earlier`, a previous report on the same file. Returns the
-    /// settings that the upgrade would overwrite and that `earlier` does not list yet.
+    /// Compares this report with `earlier`, a previous report on the same file. Each report lists
+    /// the settings that the upgrade would overwrite. Returns the settings that are new in this
+    /// report.
     ///
     /// Returns an empty list if the file has not changed since `earlier`. `self.lost` can still
     /// have new entries in that case, but they come from a change in the cluster's configuration,

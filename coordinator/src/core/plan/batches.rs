@@ -33,9 +33,9 @@ pub fn batches(plan: &Plan) -> Vec<&[PlannedNode]> {
     batches
 }
 
-/// For each pool with canaries, returns the first node that is upgraded after the canaries, and the
-/// soak time in milliseconds. The soak time is a pause before this node's upgrade. No node is
-/// upgraded during this pause.
+/// Returns one pair for each pool with canaries: the first node after the canaries, and the soak
+/// time in milliseconds. The soak time is the pause between the upgrade of the last canary and the
+/// upgrade of that node. No node is upgraded during this pause.
 pub fn soaks(plan: &Plan) -> impl Iterator<Item = (&PlannedNode, u64)> {
     plan.pools.iter().filter_map(move |pool| {
         let canary = pool.canary?;

@@ -38,14 +38,15 @@ use crate::core::plan::etcd_minors::EtcdMinor;
 /// the package repositories offer.
 pub static OPEN: Catalogue = Catalogue { entries: None, etcd: Vec::new() };
 
-/// An operator's catalogue of versions. Only the versions that it approves can be installed. As an
-/// exception, a catalogue with nothing but `[[etcd]]` entries allows every Kubernetes version.
+/// An operator's catalogue of versions. Only the versions that it approves can be installed. There
+/// is one exception: if the catalogue contains only `[[etcd]]` entries, every Kubernetes version is
+/// allowed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalogue {
     entries: Option<BTreeMap<KubernetesVersion, Entry>>,
-    /// The intermediate etcd releases from the operator's catalogue. They override Liftlock's
-    /// defaults. If an etcd member is too old to upgrade directly to etcd's next minor version,
-    /// Liftlock first installs an intermediate release.
+    /// If an etcd member is too old to upgrade directly to etcd's next minor version, Liftlock
+    /// first installs an intermediate etcd release. This field lists the intermediate releases from
+    /// the operator's catalogue. They override Liftlock's defaults.
     etcd: Vec<EtcdRelease>,
 }
 
@@ -137,7 +138,8 @@ struct File {
 fn sections<'de, D: Deserializer<'de>, T: Deserialize<'de>>(sections: D) -> Result<Vec<T>, D::Error> {
     list(
         sections,
-        "one section per version, with the section's name in double brackets, such as [[approved]]",
+        "a list of sections: write one section per version, and put its name in double brackets, such as \
+         [[approved]]",
     )
 }
 
@@ -181,8 +183,8 @@ impl Catalogue {
                 Some(minor) if minor.wants.has_same_minor(chosen) && chosen >= minor.wants => Ok(chosen),
                 Some(minor) => {
                     let message = format!(
-                        "before the upgrade to etcd {}, every member must run {} or a later release of the \
-                         same minor: set `release` to such a version",
+                        "before the upgrade to etcd {}, every member must run {} or a later patch release: \
+                         set `release` to such a version",
                         minor.name(),
                         minor.wants
                     );

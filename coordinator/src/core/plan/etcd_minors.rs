@@ -24,8 +24,8 @@ pub struct EtcdMinor {
     comes_with: u16,
     /// The oldest release from which a member can be upgraded to this minor version of etcd.
     pub wants: EtcdRelease,
-    /// Describes what can go wrong if a member is upgraded to this minor version from a release
-    /// older than `wants`. Error messages contain this text.
+    /// A text for error messages. It says what can go wrong if an etcd member is upgraded to this
+    /// minor version from a release older than the one in the field `wants`.
     pub otherwise: &'static str,
     /// An intermediate etcd release for members that are too old for a direct upgrade. Liftlock
     /// upgrades them to this release first. Its image is in the Kubernetes registry.
@@ -66,8 +66,8 @@ static MINORS: [EtcdMinor; 2] = [
 ];
 
 impl EtcdMinor {
-    /// Returns the newest entry of `MINORS` that comes with the given Kubernetes version or with an
-    /// earlier one. `None` if there is none.
+    /// Returns the newest etcd minor version in `MINORS` that ships with the given Kubernetes
+    /// version or an earlier one. Returns `None` if `MINORS` has no such entry.
     pub fn of(version: KubernetesVersion) -> Option<&'static Self> {
         MINORS.iter().rev().find(|minor| minor.comes_with <= version.minor)
     }
@@ -92,8 +92,8 @@ impl EtcdMinor {
     }
 }
 
-/// Returns two things: the etcd minor version that comes with the target Kubernetes version, and
-/// the etcd members that are too old to upgrade directly to that minor version.
+/// Finds the etcd members that are too old for a direct upgrade to the etcd of the target
+/// Kubernetes version. Returns the minor version of that etcd, and these members.
 ///
 /// Returns `None` if no member is too old, or if the operator has pinned etcd to an older minor
 /// version.
@@ -122,8 +122,8 @@ pub fn due(
     incomplete.or_else(|| members_too_old_for(cluster, target).map(|(minor, _)| catalogue.etcd_before(minor)))
 }
 
-/// Returns an error message if the etcd release that is pinned in kubeadm-config is too old for the
-/// kubeadm version `target`. The message says what to do.
+/// Checks the etcd release that is pinned in kubeadm-config. If this release is too old for the
+/// kubeadm version `target`, returns an error message that says what to do.
 pub fn pin_that_breaks(cluster: &ControlPlaneReport, target: KubernetesVersion) -> Option<String> {
     let pinned = pinned(cluster)?;
     let refuses = |minor: &&EtcdMinor| {

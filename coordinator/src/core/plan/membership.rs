@@ -20,8 +20,8 @@ pub struct Membership {
     /// The nodes that this plan drains but does not remove. They stay in the cluster until the next
     /// plan removes them.
     pub empties: Vec<NodeName>,
-    /// The nodes that leave the cluster. A node whose agent is not connected cannot be reset, but
-    /// it is still in this list.
+    /// The nodes that leave the cluster. The list includes nodes that cannot be reset because their
+    /// agents are not connected.
     pub leaves: Vec<NodeName>,
 }
 

@@ -35,8 +35,8 @@ pub struct Minor {
     /// The flags, APIs and other features that were removed in this minor version.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// The categories in which this minor version removes nothing, for example kubelet flags. Each
-    /// entry has a URL as evidence.
+    /// The categories of features, such as kubelet flags, from which this minor version removes
+    /// nothing. Each entry has a URL as evidence.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
     /// Flag values that are valid in the previous minor version but invalid in this one.
@@ -90,8 +90,8 @@ pub struct Removal {
     pub source: String,
 }
 
-/// Records that a minor version removes nothing in certain categories, for example no kubelet
-/// flags.
+/// Lists the categories of features, such as kubelet flags, from which a Kubernetes minor version
+/// removes nothing.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
@@ -223,9 +223,9 @@ impl Minors {
             .filter(move |(_, removal)| removal.what == what)
     }
 
-    /// Finds the first minor version that removes the feature `name`, for example a flag. Searches
-    /// the versions after `from`, up to and including `to`. Returns that version and its
-    /// [`Removal`] entry for the feature.
+    /// Finds the first minor version that removes the feature `name`. A feature is, for example, a
+    /// flag. Searches the versions after `from`, up to and including `to`. Returns that version and
+    /// its [`Removal`] entry for the feature.
     pub fn removal(&self, from: u16, to: u16, what: Removed, name: &str) -> Option<(u16, &Removal)> {
         self.removed(from, to, what).find(|(_, removal)| removal.names.iter().any(|removed| removed == name))
     }
@@ -246,9 +246,9 @@ mod tests {
 
     use super::*;
 
-    /// The oldest minor version for which the tests look for missing entries in minors.toml. They
-    /// compare each version with the previous and the next one. For example, if 1.32 and 1.34 both
-    /// remove kubelet flags, 1.33 also needs an entry about kubelet flags.
+    /// The tests look for missing entries in minors.toml from this minor version on. They compare
+    /// each version with the previous and the next one. For example, if 1.32 and 1.34 both remove
+    /// kubelet flags, 1.33 also needs an entry about kubelet flags.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {
@@ -266,7 +266,7 @@ mod tests {
     /// versions N-1 and N+1 both removed kubelet flags, version N probably did too. So the entry
     /// for N must either list removed kubelet flags or state that there are none.
     #[test]
-    fn version_table_covers_a_kind_of_removal_if_the_previous_and_next_versions_both_list_it() {
+    fn version_table_lists_removals_of_a_kind_if_both_neighbouring_versions_have_such_removals() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {

@@ -5,10 +5,10 @@
 //! version. The stop is the newest usable patch release of that minor version. A release is usable
 //! if the catalogue approves it and every node's package repositories offer it.
 //!
-//! The catalogue can also require a stop at a certain version. If this required stop is in an
-//! intermediate minor version, it is the only stop in that minor version. A second stop would drain
-//! every node again for no benefit. If etcd is too old for the next minor version, the path first
-//! gets an extra stop that upgrades only etcd.
+//! The catalogue can also require a stop at a certain version. In an intermediate minor version,
+//! such a required stop replaces the usual stop at the newest patch release. Stopping at both would
+//! drain every node twice for no benefit. If etcd is too old for the next minor version, the path
+//! first gets an extra stop that upgrades only etcd.
 //!
 //! The first plan is made from the cluster's current state. Each later plan is made from the state
 //! that the previous plan is expected to produce.
@@ -206,12 +206,13 @@ pub fn make_etcd_stop(
 /// Checks every gate at every stop on the way to a target. Returns each gate with its worst verdict
 /// and its findings.
 ///
-/// This function reports every closed gate that [`make_path`] reports. It can report more gates if
-/// a stop is impossible, for example because the stop's release is not available. `make_path` then
-/// reports only why the stop is impossible, but this function also checks the gates at that stop.
+/// This function reports every closed gate that [`make_path`] reports. The two functions differ if
+/// a stop is impossible, for example because its release is not available. `make_path` then reports
+/// only why the stop is impossible. This function also checks the gates at that stop, so it may
+/// report more closed gates.
 ///
-/// A gate can have the verdict `Unknown` and no findings if `make_path` refuses the path without
-/// checking that gate. This happens, for example, if no control plane has reported.
+/// `make_path` may refuse a path before it has checked every gate, for example if no control plane
+/// has sent a report. An unchecked gate can then have the verdict `Unknown` and no findings.
 pub fn gates_on_the_way(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -299,12 +300,12 @@ impl PredictedStop<'_> {
         if self.number == 1 { situation } else { situation.predicted() }
     }
 
-    /// Returns a [`Situation`] that skips all intermediate stops and goes directly to `target`, the
-    /// path's final version. Returns `None` unless this stop is impossible.
+    /// If this stop cannot be planned, returns a [`Situation`] for a direct upgrade to `target`,
+    /// the path's final version. Otherwise returns `None`.
     ///
-    /// With this `Situation`, the gate `unknown-minor` can check the target version even though the
-    /// path ends early. No other gate can use it, because the other gates depend on the
-    /// intermediate stops.
+    /// The gate `unknown-minor` uses this `Situation` to check `target`, although planning never
+    /// reached that version. The other gates cannot use it, because they depend on the intermediate
+    /// stops.
     fn direct_upgrade_situation(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
         self.missing.as_ref().map(|_| Situation::new(&self.report, target))
     }

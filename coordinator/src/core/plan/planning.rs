@@ -29,8 +29,8 @@ use crate::core::plan::strategy;
 ///
 /// # Errors
 ///
-/// Returns a refusal for each closed gate that the operator has not accepted. The refusals are in
-/// the order in which the gates would block an upgrade.
+/// Returns a refusal for each closed gate that the operator has not accepted. The problem that
+/// would block the upgrade first is listed first.
 pub fn make_plan(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -296,9 +296,9 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     refusals
 }
 
-/// The version that the plan starts from. This is the lowest version among the kubelets and
-/// kubeadm-config. If the plan upgrades a control plane, the workers' kubelets are ignored, because
-/// a worker may be several minor versions behind.
+/// The version that the plan starts from. This is the version of the oldest kubelet or the version
+/// in kubeadm-config, whichever is lower. If the plan upgrades a control plane, the workers'
+/// kubelets are ignored, because a worker may be several minor versions behind.
 fn lowest_version(
     situation: &Situation<'_>,
     cluster: &ControlPlaneReport,

@@ -242,8 +242,8 @@ fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal
         refusal!(
             "max-unavailable",
             "with this maxUnavailable, Liftlock could drain all nodes that accept pods ({}) at the same \
-             time, so the evicted pods could not run anywhere: set maxUnavailable to at most {}, or allow \
-             this with --accept {DRAIN_ONLY_NODE}",
+             time, so the evicted pods could not run anywhere. Set maxUnavailable to at most {}, or accept \
+             the risk with --accept {DRAIN_ONLY_NODE}",
             listed(takers.iter().map(|node| node.name)),
             others.len()
         )
@@ -261,8 +261,8 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     if let Some(names) = listed_if_any(labels_unknown.map(|node| node.name)) {
         return vec![refusal!(
             "labels-unknown",
-            "workers cannot be assigned to pools, because the labels of {names} are unknown. They are too \
-             large to be reported by a control plane's agent: plan without pools"
+            "workers cannot be assigned to pools, because the labels of {names} are unknown. These labels \
+             are too large for the report that a control plane's agent sends: plan without pools"
         )];
     }
     let selectors = Selectors::of(workers);

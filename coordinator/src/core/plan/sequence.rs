@@ -179,8 +179,8 @@ pub fn leave(role: Role, policy: &Policy) -> Vec<Step> {
 }
 
 /// The steps that remove a newly joined machine from the cluster during a rollback. These steps
-/// make no backup. The machine was already backed up before it joined, and no old node has left the
-/// cluster yet.
+/// make no backup, for two reasons: the machine was backed up before it joined, and no old node has
+/// left the cluster yet.
 pub fn roll_back_join(role: Role, policy: &Policy) -> Vec<Step> {
     vec![drain(policy), Step::KubeadmReset { role }]
 }
@@ -200,8 +200,9 @@ pub fn keep_a_snapshot() -> Vec<Step> {
 /// cluster. One of the remaining control planes runs these steps.
 ///
 /// If a control plane has left, it is the only entry in `leavers`, and the steps also remove its
-/// etcd member. `answered` is true if the agent of that control plane was still reachable and made
-/// its own backup. If `answered` is false, the steps first take a snapshot of etcd.
+/// etcd member. `answered` is true if the agent of the removed control plane was still reachable,
+/// and made a backup before the node left. If `answered` is false, the steps first take a snapshot
+/// of etcd.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

@@ -25,15 +25,15 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// Returns the refusal for a path on which the workers would skip a required stop. `version` is the
-/// stop that the catalogue requires for every node. Workers skip it if the strategy replaces them,
-/// because the replacement happens only after the last stop.
+/// Refuses an upgrade in which the workers would skip `version`, although the catalogue requires
+/// every node to stop at this version. This happens if the strategy replaces the workers. They are
+/// replaced only after the last stop, so they never run the intermediate versions.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,
         "the catalogue requires a stop at {version} for every node. But workers.strategy is {}, so the \
-         workers would skip this version and be replaced after the last stop: upgrade the cluster to \
-         {version} first",
+         workers are replaced only after the last stop. They would skip the required version: upgrade the \
+         cluster to {version} first",
         policy.workers.strategy
     )
 }
@@ -88,13 +88,13 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         || workers.pools.iter().any(|pool| pool.on_blocked == Some(OnBlocked::Skip));
     let redeploys = policy
         .redeploy
-        .then_some(("redeploy", "replaces the operating system of a worker that stays in the cluster"));
+        .then_some(("redeploy", "keeps a worker in the cluster and replaces its operating system"));
     let skips = skips.then_some(("`onBlocked: skip`", "keeps a worker that cannot be drained"));
     refusals.extend([redeploys, skips].into_iter().flatten().map(|(setting, why)| {
         refusal!(
             RULE,
-            "the setting {setting} {why}. But workers.strategy is {strategy}, which removes the old \
-             workers: remove {setting}, or use strategy in-place"
+            "the setting {setting} {why}. This conflicts with workers.strategy {strategy}, which removes \
+             the old workers. Remove {setting}, or use strategy in-place"
         )
     }));
     let mut named = BTreeSet::new();
@@ -116,8 +116,8 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
         ),
         Strategy::BlueGreen => refuse(
             "controlPlanes.strategy cannot be blue-green, because blue-green needs two sets of etcd \
-             members, and a cluster has only one: use in-place or surge (surge replaces one control plane \
-             after the other)",
+             members, and a cluster has only one set. Use in-place or surge (surge replaces one control \
+             plane after the other)",
         ),
         Strategy::Surge if nodes.is_empty() => refuse(
             "controlPlanes.strategy is surge, but controlPlanes.nodes is empty: list every control plane \
@@ -148,9 +148,9 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     }
     if strategy == Strategy::Surge && policy.redeploy {
         refuse(
-            "the setting redeploy replaces the operating system of a control plane that stays in the \
-             cluster. But controlPlanes.strategy is surge, which replaces control planes with new machines: \
-             remove redeploy, or use strategy in-place",
+            "the setting redeploy keeps a control plane in the cluster and replaces its operating system. \
+             But controlPlanes.strategy is surge, which replaces control planes with new machines: remove \
+             redeploy, or use strategy in-place",
         );
     }
     refusals

@@ -31,7 +31,8 @@ impl Tools {
     /// and the installed tools do not.
     ///
     /// `program` is the installed program that restores snapshots. `image` is the node's etcd
-    /// image, and `etcd` is its etcd version. Each argument is empty if the node has no such value.
+    /// image, and `etcd` is its etcd version. An argument is empty if the node has no such program,
+    /// image or version.
     pub fn of(program: String, image: String, etcd: String) -> Self {
         let installed = Some(program).filter(|program| !program.is_empty()).map(Self::Installed);
         let image = Some(image).filter(|image| !image.is_empty()).map(Self::Image);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::PlannedNode;
+use liftlock_proto::plan::{PlannedNode, Role};
 
 use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::Membership;
@@ -62,9 +62,9 @@ impl Rollout {
         )
     }
 
-    /// Whether a rollback is stuck because the next node in it cannot be rolled back. An operator
-    /// may abort a stuck rollback. `is_stuck` returns true if a node's rollback cannot start, for
-    /// example because the node is lost.
+    /// Whether the current rollback is stuck, which means that its next node cannot be rolled back.
+    /// An operator may abort a stuck rollback. The closure `is_stuck` checks one node. It returns
+    /// true if that node's rollback cannot start, for example because the node is lost.
     pub fn rollback_is_stuck(&self, is_stuck: impl Fn(&NodeName) -> bool) -> bool {
         // Pass 0 to `due` as the current time. The time does not affect which node is rolled back
         // next.
@@ -107,33 +107,40 @@ pub fn enrol_again(node: &str) -> String {
     format!("run `liftlock token create --nodes {node}` and run the printed command on {node}")
 }
 
-/// Builds a message that tells the operator that the agents of `nodes` are not connected, and what
-/// to do about it. Returns `None` if `nodes` is empty. If the certificate of a node was revoked,
-/// the message is only about that node.
+/// Builds a message for the operator. It says that the agents of `nodes` are not connected, and
+/// what to do. Returns `None` if `nodes` is empty. If the certificate of a node was revoked, the
+/// message is only about that node.
 ///
-/// The message contains a phrase that says why the rollout needs the nodes. `one` is the phrase for
-/// a single node, such as `is next`. `several` is the phrase for more nodes, such as `are next`.
+/// The arguments `one` and `several` say why the rollout needs the nodes. They are the singular and
+/// the plural form of one phrase, such as `is next` and `are next`.
 fn not_connected_message<'a>(
     nodes: impl Iterator<Item = &'a PlannedNode>,
     [one, several]: [&str; 2],
     is_revoked: &impl Fn(&NodeName) -> bool,
 ) -> Option<String> {
-    let names: Vec<&NodeName> = nodes.map(|planned| &planned.name).collect();
-    let why = match names.iter().find(|node| is_revoked(node)) {
+    let nodes: Vec<&PlannedNode> = nodes.collect();
+    let names: Vec<&NodeName> = nodes.iter().map(|planned| &planned.name).collect();
+    let mut message = match names.iter().find(|node| is_revoked(node)) {
         Some(node) => {
             format!("{node} {one}, but its certificate was revoked: {}", enrol_again(node.as_str()))
         }
-        None => format!(
-            "{} {}, but no agent is connected there: see `systemctl status liftlock-agent` on each such node",
-            named(&names)?,
-            if names.len() > 1 { several } else { one }
-        ),
+        None => {
+            let (need, place) = if names.len() > 1 { (several, "these nodes") } else { (one, "that node") };
+            format!(
+                "{} {need}, but no agent is connected there: run `systemctl status liftlock-agent` on {place}",
+                named(&names)?
+            )
+        }
     };
-    Some(format!(
-        "{why}. If a worker is lost permanently, run `kubectl delete node NAME`; the rollout then continues \
-         without it. If a control plane is lost permanently, run `liftlock abort` and `kubectl delete node \
-         NAME`, then plan again"
-    ))
+    if nodes.iter().any(|planned| planned.role == Role::Worker) {
+        message += ". If a worker is lost permanently, run `kubectl delete node NAME`; the rollout then \
+                    continues without it";
+    }
+    if nodes.iter().any(|planned| planned.role != Role::Worker) {
+        message += ". If a control plane is lost permanently, run `liftlock abort` and `kubectl delete node \
+                    NAME`, then plan again";
+    }
+    Some(message)
 }
 
 /// Lists the first few nodes by name, followed by "and N more" if there are others. `None` if

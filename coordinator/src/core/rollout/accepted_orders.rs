@@ -189,8 +189,8 @@ mod tests {
         let refused = halted.after(&rollback("cp2")).unwrap_err().to_string();
         assert!(
             refused.ends_with(
-                "w1 comes later in the plan and was changed too, so it must be rolled back before this \
-                 node: first run `liftlock rollback w1`"
+                "w1 comes later in the plan and was changed too. Nodes are rolled back in reverse order, so \
+                 first run `liftlock rollback w1`"
             ),
             "{refused}"
         );

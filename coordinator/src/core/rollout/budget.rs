@@ -5,9 +5,9 @@
 //! pool go first, one at a time.
 //!
 //! [`Rollout::after`](super::Rollout::after) refuses a lease that would exceed the budget. This
-//! check counts only the leases and failures that the rollout itself has recorded. If the agents
-//! report that other nodes are unavailable too, the coordinator may grant fewer leases. A report
-//! never allows more leases than the budget.
+//! check counts only the leases and failures that the rollout itself has recorded. The agents may
+//! report that other nodes are unavailable too. Such reports can reduce the number of leases, but
+//! never increase it.
 //!
 //! A failed canary halts the rollout regardless of the failure budget, because canaries exist to
 //! find failures.
@@ -39,8 +39,8 @@ pub enum Wait {
     /// The new machines have joined, and all pods now run on them. The old nodes leave only after
     /// the soak time.
     #[error(
-        "the new nodes must run for another {} (the soak time) before the old nodes leave the cluster; \
-         until then, you can go back to the old nodes with `liftlock rollback --cluster`",
+        "the new nodes must run for another {} (the soak time) before the old nodes leave the cluster. \
+         Until then, you can go back to the old nodes with `liftlock rollback --cluster`",
         span(*.left_ms)
     )]
     LookingAtNewNodes {
@@ -208,13 +208,13 @@ impl Rollout {
     }
 
     /// Finds a node whose retry must run before the upgrade of `planned`. The returned node is in
-    /// the same pool as `planned`, but may be in another zone. If any nodes hold leases now, the
-    /// returned node is in their zone.
+    /// the same pool as `planned`, but may be in another zone. However, while other nodes hold
+    /// leases, only a node in their zone is returned.
     ///
-    /// A node that waits for a retry counts against `maxUnavailable`. So `planned` could wait
-    /// forever for that node, while the node waits for its turn after `planned`. Running the retry
-    /// first avoids this deadlock. The retry does not reduce availability, because the node is
-    /// already unavailable.
+    /// A node that waits for a retry counts against `maxUnavailable`. This can cause a deadlock:
+    /// `planned` waits until that node is available again, but that node's turn comes only after
+    /// `planned`. So the retry runs first. The retry does not reduce availability, because the node
+    /// is already unavailable.
     fn node_to_retry_first(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -262,8 +262,8 @@ impl Rollout {
     }
 
     /// Returns three values: the node's pool, the pool's canary settings, and the time at which the
-    /// pool's latest canary upgrade ended. Returns `None` if the node is itself a canary, or if the
-    /// pool has no upgraded canary.
+    /// upgrade of the pool's last canary ended. Returns `None` if the node is itself a canary, or
+    /// if the pool has no upgraded canary.
     fn canary_soak(&self, first: &PlannedNode) -> Option<(&PlannedPool, Canary, u64)> {
         let pool = self.pool(first)?;
         let canary = pool.canary?;
@@ -283,8 +283,9 @@ impl Rollout {
         canaries.map(|(_, _, ended_at_ms)| ended_at_ms).or_else(|| self.new_nodes_since_ms())
     }
 
-    /// Whether the rollout may have to wait for a soak time. If so, the caller cannot rely on
-    /// events alone: a node can get the next lease as soon as the soak time ends.
+    /// Whether the rollout may have to wait for a soak time. If so, the caller must also watch the
+    /// clock. A node can get the next lease as soon as the soak time ends, and no event reports
+    /// that moment.
     pub fn may_soak(&self) -> bool {
         !self.is_final()
             && (moves_pods_first(&self.plan) || self.plan.pools.iter().any(|pool| pool.canary.is_some()))
@@ -308,9 +309,9 @@ impl Rollout {
     }
 
     /// Finds the first failure that must halt the rollout, and returns its node and error. The
-    /// failure budget allows a number of workers to fail without halting the rollout. A failure
-    /// always halts the rollout if the node is a control plane or a canary, or if its certificate
-    /// was revoked during its lease.
+    /// failure budget allows a number of workers to fail without halting the rollout. The budget
+    /// does not apply to control planes, to canaries, or to nodes whose certificate was revoked
+    /// during their lease. A failure of such a node always halts the rollout.
     pub(super) fn beyond_the_failure_budget(&self) -> Option<(&PlannedNode, &str)> {
         let budget = usize::try_from(self.plan.policy.workers.failure_budget).unwrap_or(usize::MAX);
         let covered = budget > 0 && self.budgeted_failures().count() <= budget;
@@ -332,8 +333,8 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Checks whether the rollout must halt because some workers have failed and no other node can
-    /// get a lease. If so, returns the reason for the halt.
+    /// Returns the reason for a halt if some workers have failed and no other node can get a lease.
+    /// Otherwise returns `None`.
     ///
     /// Only the failures that count against the failure budget are considered.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {

@@ -10,7 +10,7 @@ named! {
     pub enum Cause {
         /// A node failed, so the rollout halted.
         NodeFailed = "node-failed",
-        /// The rollout halted although no node has failed.
+        /// The rollout has halted for a reason other than a failed node.
         Halted = "halted",
         /// A drain cannot evict some pods, or a node was skipped for this reason.
         DrainBlocked = "drain-blocked",

@@ -15,13 +15,14 @@ use crate::core::rollout::{NodeState, Rollout};
 /// The expected duration of a path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// The expected lease durations for this path. There is one entry for each node role and each
-    /// kind of work, such as upgrading or joining. An entry is omitted if this cluster has had no
-    /// such lease before.
+    /// The expected lease durations for this path. There is one entry for each combination of node
+    /// role and kind of work, such as upgrading or joining. An entry is omitted if this cluster has
+    /// had no such lease before.
     pub roles: Vec<RoleDuration>,
     /// The expected duration of the whole upgrade, including all soak times, in milliseconds. The
     /// estimate assumes that each pool upgrades as many workers at once as its budget allows.
-    /// `None` if the field `roles` has no duration for one of the path's leases.
+    /// `None` if the duration of any lease is unknown, because the field `roles` has no entry for
+    /// it.
     pub total_ms: Option<u64>,
 }
 
@@ -41,8 +42,8 @@ pub struct RoleDuration {
 
 /// The assumed duration of a lease in milliseconds, not counting the drain. The value is used if no
 /// node with the same role has been upgraded yet, so no measurement exists. It is deliberately
-/// longer than any observed lease. Otherwise the first node's upgrade could start in a maintenance
-/// window that is too short.
+/// longer than any observed lease. With a lower value, the first node's upgrade could start in a
+/// maintenance window that is too short.
 const ASSUMED_MS: u64 = 30 * 60 * 1000;
 
 /// How long the next lease of a node is expected to take, for each node role.
@@ -67,9 +68,9 @@ impl Expected {
         self.medians.get(&(role, Part::Raise)).map_or(self.assumed_ms, |median| median.lease_ms)
     }
 
-    /// The median duration of earlier, similar leases, in milliseconds. A lease is similar if it
-    /// matches `planned` in the node's role and in the kind of work, such as upgrading or joining.
-    /// `None` if there was no similar lease.
+    /// The median duration of earlier, similar leases, in milliseconds. A lease is similar if its
+    /// node had the same role as `planned` and did the same kind of work, such as upgrading or
+    /// joining. `None` if there was no similar lease.
     pub fn median_ms(&self, planned: &PlannedNode) -> Option<u64> {
         self.medians.get(&(planned.role, planned.part())).map(|median| median.lease_ms)
     }

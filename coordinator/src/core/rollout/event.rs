@@ -29,8 +29,9 @@ pub enum Event {
         lease: Lease,
         /// What the lease is for, such as an upgrade or a rollback.
         purpose: Purpose,
-        /// The time at which the lease is granted, in milliseconds since the Unix epoch. It is read
-        /// from the clock that measures soak times, which can differ from the wall clock.
+        /// The time at which the lease is granted, in milliseconds since the Unix epoch. The value
+        /// comes from the clock that measures soak times. That clock can differ from the wall
+        /// clock.
         soak_time_ms: u64,
         /// What is currently known about the files that kubeadm overwrites on this node; empty if
         /// nothing is known.
@@ -180,7 +181,7 @@ pub enum TransitionError {
     /// The plan does not contain the node.
     #[error("node {node} is not in plan {plan}: `liftlock status` lists the plan's nodes")]
     UnknownNode {
-        /// The name that is not in the plan.
+        /// The node name that the plan does not contain.
         node: NodeName,
         /// The plan's ID.
         plan: String,

@@ -1,14 +1,15 @@
 //! Reasons why a running rollout waits before it upgrades the next node.
 //!
-//! The rollout continues automatically as soon as the reason no longer exists. These reasons delay
-//! only nodes that never had a lease. If a maintenance window or a gate closes during a lease, the
-//! agent still completes its work. Rollbacks and retries of failed nodes do not wait either.
+//! The rollout continues automatically as soon as the reason no longer exists. These reasons can
+//! delay a node only before its first lease. If a maintenance window or a gate closes during a
+//! lease, the agent still completes its work. Rollbacks and retries of failed nodes do not wait
+//! either.
 //!
-//! The coordinator looks for a reason to wait in this order: an agent upgrade in progress,
+//! The coordinator checks the possible reasons in this order: an agent upgrade in progress,
 //! maintenance windows, alerts, a missing Node, gates, the node's files, the pool's budget, hooks.
-//! The first reason found makes the rollout wait. Checks that query another system run only if no
-//! earlier reason applies. Hooks come last, because only hooks can change something outside of
-//! Liftlock.
+//! The checks end at the first reason that applies, and the rollout then waits. So the coordinator
+//! queries another system only if no earlier reason applies. Hooks come last, because only hooks
+//! can change something outside of Liftlock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -124,8 +125,8 @@ impl Hold {
     }
 
     /// Returns a message about files that prevent a node's upgrade. The message starts with the
-    /// node's name, followed by `what` (such as `will not be upgraded`). It then gives the files,
-    /// the reason and the fix.
+    /// node's name and the phrase in the argument `what`, such as `will not be upgraded`. The rest
+    /// of the message gives the files, the reason and the fix.
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
@@ -134,8 +135,8 @@ impl Hold {
                 listed(errors)
             )),
             Self::LateEdits { node, lost } => Some(format!(
-                "{node} {what}, because settings were changed after the rollout had started, and kubeadm \
-                 would overwrite them: {}. To keep these settings, add them to the ConfigMap kubeadm-config \
+                "{node} {what}, because kubeadm would overwrite settings that were changed after the \
+                 rollout had started: {}. To keep these settings, add them to the ConfigMap kubeadm-config \
                  or kubelet-config; the rollout then continues by itself. To let kubeadm overwrite them, \
                  run `liftlock retry {node}`",
                 listed(lost)
@@ -178,7 +179,7 @@ impl fmt::Display for Hold {
             }
             Self::Budget(found) | Self::Hook(found) => f.write_str(found),
             Self::Silent(names) if names.is_empty() => f.write_str(
-                "no control plane has a connected agent, and no other node is upgraded until a control \
+                "no control plane has a connected agent. No other node is upgraded until a control \
                  plane reports the state of the cluster: see `systemctl status liftlock-agent` on the \
                  control planes",
             ),
@@ -211,8 +212,8 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
     let refusal = |role: Role| {
         let name = role.name();
         let known = match expected.leases(role) {
-            0 => "the drain's time limit plus 30 min, because no node with this role was upgraded in this \
-                cluster yet"
+            0 => "no node with this role was upgraded in this cluster yet, so this estimate is the drain's \
+                 time limit plus 30 min"
                 .to_owned(),
             1 => "measured in one earlier upgrade of a node with this role".to_owned(),
             leases => format!("measured in {leases} earlier upgrades of nodes with this role"),
@@ -230,7 +231,7 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         refusal!(
             "window-too-short",
             "the upgrade of a node with the role {name} is expected to take {} ({known}). But no window in \
-             spec.windows is that long: {longest}; set a longer window",
+             spec.windows is that long ({longest}): set a longer window",
             minutes(duration(expected.lease_ms(role)))
         )
     };
@@ -271,12 +272,12 @@ pub fn estimate_schedule(
         format!("take {} windows", used.len())
     };
     Some(format!(
-        "{begins}, and the upgrades of all nodes {windows}: the last upgrade would end around {}",
+        "{begins}. Together, the upgrades of all nodes {windows}. The last upgrade would end around {}",
         zone.format_time(at)
     ))
 }
 
-/// [`estimate_schedule`] estimates an end time only if the upgrade needs at most this many
+/// [`estimate_schedule`] gives no end time if the upgrade needs more than this number of
 /// maintenance windows.
 const MAX_ESTIMATED_WINDOWS: usize = 52;
 

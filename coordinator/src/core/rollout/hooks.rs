@@ -1,16 +1,16 @@
 //! The coordinator calls hooks before and after the upgrade of a node or a pool, and before and
 //! after a whole plan.
 //!
-//! A hook is specified as a name or as a URL. A name refers to a command or a URL in the
-//! coordinator's own configuration. A URL is called over HTTP.
+//! There are two ways to specify a hook. The first is a name, which the coordinator's own
+//! configuration maps to a command or a URL. The second is a URL, which the coordinator calls over
+//! HTTP.
 //!
 //! Before it calls a hook, the coordinator records the call in its store. It also stores the result
 //! before acting on it. If the coordinator crashes during a call, it calls the hook again, so a
 //! hook must tolerate a second call. A hook that succeeded is not called again.
 //!
-//! The next node is upgraded only after all due hooks have succeeded. There are two exceptions,
-//! which do not wait for hooks: a rollback, and the retry of a node whose upgrade has already
-//! started.
+//! The next node is upgraded only after all due hooks have succeeded. A rollback does not wait for
+//! hooks. Neither does the retry of a node whose upgrade has already started.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,9 +22,9 @@ use serde::{Deserialize, Serialize};
 use crate::core::plan::pools::pool_of;
 use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 
-/// After a rollout has ended, the coordinator calls a hook at most this many times. It then stops
-/// retrying, because nothing waits for the hook's result. Until the rollout ends, the number of
-/// calls is unlimited.
+/// After a rollout has ended, the coordinator calls a hook at most this many times. Further retries
+/// are not needed, because nothing waits for the hook's result. Before the rollout ends, there is
+/// no such limit.
 const CALLS_AFTER_THE_END: u32 = 60;
 
 /// The hooks of a rollout, grouped by when they are called.
@@ -286,9 +286,8 @@ impl Call {
         match self.failure() {
             None => format!("waits for {self}"),
             Some(why) => format!(
-                "{self} {}: {why}. The coordinator retries the hook every minute, and no other node is \
-                 upgraded until the hook succeeds: fix the hook, or remove it from spec.hooks (`liftlock \
-                 edit`)",
+                "{self} {}: {why}. The coordinator retries the hook every minute. No other node is upgraded \
+                 until the hook succeeds: fix the hook, or remove it from spec.hooks (`liftlock edit`)",
                 match self.last.as_ref().map_or(1, |last| last.failures) {
                     0 | 1 => "has failed".to_owned(),
                     failures => format!("has failed {failures} times, most recently with this error"),
@@ -412,8 +411,8 @@ impl Rollout {
     }
 
     /// Ensures that a hook added during a rollout runs only at future [`Moment`]s. Marks the hook
-    /// as done for each moment that has already passed. `before` is the rollout without the
-    /// operator's change.
+    /// as done for each moment that has already passed. `before` is the rollout as it was before
+    /// the operator added the hook.
     pub(super) fn skip_hooks_added_late(&mut self, before: &Self) {
         let started = before.nodes().filter(|(_, state)| state.is_started());
         let mut passed: Vec<Moment> = started.flat_map(|(planned, _)| started_moments(planned)).collect();

@@ -1,10 +1,10 @@
 //! Detects late edits: settings that an operator changes after the rollout has started, but before
 //! the node is upgraded.
 //!
-//! The plan lists the settings that the upgrade would lose. If there are any, the gate `drift`
-//! refuses the plan. Neither the plan nor the gate covers late edits. To detect late edits, the
-//! coordinator records the state of each file that the upgrade will rewrite. It records this state
-//! when the rollout starts.
+//! During planning, the gate `drift` refuses an upgrade that would overwrite an operator's
+//! settings, and the plan lists these settings. Late edits happen after this check. To detect them,
+//! the coordinator records the state of each file that the upgrade will rewrite. It does this when
+//! the rollout starts.
 
 use std::sync::Arc;
 
@@ -23,8 +23,9 @@ impl Rollout {
     /// Records the current state of the files that kubeadm overwrites, so that later edits can be
     /// detected.
     ///
-    /// `earlier` is the rollout of the previous stop, if any. An edit made during the earlier
-    /// rollout still counts as a late edit, because no plan has shown the edit to the operator.
+    /// `earlier` is the rollout of the previous stop, if any. An edit made during that rollout is
+    /// not part of the recorded state. It still counts as a new edit, because the operator has not
+    /// seen it in any plan.
     #[must_use]
     pub fn with_file_baseline(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn editing_kube_proxy_mid_rollout_blocks_only_nodes_that_would_overwrite_the_edit() {
+    fn manual_kube_proxy_edit_during_a_rollout_blocks_only_nodes_that_would_overwrite_it() {
         for (minor, blocked) in [(27, ["cp1"].as_slice()), (31, &["cp1", "cp3"])] {
             let mut report = cluster();
             let rollout = ready(upgrade(minor)).with_file_baseline(&report, None);
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn file_edited_during_one_stop_is_still_reported_at_the_next_stop() {
+    fn manual_file_edit_is_still_reported_at_the_next_stop_of_the_upgrade() {
         let mut report = cluster();
         let first = ready(upgrade(31)).with_file_baseline(&report, None);
         edited(&mut report, "cp3", MANIFEST, "b", &["--controllers=*", "--v=4"]);

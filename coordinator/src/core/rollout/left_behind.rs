@@ -117,8 +117,8 @@ impl Rollout {
             (true, false) => None,
             (true, true) if !replaces => None,
             (true, true) => Some(format!(
-                "{name} has joined, but the node that it replaces has not left. So etcd has one member \
-                 more than before, and its quorum may need more healthy members; {leave}"
+                "{name} has joined, but the node that it replaces has not left. So etcd has an extra \
+                 member, and may now need more healthy members for a quorum; {leave}"
             )),
             (false, true) => Some(format!(
                 "{name} may have joined only partly. If its etcd member was added but does not answer, \
@@ -134,9 +134,9 @@ impl Rollout {
         let PlannedNode { name, .. } = planned;
         (state.is_started() && !state.is_raised() && !state.is_rolled_back()).then(|| {
             format!(
-                "the upgrade of etcd on {name} was started and is not complete, and kubeadm-config may \
-                 still pin the etcd release (etcd.local.imageTag): to complete the upgrade, run `liftlock \
-                 apply {}`",
+                "the upgrade of etcd on {name} was started and is not complete. kubeadm-config may still \
+                 pin the etcd release (etcd.local.imageTag). To complete the upgrade, run `liftlock apply \
+                 {}`",
                 self.plan.to_version
             )
         })
@@ -178,7 +178,7 @@ impl Rollout {
         let its = if left.len() == 1 { "its Node" } else { "their Nodes" };
         let of_etcd = if first.role.is_control_plane() { " and its etcd member" } else { "" };
         Some(format!(
-            "{} left the cluster, and {its}{of_etcd} may still exist: run {}{}",
+            "{} left the cluster, but {its}{of_etcd} may still exist: run {}{}",
             listed(names()),
             member.unwrap_or_default(),
             listed(names().map(|name| format!("`kubectl delete node {name}`")))
@@ -294,7 +294,7 @@ mod tests {
         );
         assert_one_message_with(
             &replaces_cp2(raised(), prepared(), prepared()),
-            &["etcd has one member more than before", "cp4"],
+            &["etcd has an extra member", "cp4"],
         );
         let before = replaces_cp2(failed_at(&joins, "install-kubeadm"), prepared(), prepared());
         assert_eq!(before.left_behind(CERTIFICATES), [] as [&str; 0], "it has not started to join");

@@ -1,9 +1,9 @@
 //! Decides which nodes get Liftlock's taint. The taint marks the nodes that are not upgraded yet.
 //!
 //! The state of the rollout determines which nodes have the taint. The agent of a control plane
-//! sets the taints. The coordinator always sends this agent the complete list of nodes to taint. If
-//! one list is lost, the agent corrects the taints when the next list arrives. A list is sent
-//! whenever the rollout changes, the coordinator starts, or the agent connects.
+//! sets the taints. The coordinator always sends this agent the complete list of nodes to taint. So
+//! if a message is lost, the next message corrects the taints. The list is sent whenever the
+//! rollout changes, the coordinator starts, or the agent connects.
 //!
 //! In a blue-green upgrade, all old nodes have the taint, but each node is cordoned only when its
 //! own drain starts. There are two reasons not to cordon all old nodes at once. Evicted pods would
@@ -19,10 +19,11 @@ use crate::core::plan::membership::Membership;
 use crate::core::rollout::path_progress::Stop;
 use crate::core::rollout::{NodeState, Phase, Rollout};
 
-/// Returns the nodes that the scheduler should avoid: those that are not upgraded yet. The list is
-/// empty until the first node is upgraded, because the scheduler could not prefer any node if all
-/// nodes had the taint. The list is also empty after the rollout has ended, and during a rollback.
-/// Control planes are included, because some pods, such as those of `CoreDNS`, run there too.
+/// Returns the nodes that the scheduler should avoid: those that are not upgraded yet. Liftlock
+/// taints these nodes. The list is empty until the first node is upgraded, because a taint on every
+/// node would have no effect. The list is also empty after the rollout has ended, and during a
+/// rollback. Control planes are included, because some pods, such as those of `CoreDNS`, run there
+/// too.
 pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     if let Some(membership) = Membership::of(&rollout.plan) {
         return still_to_go(rollout, &membership);
@@ -42,9 +43,9 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     waiting.map(|(planned, _)| planned.name.clone()).collect()
 }
 
-/// In an upgrade that replaces nodes, returns the nodes that this plan or a later plan will still
-/// drain or remove. These nodes get Liftlock's taint, because any pod scheduled on them would have
-/// to move again. They keep the taint between plans.
+/// Used for upgrades that replace nodes. Returns the nodes that still have to be drained or
+/// removed, under this plan or a later one. These nodes get Liftlock's taint, because any pod
+/// scheduled on them would have to move again. They keep the taint between plans.
 fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName> {
     if matches!(rollout.phase(), Phase::Raised | Phase::Aborted | Phase::RollingBack | Phase::RolledBack) {
         return BTreeSet::new();

@@ -43,10 +43,10 @@ pub fn rollback_steps(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
 
 /// Returns the steps and the purpose for a node's lease.
 ///
-/// In a rollback, the agent usually undoes the steps in its journal. But some rollbacks consist of
-/// new steps that the agent must run. These new steps are sent with `Purpose::Raise`, like the
-/// steps of an upgrade. With `Purpose::RollBack`, the agent would undo the steps instead of running
-/// them.
+/// The purpose tells the agent whether to run the steps (`Purpose::Raise`) or to undo them
+/// (`Purpose::RollBack`). A rollback usually undoes the steps in the agent's journal. But some
+/// rollbacks consist of new steps that the agent must run. Such a rollback is therefore sent with
+/// `Purpose::Raise`.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match rollback_steps(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
@@ -89,9 +89,9 @@ impl Rollout {
         self.plan.nodes.iter().find(|planned| planned.part() == Part::End)
     }
 
-    /// Why this node must wait for another node, or `None` if it need not wait. Old nodes leave
-    /// only after all new machines have joined. A Node or etcd member is removed only after its
-    /// machine has left.
+    /// Returns the reason why this node must wait for another node, or `None` if it can start. Old
+    /// nodes leave only after all new machines have joined. A Node or etcd member is removed only
+    /// after its machine has left.
     pub(super) fn too_early(&self, planned: &PlannedNode) -> Option<String> {
         let before = match planned.part() {
             Part::Empty | Part::Leave => Part::Join,

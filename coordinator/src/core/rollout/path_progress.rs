@@ -1,9 +1,10 @@
 //! The progress of a rollout on its path: the current stop and the later stops.
 //!
 //! The store does not keep the plans of later stops. For each such plan, it keeps only the plan's
-//! hash and the name and role of each node. This is enough to recognise the next plan and to
-//! describe how that plan has changed. Each stop keeps the exact version that was planned, so a
-//! newly published patch release does not change the path.
+//! hash and the name and role of each node. The coordinator plans each stop again before it starts.
+//! The stored data is enough to check whether the new plan is the same, and to describe any
+//! differences. Each stop keeps the exact version that was planned, so a newly published patch
+//! release does not change the path.
 
 use std::collections::BTreeSet;
 
@@ -174,9 +175,10 @@ impl Stop {
         })
     }
 
-    /// Whether the new plan `now` equals the plan that was made in advance for this stop. The
-    /// comparison ignores the nodes in `gone`, which were removed from the cluster. It does not
-    /// compare the policies, because all plans of a path have the same policy.
+    /// Compares a newly made plan (the argument `now`) with the original plan for this stop.
+    /// Returns true if they are equal. The comparison ignores the nodes in `gone`, which were
+    /// removed from the cluster. It does not compare the policies, because all plans of a path have
+    /// the same policy.
     fn matches_ignoring(&self, gone: &BTreeSet<NodeName>, now: &Plan) -> bool {
         let left = self.nodes.iter().filter(|node| !gone.contains(&node.name));
         self.from_version == now.from_version
@@ -200,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stored_phase_begun_is_parsed_as_started() {
+    fn stored_phase_with_the_old_name_begun_is_read_as_started() {
         assert_eq!(serde_json::from_str::<Next>(r#"{"phase": "begun"}"#).unwrap(), Next::Started);
     }
 }

@@ -2,8 +2,8 @@
 //! impossible or unsupported.
 //!
 //! kubeadm cannot undo a finished upgrade to a new minor version, and etcd's data is never
-//! downgraded. A failed node can be rolled back only while the old API server version can still
-//! read the objects in etcd.
+//! downgraded. A failed node can be rolled back only as long as the old version of the API server
+//! can read the objects in etcd.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Role};
@@ -17,7 +17,7 @@ use crate::core::plan::sequence::is_for_external_etcd;
 /// The point at which a rollback of the whole cluster becomes impossible or unsupported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PointOfNoReturn {
-    /// There is no point of no return. The plan changes only the patch release, so
+    /// There is no point of no return. The plan stays within one minor version, so
     /// `kubeadm upgrade apply --force` can always return to the earlier release.
     Nowhere,
     /// A rollback becomes impossible at this step.
@@ -29,8 +29,8 @@ pub enum PointOfNoReturn {
         /// The reason why a rollback is impossible from this step on.
         cause: Cause,
     },
-    /// The cluster was already past the point of no return when this plan was made, because an
-    /// earlier rollout had upgraded the first control plane.
+    /// A rollback of the whole cluster was already impossible when this plan was made. An earlier
+    /// rollout had upgraded the first control plane.
     Behind,
 }
 
@@ -43,7 +43,7 @@ pub enum Cause {
     EtcdMinor,
     /// The upgrade changes the minor version of the API servers, and the new version stores objects
     /// differently. kubeadm supports a rollback only until the first control plane has finished the
-    /// step `verify-control-plane`. A later rollback still works, but kubeadm does not support it.
+    /// step `verify-control-plane`. After that step, a rollback still works, but is unsupported.
     ApiMinor,
     /// The step replaces the whole operating system and does not keep the old one. A rollback is
     /// impossible as soon as the step starts.
@@ -78,14 +78,13 @@ pub fn point_of_no_return(plan: &Plan) -> PointOfNoReturn {
     }
 }
 
-/// If the cluster passed the point of no return before this rollout started, explains why the
-/// cluster cannot be rolled back. Otherwise returns `None`.
+/// Explains why the cluster cannot be rolled back, if a rollback was already impossible before this
+/// rollout started. Otherwise returns `None`.
 pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     (point_of_no_return(plan) == PointOfNoReturn::Behind).then(|| {
         format!(
             "the cluster cannot be rolled back, because its first control plane already ran {} before this \
-             rollout started: finish the upgrade with `liftlock retry NODE`, or roll back single nodes with \
-             `liftlock rollback NODE`",
+             rollout started: finish the upgrade, or roll back single nodes with `liftlock rollback NODE`",
             plan.to_version
         )
     })
@@ -94,9 +93,9 @@ pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
 /// Whether the plan changes the minor version of etcd. After such a change, the old etcd can no
 /// longer read the data.
 ///
-/// minors.toml gives the etcd version for each Kubernetes minor version. If the plan moves to or
-/// from a minor version that is not listed there, assumes that etcd's minor version changes. Always
-/// false for an external etcd, which no plan changes.
+/// minors.toml gives the etcd version for each Kubernetes minor version. If the plan changes the
+/// Kubernetes minor version and minors.toml lacks the old or the new one, the result is true.
+/// Always false for an external etcd, which no plan changes.
 pub fn changes_etcd_minor(plan: &Plan) -> bool {
     let etcd = |version: KubernetesVersion| minors().of(version.minor).and_then(Minor::etcd_minor);
     let (from, to) = (etcd(plan.from_version), etcd(plan.to_version));
@@ -108,16 +107,16 @@ pub fn changes_etcd_minor(plan: &Plan) -> bool {
 /// back. `reached` is the index of the last step that was started.
 ///
 /// Returns false if the last started step is the one that replaces the system. In that case, only
-/// the node's agent knows whether the replacement has happened. The agent tells the coordinator
-/// when it is asked to roll back.
+/// the node's agent knows whether the replacement has happened. The coordinator finds out when it
+/// orders the agent to roll back.
 pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
     let redeploy = node.steps.iter().position(|step| matches!(step, Step::Redeploy { .. }));
     redeploy.is_some_and(|redeploy| reached > redeploy)
 }
 
-/// Whether a new minor version of etcd may already have run on this node. After such a run, the
-/// previous etcd version refuses the node's data, so no automatic rollback is possible. `reached`
-/// is the position of the last step that was started, counted from 0.
+/// Whether a new minor version of etcd may already have run on this node. If it has, the previous
+/// etcd version refuses the node's data, so no automatic rollback is possible. `reached` is the
+/// position of the last step that was started, counted from 0.
 pub fn etcd_has_moved_on(plan: &Plan, node: &PlannedNode, reached: usize) -> bool {
     let upgrades = |step: &Step| {
         matches!(

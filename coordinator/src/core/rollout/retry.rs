@@ -51,8 +51,8 @@ impl Rollout {
     }
 }
 
-/// Whether the upgrade may have replaced the node's whole system. If so, the agent refuses to roll
-/// the node back, and a retry must continue the upgrade instead.
+/// Whether the upgrade may have replaced the node's operating system. The agent refuses to roll
+/// back such a node, so a retry must continue the upgrade.
 fn may_be_replaced(planned: &PlannedNode, state: &NodeState) -> bool {
     let started = state.reached(planned).map_or(0, |reached| reached.saturating_add(1));
     is_replaced(planned, started)

@@ -34,7 +34,8 @@ impl Rollout {
     /// is the lease's fencing token. The message suggests only commands that will work.
     pub fn dismissal(&self, node: &NodeName, token: FencingToken) -> String {
         let what = format!(
-            "its certificate was revoked while it held lease {token}, so it is unknown how far its work got"
+            "its certificate was revoked while it held lease {token}, so Liftlock does not know which of \
+             its steps have run"
         );
         if self.intent == Intent::Abort {
             return what;

@@ -43,14 +43,14 @@ impl Rollout {
                      --cluster` shows how to restore that data"
                 };
                 return refused(format!(
-                    "the rollout to {to} is complete, and only a rollout that has not ended can be rolled \
-                     back. The nodes stay at {to}{earlier_data}"
+                    "the rollout to {to} is complete, and only an active rollout can be rolled back. The \
+                     nodes stay at {to}{earlier_data}"
                 ));
             }
             Phase::Aborted => {
                 return refused(format!(
-                    "the rollout to {to} was aborted, and only a rollout that has not ended can be rolled \
-                     back. `liftlock status` shows how to continue"
+                    "the rollout to {to} was aborted, and only an active rollout can be rolled back. \
+                     `liftlock status` shows how to continue"
                 ));
             }
             Phase::Aborting => {
@@ -64,8 +64,8 @@ impl Rollout {
         let changes_members = Membership::of(&self.plan).is_some();
         if self.is_raised() && !changes_members {
             return refused(format!(
-                "every node already runs {}, and only an incomplete upgrade can be rolled back: \
-                 `liftlock abort` ends the rollout at this version",
+                "every node already runs {}, and only an incomplete upgrade can be rolled back. To end the \
+                 rollout at this version, run `liftlock abort`",
                 self.plan.to_version
             ));
         }
@@ -97,8 +97,8 @@ impl Rollout {
                     ""
                 };
                 return refused(format!(
-                    "{0} comes later in the plan and was changed too, so it must be rolled back before this \
-                     node: first run `liftlock rollback {0}`{or_all}",
+                    "{0} comes later in the plan and was changed too. Nodes are rolled back in reverse \
+                     order, so first run `liftlock rollback {0}`{or_all}",
                     last.name
                 ));
             }
@@ -110,9 +110,9 @@ impl Rollout {
             started.iter().find(|(planned, at)| etcd_has_moved_on(&self.plan, planned, *at))
         {
             return refused(format!(
-                "{} already runs another minor version of etcd, and the earlier version cannot read the new \
-                 data: continue the upgrade{}, or restore the etcd snapshot. A restore loses all changes \
-                 made since the snapshot",
+                "{} already runs another minor version of etcd, and the previous etcd version cannot read \
+                 the new data. Continue the upgrade{}, or restore the etcd snapshot. A restore loses all \
+                 changes made since the snapshot",
                 planned.name,
                 self.with_command()
             ));

@@ -106,9 +106,9 @@ pub enum NodeState {
         earlier: Progress,
         /// What the lease is for, such as an upgrade or a rollback.
         purpose: Purpose,
-        /// The files that kubeadm will overwrite, as they were when the lease began. The agent
-        /// refuses the upgrade if the upgrade would overwrite a later edit to one of these files.
-        /// An empty map disables this check.
+        /// The files that kubeadm will overwrite, as they were when the lease began. If somebody
+        /// has edited one of these files since then and kubeadm would overwrite the edit, the agent
+        /// refuses the upgrade. An empty map disables this check.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
     },
@@ -143,9 +143,9 @@ pub enum NodeState {
         #[serde(default, skip_serializing_if = "is_to_raise")]
         purpose: Purpose,
     },
-    /// The node waits for a new lease. The changes made under its last lease stay in place. A node
-    /// enters this state in two cases. Either an operator has retried the failed node, or the
-    /// node's agent has reported a lease that is unknown to the coordinator.
+    /// The node waits for a new lease. The changes made under its last lease stay in place. A
+    /// failed node enters this state when an operator retries it. A node also enters this state if
+    /// its agent reports a lease that is unknown to the coordinator.
     ToRetry {
         /// The node's last lease.
         lease: Lease,
@@ -157,8 +157,9 @@ pub enum NodeState {
     ToRollBack {
         /// The node's last lease.
         lease: Lease,
-        /// The last step that is known to have started under the node's earlier leases. This field
-        /// is zero if the node's upgrade had finished before the rollback was ordered.
+        /// The last step that the node started under its earlier leases, as far as the coordinator
+        /// knows. This field is zero if the node's upgrade had finished before the rollback was
+        /// ordered.
         #[serde(default)]
         progress: Progress,
     },
@@ -292,8 +293,8 @@ impl NodeState {
         if furthest.attempt > 0 { usize::try_from(furthest.index).ok() } else { None }
     }
 
-    /// The steps that an upgrade has started on the node. The list is empty while the node holds a
-    /// lease, and after a failed rollback.
+    /// The steps that an upgrade has started on the node. Returns no steps if the node currently
+    /// holds a lease, or if its rollback has failed.
     pub(super) fn started_steps<'a>(&self, planned: &'a PlannedNode) -> impl Iterator<Item = &'a Step> {
         let count = match self {
             Self::Leased { .. } | Self::Failed { purpose: Purpose::RollBack, .. } => 0,

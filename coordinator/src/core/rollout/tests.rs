@@ -376,9 +376,9 @@ fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
 }
 
 // Invariant: BACK-1
-/// A control plane can be rolled back only after all changed nodes that come later in the plan have
-/// been rolled back. A rollback is also refused if the node was not changed, or while any node
-/// holds a lease.
+/// The rollback of a control plane is refused if a later node in the plan was changed and is not
+/// rolled back yet. A rollback is also refused if the node was not changed, or while any node holds
+/// a lease.
 #[test]
 fn invalid_rollback_is_refused_with_a_reason() {
     let failed = failed_in_the_middle();
@@ -460,7 +460,7 @@ fn at_the_stop() -> Rollout {
 }
 
 #[test]
-fn rollout_of_one_stop_ends_when_the_next_stop_starts() {
+fn rollout_for_an_intermediate_version_ends_when_the_next_rollout_starts() {
     let continued = after(&at_the_stop(), &[Event::NextStopStarted { at_ms: 12 }]);
     assert_eq!((continued.phase(), continued.ended_at_ms), (Phase::Raised, Some(12)));
     assert!(matches!(

@@ -212,8 +212,8 @@ impl Rollout {
     /// Skips a worker that could not be drained: ends its lease and marks the worker for a
     /// rollback. Skipping a worker is safe, because no other node depends on it.
     ///
-    /// A control plane is never skipped, and neither is a node in an aborted rollout. The lease of
-    /// such a node counts as failed.
+    /// If the node is a control plane, or if the rollout is being aborted, the node is not skipped.
+    /// Its lease fails instead.
     fn quarantine(
         &mut self,
         node: &NodeName,

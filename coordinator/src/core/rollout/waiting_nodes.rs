@@ -8,8 +8,8 @@ use crate::core::plan::path::Path;
 use crate::core::plan::pools::pool_of;
 
 impl Rollout {
-    /// Returns the current plan, reduced to the nodes that are still waiting for a lease. The
-    /// result is an upgrade [`Path`] that contains only this plan.
+    /// Returns a [`Path`] with a single plan. This plan is a copy of the current plan, and has only
+    /// the nodes that are still waiting for a lease.
     pub fn not_started(&self) -> Path {
         let Plan { id, hash, from_version, to_version, nodes: _, policy, pools } = &*self.plan;
         let nodes = self.nodes().filter(|(_, state)| waits(state)).map(|(planned, _)| planned.clone());

@@ -1,10 +1,10 @@
 //! Maintenance windows: the parts of the week in which upgrades of nodes may start. Each window has
 //! its own time zone.
 //!
-//! The upgrade of a node starts only if it is expected to end inside the window. A daylight saving
-//! change can make a local time ambiguous. For an ambiguous opening time, Liftlock uses the later
-//! instant. For an ambiguous closing time, it uses the earlier instant. So no upgrade ever starts
-//! outside of the window.
+//! A node's upgrade starts only if it is expected to end before the window closes. A daylight
+//! saving change can make a local time ambiguous. For an ambiguous opening time, Liftlock uses the
+//! later instant. For an ambiguous closing time, it uses the earlier instant. So no upgrade ever
+//! starts outside of the window.
 //!
 //! The time zone database is compiled in, so every machine interprets the windows in a document in
 //! the same way. When a country changes its time zone rules, Liftlock needs an update.
@@ -20,8 +20,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::lists::listed;
 
-/// How many days ahead to search for the next window. Windows repeat weekly, but one week is not
-/// enough: a daylight saving time change can make next week's window too short.
+/// How many days ahead to search for the next window. Windows repeat weekly, but the search must
+/// cover more than one week. A switch to or from daylight saving time can make next week's window
+/// too short to use.
 const DAYS_AHEAD: i64 = 16;
 
 /// The time zones that are compiled into this program. They are the same on every machine.
@@ -88,7 +89,8 @@ pub struct WindowWait {
     /// How long the upgrade of the next node is expected to take.
     pub takes: SignedDuration,
     /// The maintenance window that is open now but closes too early for the next node's upgrade.
-    /// `None` if no window is open, or if no upcoming window is long enough.
+    /// `None` if no window is open. Also `None` if no future window is long enough for that
+    /// upgrade.
     pub ending: Option<Opening>,
     /// The next maintenance window with enough time for the next node's upgrade. `None` if no
     /// window is long enough.
@@ -216,8 +218,8 @@ impl Window {
 }
 
 impl Opening {
-    /// Returns the earliest start time that lets a node's upgrade finish within this period. The
-    /// result is never before `now`. `takes` is the duration of the upgrade.
+    /// Returns the earliest time at which a node's upgrade can start and still finish within this
+    /// period. The result is never before `now`. `takes` is the duration of the upgrade.
     fn begins(&self, now: Timestamp, takes: SignedDuration) -> Option<Timestamp> {
         let from = self.opens.max(now);
         from.checked_add(takes).ok().filter(|end| *end <= self.closes).map(|_| from)
@@ -297,8 +299,8 @@ impl fmt::Display for WindowWait {
             }
             (Some(ending), Some(next)) => write!(
                 f,
-                "waits for the next window: the upgrade of the next node is expected to take {takes}, and \
-                 the current window closes {}; the next window opens {}",
+                "waits for the next window: the upgrade of the next node is expected to take {takes}, but \
+                 the current window closes {}. The next window opens {}",
                 ending.zone.format_time(ending.closes),
                 next.zone.format_time(next.opens)
             ),

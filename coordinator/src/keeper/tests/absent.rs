@@ -14,6 +14,8 @@ fn rollout_reports_which_disconnected_agent_it_waits_for() {
     prepare_all(&coordinator, &agents[..3]);
     agents.pop().unwrap().leaves(&coordinator);
     waits("w1 must prepare for the rollout, but no agent is connected there");
+    let reason = coordinator.reason();
+    assert!(reason.contains("If a worker is lost") && !reason.contains("control plane"), "{reason}");
     let w1 = coordinator.connect("w1");
     w1.prepared(&coordinator);
     assert_eq!(coordinator.reason(), "");

@@ -8,7 +8,8 @@ use crate::core::approval::Terms;
 
 const NOON: &str = "2026-11-28T12:00:00Z";
 
-/// Enrols a machine, and returns a request that its agent can use to renew an expired certificate.
+/// Enrols a machine, and returns a renewal request. The machine's agent can send this request after
+/// its certificate has expired.
 fn enrol_machine(coordinator: &Coordinator, node: &str) -> v1::EnrollRequest {
     let (token, key) = (coordinator.token(node), request());
     let certified = coordinator.keeper.enroll(&enrolment(&token.id, &token.secret, node, &key.csr_der));

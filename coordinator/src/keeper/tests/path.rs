@@ -177,8 +177,8 @@ impl Journey {
     }
 }
 
-/// Enough periodic checks to exceed the time limit for starting the next stop of the path. Time
-/// passes in the test because every read of the clock advances it by one second.
+/// After this many periodic checks, the time limit for starting the path's next stop has passed.
+/// Time passes in the test because every read of the clock advances it by one second.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]
@@ -323,7 +323,7 @@ fn pause_and_abort_also_work_between_two_stops() {
 }
 
 #[test]
-fn abort_during_the_last_node_upgrade_of_a_stop_cancels_the_remaining_stops() {
+fn abort_cancels_the_remaining_stops_even_while_the_last_node_of_a_stop_is_upgraded() {
     let Journey { coordinator, mut agents, .. } = Journey::new();
     coordinator.apply();
     for agent in agents.values() {
@@ -361,7 +361,7 @@ fn multi_stop_upgrade_survives_a_coordinator_crash_at_any_write_to_the_store() {
 }
 
 #[test]
-fn stored_rollout_from_an_older_liftlock_is_read_as_an_upgrade_with_a_single_stop() {
+fn rollout_stored_by_an_older_liftlock_is_loaded_as_a_single_stop_upgrade() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     coordinator.apply();

@@ -12,8 +12,8 @@
 //! server does not answer because it is being upgraded, the next poll tries again.
 //!
 //! When the coordinator starts a rollout for an object, it stores the object's uid and the rollout
-//! in one atomic write. It also records the start in the object's status. Either record is enough
-//! to prevent a second start of the same upgrade.
+//! in one atomic write. It also records the start in the object's status. So the start is recorded
+//! twice, and either record prevents a second start of the same upgrade.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -65,8 +65,8 @@ pub struct ResourceFollower {
     api: Option<Api>,
     /// The time at which the API server stopped answering; `None` while it answers.
     away: Option<Instant>,
-    /// The time at which the API server refused a status update, and a message about the refusal.
-    /// Operators see the message until the coordinator retries the update.
+    /// Set if the API server has refused a status update. Holds the time of the refusal and a
+    /// message about it. Operators see the message until the coordinator retries the update.
     unwritten: Option<(Instant, String)>,
     /// For each object's uid: the status that the coordinator last wrote, and the time of that
     /// write.

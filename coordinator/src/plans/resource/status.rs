@@ -114,8 +114,7 @@ enum Kind {
     Succeeded,
     /// The rollout needs an operator, or was rolled back after a failure.
     Degraded,
-    /// `True` if the condition `Succeeded` is `True`. `False` if `Succeeded` is `False` or
-    /// `Unknown`.
+    /// Has the same status as the condition `Succeeded`, except that `Unknown` becomes `False`.
     Ready,
     /// The upgrade will continue on its own, or after an operator resumes it.
     Reconciling,
@@ -437,8 +436,8 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
 /// Builds the condition `Ready`, which `kubectl wait --for=condition=Ready` reads.
 ///
 /// Tools that use kstatus, such as Flux, need the conditions `Ready`, `Reconciling` and `Stalled`.
-/// Without these conditions, the tools treat an object as complete as soon as the coordinator has
-/// observed its generation
+/// Without these conditions, the tools would report success as soon as `status.observedGeneration`
+/// matches the object's generation
 /// (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
 fn ready(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     let (fulfilled, reason, message) = succeeded(acceptance, phase);

@@ -148,7 +148,7 @@ fn custom_resource_definition_has_a_valid_structural_schema() {
 }
 
 #[test]
-fn labels_of_an_upgrade_plan_object_do_not_change_its_hash() {
+fn labels_do_not_affect_the_hash_of_an_upgradeplan_object() {
     let spec = json!({"toVersion": "v1.20.2", "policy": {"accepted": ["api-outage"]}});
     let (document, hash) = object(&spec).document.unwrap();
     let file = "apiVersion: liftlock.dev/v1\nkind: UpgradePlan\nmetadata: {name: autumn}\nspec: {toVersion: v1.20.2, policy: \
@@ -364,7 +364,7 @@ async fn upgradeplan_object_that_is_being_deleted_starts_no_upgrade() {
 /// Some changes of the spec apply only after the active rollout has ended. Until then, the object's
 /// status must not report success.
 #[test]
-fn edited_upgradeplan_object_is_shown_as_waiting_while_a_rollout_is_active() {
+fn edited_upgradeplan_object_has_the_status_waiting_until_the_active_rollout_ends() {
     let waiting = Acceptance::Waiting("the rollout of plan p-0123456789ab has not ended yet".to_owned());
     let status = status(&waiting, Some(&rollout(v1::RolloutPhase::Running, "")), &Before::default(), NOW_MS);
     assert_eq!(

@@ -452,8 +452,8 @@ impl ApiServer {
     }
 }
 
-/// Refuses an update if the client's resourceVersion differs from that of the stored object, as a
-/// real API server does.
+/// Refuses an update if the client's resourceVersion differs from that of the stored object. A real
+/// API server does the same.
 fn as_seen(target: &Target<'_>, known: &Value, seen: Option<&str>) -> Result<(), Failure> {
     if is_as_seen(known, seen) { Ok(()) } else { Err(Failure::modified(target.resource, target.name)) }
 }

@@ -1,8 +1,8 @@
 //! `replace-system`, a stand-in for the operator's command that replaces a host's whole system. The
 //! command kills the agent, removes everything except the persistent folder, and installs a new
-//! system. The new system has none of the node's data. All Kubernetes packages of the new system
-//! have the version that kubeadm had on the old system. Then the machine reboots, and the test
-//! starts the programs of the new system.
+//! system. The new system has none of the node's data. On the new system, all Kubernetes packages
+//! have the same version as the old system's kubeadm. Then the machine reboots, and the test starts
+//! the programs of the new system.
 
 use std::fs;
 

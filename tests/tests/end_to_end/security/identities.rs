@@ -86,7 +86,7 @@ async fn upgrade_continues_after_a_node_was_off_for_days() {
 }
 
 #[tokio::test]
-async fn revoked_join_token_on_a_node_does_not_prevent_the_renewal_of_its_expired_certificate() {
+async fn agent_renews_its_expired_certificate_even_if_its_token_file_has_a_revoked_token() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let token = fleet.token(&["--node", "w1"]).await.unwrap();
     run(&fleet, &["token", "revoke", token.split('.').nth(1).unwrap()]).await;

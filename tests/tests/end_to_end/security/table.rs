@@ -41,8 +41,8 @@ enum Taken {
     Worker,
     /// The network half of the agent on the attacked node.
     NetworkHalf,
-    /// The attacker controls the coordinator's machine, and has the private keys of the listed
-    /// operators.
+    /// The attacker controls the coordinator's machine, and has the private keys of the operators
+    /// that this variant names.
     Coordinator(&'static [&'static str]),
     /// The attacker has a backup of the coordinator, and can also take over the coordinator's
     /// network address.

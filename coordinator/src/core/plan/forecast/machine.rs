@@ -39,8 +39,8 @@ impl Machine {
     ///
     /// The forecast subtracts the kubelet's default reserve from the machine's resources. It also
     /// subtracts the resource requests of pods that a drain does not evict, such as `DaemonSet`
-    /// pods. The new machine runs no such pods yet, so the forecast estimates their requests. It
-    /// uses the highest values among `goers`, the nodes that leave the cluster.
+    /// pods. The new machine runs no such pods yet, so the forecast estimates their requests. The
+    /// estimate is the highest value on any node that leaves the cluster (`goers`).
     ///
     /// A new control plane gets the taints of the control plane that it replaces. If that node has
     /// no taints, the forecast adds one, because kubeadm taints every new control plane. In the

@@ -17,15 +17,16 @@ impl Display for Finding {
                 let remedy = if let [budget] = budgets.as_slice() {
                     write!(
                         f,
-                        "the drain of {node} will wait for the PodDisruptionBudget {budget}; {of_them} of \
-                         {workload} cannot be evicted"
+                        "the drain of {node} will wait for the PodDisruptionBudget {budget}. This budget \
+                         blocks the eviction of {of_them} of {workload}"
                     )?;
                     "scale the workload up or relax the budget before this node is drained"
                 } else {
                     write!(
                         f,
                         "the drain of {node} will be blocked: the API server never evicts a pod that has \
-                         more than one PodDisruptionBudget. The budgets {} all select {of_them} of {workload}",
+                         more than one PodDisruptionBudget. The budgets {} select the same {of_them} of \
+                         {workload}",
                         names.join(" and ")
                     )?;
                     "remove all of these budgets except one"
@@ -79,7 +80,11 @@ impl Display for Finding {
             }
             FindingKind::NoRoom { cpu_m, memory_bytes, lack, comes_back } => {
                 let when = if *comes_back { "while" } else { "once" };
-                write!(f, "{of_them} of {workload} will not fit elsewhere {when} {node} is drained: ")?;
+                write!(
+                    f,
+                    "{of_them} of {workload} will have no other node to run on {when} {node} is \
+                     drained: "
+                )?;
                 match lack {
                     UnschedulableReason::Node => f.write_str(
                         "every other node is cordoned or not Ready, lacks a required label, or has a taint \
@@ -87,8 +92,8 @@ impl Display for Finding {
                     ),
                     UnschedulableReason::Bound => write!(
                         f,
-                        "a local volume or a scheduling rule limits the pods to certain nodes, and {node} \
-                         is the only one of these nodes that is available"
+                        "a local volume or a scheduling rule limits the pods to certain nodes, and of these \
+                         nodes only {node} is available"
                     ),
                     UnschedulableReason::Apart => f.write_str(
                         "the pods of this workload must not share a node, and every other suitable node \
@@ -117,7 +122,8 @@ impl Display for Budget {
         let Self { name, rule, allowed, healthy, needed, .. } = self;
         write!(
             f,
-            "{name} ({rule}; {allowed} can be evicted, {healthy} are healthy, {needed} must stay healthy)"
+            "{name} ({rule}; of its pods, {healthy} are healthy, {needed} must stay healthy, and {allowed} \
+             can be evicted)"
         )
     }
 }

@@ -139,9 +139,9 @@ impl<'a> Simulation<'a> {
     }
 
     /// Simulates nodes that are upgraded at the same time. The function cordons all `nodes`, drains
-    /// them one by one, and then uncordons them. Returns the findings of each drain. The simulated
-    /// drains never overlap, so the findings omit any downtime that only overlapping drains would
-    /// cause.
+    /// them one by one, and then uncordons them. Returns the findings of each drain. Real drains
+    /// can overlap, but the simulated drains do not. So the findings omit downtime that is caused
+    /// only by an overlap.
     pub(super) fn drain<'n>(
         &mut self,
         nodes: impl Iterator<Item = (&'n NodeName, OnBlocked)>,
@@ -459,8 +459,9 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     }
 }
 
-/// Records that the problem `what` affects one more pod of `group`. The list `met` holds one pod
-/// count for each workload and kind of problem.
+/// Counts one more pod of `group` as affected by a problem. The argument `what` is the kind of
+/// problem. The argument `met` lists the problems found so far, with the number of affected pods
+/// for each workload.
 fn record_problem(met: &mut Vec<DrainFinding>, group: &PodGroup, what: FindingKind) {
     let same = |(workload, _, known): &&mut DrainFinding| {
         *workload == group.workload && discriminant(known) == discriminant(&what)

@@ -82,7 +82,7 @@ fn disruption_budget_that_allows_no_evictions_blocks_every_drain() {
     let blocked = FindingKind::Blocked { on_blocked: OnBlocked::Pause, budgets: vec![budget(2, 2)] };
     assert_eq!(findings(&workloads), [(node("w1"), 1, blocked.clone()), (node("w2"), 1, blocked)]);
     let message = forecast(&path(&["w2"]), &workloads).findings[0].to_string();
-    for part in ["drain of w2", "default/shop", "minAvailable: 2", "0 can be evicted, 2 are healthy"] {
+    for part in ["drain of w2", "default/shop", "minAvailable: 2", "2 are healthy", "0 can be evicted"] {
         assert!(message.contains(part), "{part}: {message}");
     }
 }
@@ -114,8 +114,8 @@ fn forecast_shows_what_happens_after_a_blocked_drain() {
     for (on_blocked, part) in [
         (
             OnBlocked::Pause,
-            "0 can be evicted, 2 are healthy, 2 must stay healthy); 1 pod of Deployment default/shop cannot \
-             be evicted: scale the workload up",
+            "2 are healthy, 2 must stay healthy, and 0 can be evicted). This budget blocks the eviction of \
+             1 pod of Deployment default/shop: scale the workload up",
         ),
         (
             OnBlocked::Skip,
@@ -442,7 +442,7 @@ proptest! {
 
     // Invariant: FORECAST-1
     /// Simulated drains never increase the number of overcommitted nodes, and never lose a pod.
-    /// They violate a disruption budget only if the drain is forced.
+    /// A drain violates a disruption budget only if the drain is forced.
     #[test]
     fn simulated_drains_respect_node_capacity_and_disruption_budgets(
         (rooms, pods) in prop::collection::vec((0..9000_u64, 0..9000_u64, 0..9_u32, any::<bool>()), 1..6)

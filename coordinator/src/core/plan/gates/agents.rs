@@ -87,7 +87,7 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
             if agent.errors.is_empty() { String::new() } else { format!("; {}", agent.errors.join("; ")) };
         Some(Finding::closed(format!(
             "{}'s package repositories do not offer kubeadm, kubelet and kubectl at {target} (they offer \
-             {offered}): add {} there, or choose a version that `liftlock versions` shows{errors}",
+             {offered}). Add {} on that node, or choose a version that `liftlock versions` shows{errors}",
             node.name,
             agent.missing_repository(target)
         )))

@@ -63,7 +63,8 @@ fn needs_upgrade(situation: &Situation<'_>) -> bool {
     present != Some(situation.target) || situation.to_raise().next().is_some()
 }
 
-/// If a target version is refused, suggests the nearest versions that the catalogue approves.
+/// Returns a hint for a refused target version. The hint names the nearest versions that the
+/// catalogue approves.
 fn allowed(situation: &Situation<'_>) -> String {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     match (situation.catalogue().nearest(situation.target, present).as_slice(), present) {

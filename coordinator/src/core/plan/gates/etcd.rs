@@ -29,8 +29,8 @@ pub(super) static EXTERNAL: Gate = Gate {
         has_external_etcd(cluster).then(|| {
             Finding::closed(
                 "etcd does not run on the control planes, so Liftlock takes no snapshot of it and cannot \
-                 check its members: take a snapshot yourself, and check that the new Kubernetes supports \
-                 this version of etcd",
+                 check its members: take a snapshot yourself, and check that the new Kubernetes version \
+                 supports this version of etcd",
             )
         })
     }),
@@ -76,8 +76,8 @@ pub(super) static LEARNER: Gate = Gate {
             let learners = listed_if_any(learners.map(|member| &member.name))?;
             Some(format!(
                 "{learners} has no vote in etcd yet (it is a learner). To find the member's ID, run `{} \
-                 member list`. Then replace `member list` in that command with `member promote ID` to give \
-                 the member a vote, or with `member remove ID` to remove the member",
+                 member list`. To give the member a vote, run the same command with `member promote ID` \
+                 instead of `member list`. To remove the member, use `member remove ID`",
                 etcd.etcdctl()
             ))
         })
@@ -130,8 +130,8 @@ pub(super) static VERSION: Gate = Gate {
                     too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
                 Finding::closed(format!(
                     "the upgrade to Kubernetes {} installs etcd {}, but these etcd members are too old for \
-                     it: {}. Every member must first run etcd {} or later. Otherwise, {}. `liftlock plan \
-                     {target}` adds a stop that upgrades etcd to {} first",
+                     that etcd version: {}. Every member must first run etcd {} or later. Otherwise, {}. \
+                     `liftlock plan {target}` adds a stop that upgrades etcd to {} first",
                     target.minor_name(),
                     minor.name(),
                     listed(too_old),
@@ -158,9 +158,9 @@ pub(super) static SPACE: Gate = Gate {
             let full = etcd.members.iter().filter(|member| etcd.quota_bytes > 0 && member.db_bytes > limit);
             let full = full.map(|member| format!("{} ({} MiB)", member.name, member.db_bytes >> 20));
             Some(format!(
-                "etcd's database uses more than {FULL_PERCENT} % of its quota of {} MiB on {}. When the \
-                 database is full, etcd accepts no more writes. To shrink the database, run `{} \
-                 {DEFRAGMENT}` (the API may answer slowly while this command runs)",
+                "etcd's database uses more than {FULL_PERCENT} % of its quota ({} MiB) on these members: \
+                 {}. When the database is full, etcd accepts no more writes. To shrink the database, run \
+                 `{} {DEFRAGMENT}` (the API may answer slowly while this command runs)",
                 etcd.quota_bytes >> 20,
                 listed_if_any(full)?,
                 etcd.etcdctl()
@@ -237,8 +237,8 @@ fn too_many_versions(etcd: &Etcd) -> Option<String> {
     };
     (versions.len() > 2 || apart).then(|| {
         format!(
-            "etcd's members run {}. An upgrade allows at most two different etcd versions, at most one \
-             minor version apart: upgrade all members to the same version first",
+            "etcd's members run {}. For an upgrade, the members may run at most two different versions, and \
+             these must be at most one minor version apart. Upgrade all members to the same version first",
             listed(versions)
         )
     })

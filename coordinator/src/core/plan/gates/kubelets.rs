@@ -4,9 +4,9 @@
 //! upgrade a control plane while any kubelet is more than one minor version behind.
 //!
 //! A load balancer can connect an upgraded kubelet to an older API server. This is known to break
-//! kubelets during the upgrade to 1.31. So in that upgrade, a gate checks whether the kubelets of
-//! the control planes use a load balancer. Other upgrades skip this check. It would always fail
-//! there, because kubeadm before 1.33 makes every kubelet use the load balancer.
+//! kubelets during the upgrade to 1.31. So a gate refuses the upgrade to 1.31 if the kubelet of a
+//! control plane uses a load balancer. The gate does not apply to other versions. If it did, it
+//! would always be closed, because kubeadm before 1.33 makes every kubelet use the load balancer.
 
 use liftlock_proto::version::KubernetesVersion;
 
@@ -112,16 +112,16 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
     target.minor.saturating_sub(kubelet.minor) > kubernetes_allows(kubelet).min(kubeadm_allows(target))
 }
 
-/// Refuses an upgrade if the new kubelet of a control plane could connect to an older API server
-/// that it cannot work with.
+/// Refuses an upgrade if a control plane's new kubelet could connect to an older, incompatible API
+/// server.
 ///
 /// Each control plane's kubelet is upgraded right after that node's API server. The other API
-/// servers are still older, and a load balancer can connect the kubelet to them. This always
-/// violates the version skew policy. But the kubelet fails only if the older API servers do not
-/// understand its requests.
+/// servers are still older, and a load balancer can connect the kubelet to them. Such a connection
+/// always violates the version skew policy. But the kubelet fails only if the older API servers do
+/// not understand its requests.
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
-    about: "after its upgrade, a control plane's kubelet will not connect to an API server that is too old",
+    about: "no upgraded kubelet on a control plane will use an API server that is too old for that kubelet",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {

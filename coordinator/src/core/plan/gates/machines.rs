@@ -103,7 +103,7 @@ pub(super) static DISK_SPACE: Gate = Gate {
 /// v1.
 pub(super) static CGROUP_V1: Gate = Gate {
     name: "cgroup-v1",
-    about: "every node has cgroup v2, if the target's kubelet or kubeadm needs it",
+    about: "every node has cgroup v2, if the new version of the kubelet or of kubeadm requires it",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Plan(cgroup_v1),
@@ -189,7 +189,7 @@ pub(crate) fn cannot_join_on_cgroup_v1(
 /// start when the upgrade restarts it.
 pub(super) static SWAP: Gate = Gate {
     name: "swap",
-    about: "swap is off on every node whose kubelet requires this",
+    about: "swap is off on every node whose kubelet does not allow swap",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {

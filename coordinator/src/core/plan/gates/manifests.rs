@@ -82,8 +82,8 @@ pub(super) static DRIFT: Gate = Gate {
         });
         let objects = lost(objects).map(|lost| {
             Finding::closed(format!(
-                "an upgrade overwrites objects of the cluster, and Liftlock cannot keep these edits: \
-                 {lost}; to keep the edits, put them into an add-on for the target version"
+                "an upgrade overwrites some edited Kubernetes objects, and Liftlock cannot keep these \
+                 edits: {lost}. To keep the edits, put them into an add-on for the target version"
             ))
         });
         found.chain(objects).collect()

@@ -6,8 +6,8 @@
 //! is *unknown* if no agent could determine it. A gate never passes if a fact that it needs is
 //! unknown.
 //!
-//! If a fact is unknown, an operator can check it by hand and then override the gate with
-//! `--accept`. `--accept` does not work for a problem that is certain to make the upgrade fail.
+//! An operator can check an unknown fact by hand, and then override the gate with `--accept`. A
+//! gate cannot be overridden if its problem is certain to make the upgrade fail.
 
 use std::collections::BTreeMap;
 
@@ -109,10 +109,10 @@ enum GateCheck {
     /// The gate checks each node separately. Like a `Cluster` gate, it needs a report from a
     /// control plane.
     Nodes(fn(&Situation<'_>, &Candidate<'_>) -> Option<Finding>),
-    /// The gate checks the plan's policy and the reports about the machines and the cluster. Like a
-    /// `Cluster` gate, it needs a report from a control plane.
+    /// The gate checks the plan's policy, as well as the reported state of the machines and the
+    /// cluster. Like a `Cluster` gate, it needs a report from a control plane.
     Plan(fn(&Situation<'_>, &Policy) -> Vec<Finding>),
-    /// The gate checks nothing itself. Other code checks its condition.
+    /// The gate has no check function of its own. Other code checks the gate's condition.
     Elsewhere,
 }
 
@@ -138,8 +138,8 @@ impl Finding {
         Self { node: None, message: message.into(), unread: None, fatal: false }
     }
 
-    /// Creates the finding for a gate whose condition could not be checked. The message starts with
-    /// "it is unknown", followed by `what`. `why` is the reason.
+    /// Creates the finding for a gate whose condition could not be checked. The argument `what`
+    /// completes the message "it is unknown …". The argument `why` gives the reason.
     fn unknown(what: &str, why: &str) -> Self {
         Self::because(format!("it is unknown {what}"), why)
     }
@@ -155,9 +155,9 @@ impl Finding {
         Self { node: Some(node.clone()), ..self }
     }
 
-    /// Returns a finding if `fact` is unknown or shows a problem. For a known fact, the callback
-    /// `problem` says what is wrong. For an unknown fact, the finding reads "it is unknown {what}"
-    /// (see [`Finding::unknown`]).
+    /// Returns a finding if `fact` is unknown or shows a problem. If the fact is known, the
+    /// callback `problem` checks it and describes any problem. For an unknown fact, the finding
+    /// reads "it is unknown {what}" (see [`Finding::unknown`]).
     fn of<T>(what: &str, fact: &Fact<T>, problem: impl FnOnce(&T) -> Option<String>) -> Option<Self> {
         match fact {
             Ok(fact) => problem(fact).map(Self::closed),
@@ -167,7 +167,8 @@ impl Finding {
 }
 
 impl Candidate<'_> {
-    /// Checks a fact about this node. The closure `problem` returns what is wrong with the fact.
+    /// Checks one fact about this node. The closure `problem` examines the fact, and describes the
+    /// problem if there is one.
     ///
     /// `what` describes the fact, for example "whether there is swap". If the fact is unknown,
     /// [`Finding::of`] uses `what` in its message.
@@ -199,8 +200,8 @@ pub enum Verdict {
     Refused,
 }
 
-/// All gates except [`LAST`]. The gates are listed in the order in which their problems would make
-/// an upgrade fail.
+/// All gates except [`LAST`]. The list follows the course of an upgrade: a gate comes first if its
+/// problem would make the upgrade fail first.
 pub static GATES: [&Gate; 51] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
@@ -310,9 +311,9 @@ impl Gate {
     /// Converts this gate's findings into refusals. Findings that the operator has accepted are
     /// included. Nodes with the same problem share one refusal.
     ///
-    /// One problem can prevent the checks of several gates. Only the first of these gates explains
-    /// the problem, and the others refer to that gate. If the problem is an unreadable file, only
-    /// the gate `unreadable-file` reports it.
+    /// Several gates may be unable to run their checks because of the same problem. Then only the
+    /// first gate's refusal explains the problem, and the other refusals refer to that gate. If the
+    /// problem is an unreadable file, only the gate `unreadable-file` reports it.
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));
@@ -342,7 +343,8 @@ impl Gate {
         findings.into_iter().map(refusal).collect()
     }
 
-    /// Whether an operator must repair an unreadable file before this gate can be checked.
+    /// Returns true if this gate cannot be checked because a file is unreadable. An operator must
+    /// repair the file first.
     fn awaits_repair(&self, finding: &Finding, causes: &Causes) -> bool {
         let explained_by = finding.unread.as_ref().and_then(|cause| causes.get(cause));
         explained_by.is_some_and(|gate| *gate == UNREADABLE_FILE && *gate != self.name)
@@ -353,7 +355,7 @@ impl Gate {
         match causes.get(cause).filter(|gate| **gate != self.name) {
             Some(gate) => {
                 let on = found.nodes.first().map(|node| format!(" on {node}")).unwrap_or_default();
-                format!("this gate cannot be checked{on}: the gate {gate} shows why")
+                format!("this gate cannot be checked{on}: for the reason, see the gate {gate}")
             }
             None => format!("{}: {cause}", found.message),
         }

@@ -34,8 +34,9 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
             None => {
                 if let Some(newest) = minors().newest_complete().filter(|newest| target > *newest) {
                     format!(
-                        "this version of Liftlock supports versions up to v1.{newest}; choose v1.{newest} or an \
-                         earlier version, install a newer version of Liftlock, or read CHANGELOG-1.{target}.md"
+                        "this version of Liftlock supports Kubernetes versions up to v1.{newest}; choose \
+                         v1.{newest} or an earlier version, install a newer version of Liftlock, or read \
+                         CHANGELOG-1.{target}.md"
                     )
                 } else {
                     let (first, last) = minors().span().unwrap_or_default();
@@ -110,8 +111,9 @@ pub(super) static FEATURE_GATE: Gate = Gate {
         let components = Finding::of("which feature gates the control plane uses", &arguments, |arguments| {
             let gone = named_in(situation, arguments, Removed::FeatureGate, &["--feature-gates"]);
             Some(format!(
-                "the control plane would not start, because kubeadm-config or a manifest sets feature \
-                 gates that the target version does not know: {}; first remove them from each listed place",
+                "the control plane would not start, because kubeadm-config or a manifest sets feature gates \
+                 that the target version does not know: {}; first remove these feature gates from each \
+                 listed place",
                 joined(gone)?
             ))
         });
@@ -218,15 +220,15 @@ pub(super) static STORED: Gate = Gate {
             Some(format!(
                 "the cluster stores objects that the target version cannot read: {}. After the upgrade, \
                  these objects would have no effect, and you could no longer access them. Before you \
-                 upgrade, set up a replacement for these objects and then delete them",
+                 upgrade, set up a replacement, and then delete the old objects",
                 joined(gone)?
             ))
         })
     }),
 };
 
-/// Returns the Kubernetes minor version in which the feature `name`, such as a flag, is removed.
-/// Returns `None` if no minor version on the way to the target removes the feature.
+/// Returns the Kubernetes minor version that removes the feature `name`. A feature is, for example,
+/// a flag. Returns `None` if no minor version on the way to the target removes the feature.
 fn removed_in(situation: &Situation<'_>, what: Removed, name: &str) -> Option<u16> {
     let from = situation.cluster()?.kubeadm_config_version.minor;
     minors().removal(from, situation.target.minor, what, name).map(|(minor, _)| minor)
@@ -268,9 +270,9 @@ fn refused_values(
     found
 }
 
-/// Searches `arguments` for features that the upgrade removes, such as feature gates. Examines only
-/// the flags listed in `flags`. The value of each such flag is a comma-separated list. Returns a
-/// description of each match.
+/// Searches `arguments` for features that the upgrade removes, such as feature gates. Only the
+/// command-line flags named in `flags` are searched. Each of them takes a comma-separated list.
+/// Returns a description of each match.
 fn named_in(
     situation: &Situation<'_>,
     arguments: &[ExtraArgument],

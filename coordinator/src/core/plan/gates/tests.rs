@@ -188,7 +188,7 @@ fn error_that_affects_several_gates_is_reported_once() {
     let mut report = cluster_at(30);
     let findings = &mut report.agent_mut("w1").findings;
     (findings.kubelet, findings.edits) = (Err(WHY.to_owned()), Some(Err(WHY.to_owned())));
-    let see = "this gate cannot be checked on w1: the gate removed-kubelet-flag shows why; to accept this, \
+    let see = "this gate cannot be checked on w1: for the reason, see the gate removed-kubelet-flag; to accept this, \
                use --accept";
     let expected = [
         format!("removed-kubelet-flag: it is unknown which flags the kubelet uses on w1: {WHY}; "),
@@ -248,7 +248,7 @@ fn invalid_manifest_is_explained_only_once_even_if_it_affects_several_gates() {
     let found = refusal_messages(&report, &Policy::default());
     assert!(found[0].starts_with("api-server-unready: ") && found[0].contains("is no pod"), "{found:#?}");
     let others = found[1..].iter().map(|found| found.split_once("; ").unwrap().0).collect::<Vec<_>>();
-    let see = "this gate cannot be checked on cp2: the gate api-server-unready shows why";
+    let see = "this gate cannot be checked on cp2: for the reason, see the gate api-server-unready";
     assert_eq!(others, [format!("removed-api: {see}"), format!("kubelet-ahead: {see}")]);
 }
 
@@ -266,10 +266,10 @@ fn error_for_an_unavailable_target_version_suggests_adding_a_repository() {
     let (mut report, mut target) = (cluster_at(30), version(31));
     target.patch = 9;
     let refusals = make_plan(&report, target, &Policy::default()).unwrap_err();
-    let advice = "add a repository that offers v1.31.9 there, or choose";
+    let advice = "Add a repository that offers v1.31.9 on that node, or choose";
     assert!(refusals[0].message.contains(advice), "{refusals:?}");
     report.agent_mut("w1").offered.truncate(1);
-    assert_refused(&report, "version-not-offered", &["add the repository of v1.31 there"], false);
+    assert_refused(&report, "version-not-offered", &["Add the repository of v1.31 on that node"], false);
 }
 
 // Invariant: HOLD-2
@@ -385,7 +385,7 @@ fn upgrade_of_the_only_control_plane_causes_an_api_outage_even_with_external_etc
 /// Old versions of kubeadm wait until a `CoreDNS` pod is ready. If none becomes ready, `kubeadm
 /// upgrade` fails.
 #[test]
-fn operator_can_accept_the_coredns_gate_unless_kubeadm_waits_for_coredns() {
+fn coredns_gate_cannot_be_accepted_if_kubeadm_needs_a_ready_coredns_pod() {
     let down = |minor| {
         let mut report = cluster_at(minor);
         report.report_mut().dns = Ok(Some(Replicas { wanted: 2, ready: 0 }));

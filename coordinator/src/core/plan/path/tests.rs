@@ -94,7 +94,11 @@ fn path_is_refused_if_an_intermediate_minor_is_unavailable() {
 fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
     let report = report(3, 2, minor(35, 7));
     for (target, expected) in [
-        (minor(99, 0), "v1.99 removes: this version of Liftlock supports versions up to v1.37; choose v1.37"),
+        (
+            minor(99, 0),
+            "v1.99 removes: this version of Liftlock supports Kubernetes versions up to v1.37; \
+             choose v1.37",
+        ),
         (
             minor(38, 0),
             "v1.38 removes: this version of Liftlock knows the changes in Kubernetes only up to v1.38.0-beta.0",
@@ -422,7 +426,8 @@ fn upgrade_is_refused_if_an_intermediate_version_removes_a_feature_gate_in_use()
 }
 
 /// The cluster's etcd is too old for the target version. [`make_path`] succeeds, because it adds a
-/// stop that upgrades etcd. [`make_stop`] plans only the final stop, so it refuses the upgrade.
+/// stop that upgrades etcd. [`make_stop`] plans only the final stop, so that function refuses the
+/// upgrade.
 #[test]
 fn upgrade_is_refused_if_etcd_is_too_old_and_is_not_upgraded_first() {
     let mut report = report(3, 2, minor(33, 7));

@@ -157,8 +157,8 @@ fn nodes_that_run_the_target_version_are_left_out_of_the_plan() {
     }
 }
 
-/// If at least one `CoreDNS` pod is ready, the operator can start the upgrade with `--accept
-/// coredns-degraded`. The other `CoreDNS` pods need not be ready.
+/// If some but not all `CoreDNS` pods are ready, the operator can start the upgrade with `--accept
+/// coredns-degraded`.
 #[test]
 fn upgrade_with_an_old_kubeadm_is_refused_if_no_coredns_pod_is_ready() {
     let with = |dns| {

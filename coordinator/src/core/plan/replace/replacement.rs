@@ -74,8 +74,8 @@ pub fn plan(
         refusals.push(refusal!(
             "no-other-control-plane",
             "{with} cannot join and {old} cannot be removed: both steps need a working control plane other \
-             than {old}. That control plane's agent must be connected, and must be able to reach the API \
-             server on its own node"
+             than {old}. On that control plane, the agent must be connected and must be able to reach the \
+             local API server"
         ));
     }
     refusals.retain(|refusal| !refusal.is_accepted(policy));
@@ -104,7 +104,7 @@ fn refuse_unknown_gates(policy: &Policy) -> Vec<Refusal> {
         .map(|name| {
             refusal!(
                 "unknown-consent",
-                "\"{name}\" cannot be accepted when a node is replaced: {}",
+                "\"{name}\" is not a gate that you can accept when you replace a node: {}",
                 suggestion(name, &ACCEPTABLE_GATES)
             )
         })
@@ -147,8 +147,9 @@ pub(super) fn new_node(
     if report.object(with).is_some() && old != Some(with) {
         return Some(refusal!(
             "node-name-taken",
-            "{with} has not joined, but the cluster still has a Node of that name from an earlier machine: \
-             to replace that Node, run `liftlock replace {with} --with {with}`"
+            "{with} has not joined, but the cluster still has a Node of that name from an earlier machine. \
+             To replace the old Node with the new machine of the same name, run `liftlock replace {with} \
+             --with {with}`"
         ));
     }
     if !agent.offered.contains(&version) {
@@ -281,8 +282,9 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     refusals
 }
 
-/// Chooses the control plane that will remove Node objects and etcd members. This is the first
-/// control plane that is connected, can reach its API server and is not in `others_than`.
+/// Chooses the control plane that will remove Node objects and etcd members. Picks the first
+/// control plane that is connected and can reach its API server. The nodes in `others_than` are
+/// excluded.
 pub(super) fn actor<'a>(report: &'a ClusterReport, others_than: &[&NodeName]) -> Option<&'a NodeName> {
     let can =
         |agent: &AgentReport| agent.connected && agent.control_plane && agent.control_plane_version.is_some();
@@ -323,18 +325,18 @@ pub fn closed_before(
     let back = membership.leaves.iter().find(back).filter(|_| planned.part() == Part::End);
     back.map(|old| {
         format!(
-            "an operator confirmed that the machine of {old} is off, but its agent is connected, so the \
+            "an operator confirmed that the machine of {old} is off. But its agent is connected, so the \
              machine still runs: switch it off"
         )
     })
 }
 
-/// Returns the reason why no etcd member may be added or removed now, or `None` if etcd allows the
-/// change.
+/// Checks whether an etcd member may be added or removed now. Returns `None` if so, and otherwise
+/// the reason why not.
 ///
-/// If the plan will remove an unhealthy member, removals are still allowed. But no member may be
-/// added until the unhealthy member is gone. Otherwise both the unhealthy member and the new member
-/// would count towards the size of the quorum.
+/// An unhealthy member does not block removals if the plan removes that member. But it always
+/// blocks additions, because the unhealthy member and the new member would both count towards the
+/// size of the quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,
@@ -380,8 +382,8 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
 /// Checks that every new machine can take over pods from the old node (`planned`). If a machine
 /// cannot, returns the reason.
 ///
-/// This is the only check that runs before a failed node is retried. The other checks in
-/// [`closed_before`] could report problems that the failed node itself has caused.
+/// Before the retry of a failed node, only this check runs. The other checks in [`closed_before`]
+/// are skipped, because they could report problems that the failed node itself has caused.
 pub fn closed_before_retry(
     report: &ClusterReport,
     planned: &PlannedNode,

@@ -113,8 +113,8 @@ fn to_replace(report: &ClusterReport, version: KubernetesVersion, workers: &Work
 }
 
 /// Returns the machines that replace the workers in `old`, in order. If `workers.with` lists
-/// machines, returns those machines. Otherwise returns the available machines in the order of their
-/// names, but no more machines than there are workers.
+/// machines, returns those machines. Otherwise picks available machines in name order, at most one
+/// for each worker.
 fn machines(
     report: &ClusterReport,
     old: &[NodeName],
@@ -218,9 +218,9 @@ pub fn plan(
     let Some(actor) = actor(report, &coming_and_going) else {
         refusals.push(Refusal::of(
             "no-other-control-plane",
-            "no control plane is available to add machines and remove nodes. Liftlock needs a control \
-             plane that stays in the cluster. That node's agent must be connected, and must be able to \
-             reach the node's own API server",
+            "no control plane is available to add machines and remove nodes. Liftlock needs a control plane \
+             that stays in the cluster. On that control plane, the agent must be connected and must be able \
+             to reach the local API server",
         ));
         return Err(refusals);
     };

@@ -54,16 +54,16 @@ fn time_estimate_gives_the_number_of_maintenance_windows_and_the_end_time() {
     assert_eq!(fit(&Conduct::default()), None);
     assert_eq!(fit(&saturdays("22:00", "22:30")), None);
     let estimate = fit(&saturdays("22:00", "00:15")).unwrap();
-    let expected = "the upgrade of the first node starts on Sat 2026-11-28 22:00 Europe/Berlin or later, and \
-                    the upgrades of all nodes fit into one window: the last upgrade would end around Sun \
-                    2026-11-29 00:15 Europe/Berlin";
+    let expected = "the upgrade of the first node starts on Sat 2026-11-28 22:00 Europe/Berlin or later. \
+         Together, the upgrades of all nodes fit into one window. The last upgrade would end around Sun \
+         2026-11-29 00:15 Europe/Berlin";
     assert_eq!(estimate, expected);
     let estimate = fit(&saturdays("22:00", "23:59")).unwrap();
     assert!(estimate.contains("take 2 windows") && estimate.contains("Sat 2026-12-05 22:45"), "{estimate}");
     let estimate = fit(&saturdays("12:00", "12:00").also(Day::Fri)).unwrap();
     assert!(
         estimate.starts_with(
-            "the upgrade of the first node can start now, and the upgrades of all nodes fit into one"
+            "the upgrade of the first node can start now. Together, the upgrades of all nodes fit into one"
         ),
         "{estimate}"
     );

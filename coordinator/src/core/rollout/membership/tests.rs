@@ -150,8 +150,8 @@ fn rollback_is_refused_once_a_node_has_started_to_leave_the_cluster() {
     assert!(back(&after_leases(&surge(), 3)).is_err());
 }
 
-/// If the drain of an old node has failed, this node can be rolled back individually. A new machine
-/// that has joined can be rolled back only together with the whole cluster.
+/// If the drain of an old node has failed, this node can be rolled back individually. In contrast,
+/// a new machine that has joined the cluster requires a rollback of the whole cluster.
 #[test]
 fn old_node_can_be_rolled_back_individually_if_its_drain_failed() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 1);

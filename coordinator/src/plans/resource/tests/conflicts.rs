@@ -1,5 +1,5 @@
 //! Tests of what happens if another program also writes to the coordinator's `UpgradePlan` object,
-//! or if the API server refuses requests. The coordinator must not lose an update or repeat it
+//! or if the API server refuses requests. The coordinator must neither lose an update nor retry one
 //! forever.
 
 use super::api_server::{ApiServer, refusal};

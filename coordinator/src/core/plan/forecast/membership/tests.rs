@@ -149,7 +149,8 @@ fn forecast_assumes_that_a_new_node_has_no_custom_labels() {
 }
 
 // Invariant: FORECAST-2
-/// If a pod can run only on a removed node, it stays pending until a node with the same name joins.
+/// A pod is restricted to one node, and that node is removed. The pod stays pending until a node
+/// with the same name joins.
 #[test]
 fn forecast_shows_a_pod_as_pending_if_its_only_eligible_node_is_removed() {
     let bound = PodGroup { only_on: Some([node("w1")].into()), ..shop(&["w1"]) };

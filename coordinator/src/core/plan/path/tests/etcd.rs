@@ -125,11 +125,10 @@ fn plan_completes_an_unfinished_etcd_upgrade_before_it_upgrades_kubernetes() {
 }
 
 proptest! {
-    /// The coordinator plans each stop again just before the stop starts. The new plan must equal
-    /// the original plan. This holds even if an earlier stop installed a newer etcd release than
-    /// expected.
+    /// Just before a stop starts, the coordinator makes the stop's plan a second time. Both plans
+    /// must be equal, even if an earlier stop installed a newer etcd release than expected.
     #[test]
-    fn replanning_a_stop_gives_the_same_plan_even_after_an_etcd_upgrade(
+    fn plan_for_a_later_stop_stays_the_same_after_etcd_was_upgraded(
         from in 30_u16..35, distance in 1_u16..5, skips in any::<bool>(), newer in any::<bool>(),
     ) {
         let mut now = with_etcd(minor(from, 2), if from < 34 { "3.5.12" } else { "3.6.4" });

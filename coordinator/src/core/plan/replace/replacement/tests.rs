@@ -186,7 +186,7 @@ fn replacement_waits_while_another_node_is_not_ready() {
     assert_eq!(closed(&report, &plan, 0), None, "the dead node itself blocks nothing");
     let mut back = report.clone();
     back.agent_mut("cp3").connected = true;
-    assert!(closed(&back, &plan, 0).unwrap().contains("the machine of cp3 is off, but"));
+    assert!(closed(&back, &plan, 0).unwrap().contains("the machine of cp3 is off. But"));
     dead(&mut report, "w1");
     assert_eq!(closed(&report, &plan, 0).as_deref(), Some("w1 is not Ready"));
 }

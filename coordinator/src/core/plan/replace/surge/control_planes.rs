@@ -8,8 +8,7 @@
 //!
 //! The policy lists all control planes that the cluster will have at the end. New machines join in
 //! the order of this list. Any current control plane that is not on the list must leave. These
-//! control planes leave in the order of their names, except that the one that runs the coordinator
-//! leaves last.
+//! control planes leave in name order. If one of them runs the coordinator, it leaves last.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};

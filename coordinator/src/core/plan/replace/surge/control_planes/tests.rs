@@ -37,9 +37,8 @@ fn control_planes_are_first_upgraded_and_then_replaced_one_at_a_time() {
     }
 }
 
-/// The policy lists the control planes that the cluster should have in the end. Control planes that
-/// are not in this list are replaced. If the coordinator runs on one of them, that control plane is
-/// replaced last.
+/// The policy lists the control planes that the cluster should have after the upgrade. All other
+/// control planes are replaced. If one of those runs the coordinator, it is replaced last.
 #[test]
 fn policy_determines_which_control_planes_are_kept() {
     let mut report = report(&["n1", "n2"]);
