@@ -83,16 +83,16 @@ spec:
                   nodes:
                     description: |-
                       With `surge`: the names of all control planes that the cluster will have after the upgrade.
-                      The number of control planes cannot change. New machines replace the current control planes
-                      that are not in this list.
+                      The number of control planes cannot change. If a current control plane is not in this list,
+                      a new machine replaces it.
                     items:
                       type: string
                     type: array
                   strategy:
                     description: |-
                       `in-place`: the control planes are upgraded and stay in the cluster. `surge`: the control
-                      planes are upgraded first, and then replaced with new machines, one at a time. Control
-                      planes that are listed in `nodes` are not replaced.
+                      planes are upgraded in place first. New machines then replace them one at a time, except for
+                      the control planes listed in `nodes`.
                     enum:
                     - in-place
                     - surge
@@ -401,8 +401,8 @@ spec:
                   workersSkipStops:
                     description: |-
                       In an upgrade over several minor versions, upgrade workers directly to the final version. A
-                      worker is upgraded to an intermediate version only if its kubelet would otherwise be too old
-                      for the control planes, or if the catalogue of approved versions requires a stop there.
+                      worker gets an intermediate version in only two cases: its kubelet would otherwise be too
+                      old for the control planes, or the catalogue of approved versions requires that version.
                     type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -488,9 +488,9 @@ spec:
                     type: integer
                   maxSurge:
                     description: |-
-                      With `surge`: how many machines join at a time, such as 2 or "20%" of the workers (rounded
-                      down, at least one). After they have joined, the same number of old workers leaves. Default:
-                      1.
+                      With `surge`: how many new machines join at a time. Give a number such as 2, or a percentage
+                      of the workers such as "20%" (rounded down, at least one). After these machines have joined,
+                      the same number of old workers leaves. Default: 1.
                     maximum: 4294967295
                     minimum: 1
                     pattern: ^([1-9]|[1-9][0-9]|100)%$
@@ -631,8 +631,9 @@ spec:
             properties:
               conditions:
                 description: |-
-                  The conditions Accepted, Progressing, Succeeded and Degraded. The conditions Ready,
-                  Reconciling and Stalled give the same information to tools that use kstatus.
+                  The object's conditions. The main ones are Accepted, Progressing, Succeeded and Degraded.
+                  Three more (Ready, Reconciling and Stalled) repeat this information for tools that use
+                  kstatus.
                 items:
                   description: A condition of the object.
                   properties:
