@@ -38,7 +38,8 @@ pub(crate) type HttpsClient = Client<HttpsConnector<HttpConnector>, String>;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpsError {
     #[error(
-        "this machine has no CA certificates that could verify the server: {0}; install the package ca-certificates"
+        "this machine has no CA certificates that could verify the server ({0}). Install the package \
+         ca-certificates"
     )]
     Authorities(io::Error),
     #[error("{}", causes(.0))]
@@ -51,7 +52,7 @@ pub(crate) enum HttpsError {
     File(#[from] FileError),
     #[error("{} does not exist", .0.display())]
     NoFile(PathBuf),
-    #[error("the token in {} is invalid: it must be one line of visible ASCII characters", .0.display())]
+    #[error("the token in {} is invalid. It must be one line of visible ASCII characters", .0.display())]
     NoToken(PathBuf),
     #[error("{} has no valid CA certificate: {why}", file.display())]
     NoAuthority { file: PathBuf, why: String },

@@ -48,9 +48,9 @@ pub enum IdentityError {
     File(#[from] FileError),
     /// The CA's key or certificate is missing or damaged.
     #[error(
-        "the CA in {} is damaged ({why}): restore a backup with `liftlock restore FILE --replace`. The \
-         coordinator does not create a new CA by itself, because every agent would have to enrol again. \
-         If you do want a new CA and an empty state, move the whole state folder away", path.display()
+        "the CA in {} is damaged ({why}). Restore a backup with `liftlock restore FILE --replace`. The \
+         coordinator does not create a new CA by itself, because every agent would have to enrol again. If \
+         you do want a new CA and an empty state, move the whole state folder away", path.display()
     )]
     Damaged {
         /// The CA's folder.
@@ -60,12 +60,13 @@ pub enum IdentityError {
     },
     /// The certificate request is invalid, or is not signed with the key that it contains.
     #[error(
-        "the certificate request is not valid ({0}): it must be PKCS#10, signed with the key that it contains"
+        "the certificate request is not valid ({0}). It must be PKCS#10, signed with the key that it \
+         contains"
     )]
     Request(String),
     /// A name given for the coordinator is invalid: it must be a DNS name or an IP address.
     #[error(
-        "\"{0}\" is neither a DNS name nor an IP address: set --name to the name or address at which the \
+        "\"{0}\" is neither a DNS name nor an IP address. Set --name to the name or address at which the \
          agents reach the coordinator"
     )]
     Name(String),
@@ -76,7 +77,7 @@ pub enum IdentityError {
     #[error("the operating system of the coordinator's machine could not provide random numbers: {0}")]
     Random(getrandom::Error),
     /// The time on the coordinator's clock cannot be represented in an X.509 certificate.
-    #[error("the clock of the coordinator's machine is wrong: set it, then try again")]
+    #[error("the clock of the coordinator's machine is wrong. Correct the clock, then try again")]
     Clock,
 }
 

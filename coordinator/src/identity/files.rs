@@ -19,7 +19,7 @@ const GROUP: &str = "liftlock";
 
 /// A file or folder cannot be read or written.
 #[derive(Debug, thiserror::Error)]
-#[error("{} cannot be {what}: {source}; {}", path.display(), hint(source))]
+#[error("{} cannot be {what}: {source}. {}", path.display(), hint(source))]
 pub struct FileError {
     /// The file or folder.
     pub path: PathBuf,
@@ -32,9 +32,9 @@ pub struct FileError {
 
 fn hint(source: &io::Error) -> &'static str {
     match source.kind() {
-        io::ErrorKind::InvalidData => "save it as UTF-8",
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free some space on that disk",
-        _ => "the coordinator's user must own this path and have read and write access to it",
+        io::ErrorKind::InvalidData => "Save it as UTF-8",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "Free some space on that disk",
+        _ => "The coordinator's user must own this path and have read and write access to it",
     }
 }
 
@@ -101,7 +101,8 @@ pub fn untrusted_reason(path: &Path) -> Result<Option<String>, FileError> {
             let writable = found.mode() & 0o022 != 0 && !sticky && !found.is_symlink();
             if writable || (found.uid() != 0 && found.uid() != own) {
                 return Ok(Some(format!(
-                    "{0} is writable by users other than root, who could change the commands that the coordinator runs: run `chown root {0}` and `chmod go-w {0}`",
+                    "{0} is writable by users other than root, who could change the commands that the \
+                     coordinator runs. Run `chown root {0}` and `chmod go-w {0}`",
                     part.display()
                 )));
             }
@@ -304,7 +305,7 @@ mod tests {
         assert_eq!(read(&path).unwrap().as_deref(), Some("names = []\n"));
         fs::write(&path, b"names\xff").unwrap();
         let error = read(&path).unwrap_err().to_string();
-        assert!(error.ends_with("line 1, column 6: this is not UTF-8 text; save it as UTF-8"), "{error}");
+        assert!(error.ends_with("line 1, column 6: this is not UTF-8 text. Save it as UTF-8"), "{error}");
     }
 
     /// A missing file gives `None`. An unreadable file gives an error that names the file.

@@ -35,8 +35,8 @@ impl Keeper {
             Ok(Some(Kind::Addons(preview))) => (preview.changes, String::new()),
             Ok(_) => {
                 let why = format!(
-                    "the agent on {0} sent an unexpected answer to a question about its add-ons: install the same \
-                     version of Liftlock on {0} and on the coordinator",
+                    "the agent on {0} sent an unexpected answer to a question about its add-ons. Install the \
+                     same version of Liftlock on {0} and on the coordinator",
                     node.name
                 );
                 (Vec::new(), why)

@@ -74,8 +74,8 @@ impl Keeper {
             // coordinator must check.
             if terms.is_from_the_future(self.clock.unix_ms()) {
                 return Err(KeeperError::NotNow(
-                    "the signature is refused, because your machine's clock is ahead of the \
-                     coordinator's: correct whichever clock is wrong, and sign again"
+                    "the signature is refused, because your machine's clock is ahead of the coordinator's. \
+                     Correct whichever clock is wrong, and sign again"
                         .to_owned(),
                 ));
             }
@@ -83,14 +83,14 @@ impl Keeper {
         }
         let signed = signature.verify(&approved.root()).ok_or_else(|| {
             KeeperError::NotNow(
-                "the signature does not match the current rollout. This can happen if two operators sign \
-                 the rollout at the same time: run `liftlock approve` again"
+                "the signature does not match the current rollout. This can happen if two operators sign the \
+                 rollout at the same time. Run `liftlock approve` again"
                     .to_owned(),
             )
         })?;
         if !state.signer_keys().contains(&signed.key) {
             return Err(KeeperError::NotNow(format!(
-                "no connected agent accepts signatures made with the key {}: add this key to `keys` under \
+                "no connected agent accepts signatures made with the key {}. Add this key to `keys` under \
                  [signing] in /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
                 signed.key
             )));

@@ -174,7 +174,7 @@ fn check_rotation(rotation: &v1::CaRotation) -> Check {
             "the CA is being rotated, and these agents and users still need the old CA: {}",
             first_few(&rotation.behind)
         ),
-        "wait until these agents have connected and these users have logged in with new tokens; then run \
+        "wait until these agents have connected and these users have logged in with new tokens. Then run \
          `liftlock ca finish`",
     )
 }

@@ -60,8 +60,8 @@ impl Keeper {
                 })
                 .collect();
             return Err(KeeperError::NotNow(format!(
-                "these fields cannot change during a rollout: {}; only {windows}, {alerts} and {hooks} can change. To \
-                 change other fields, run `liftlock abort` and apply the new document",
+                "these fields cannot change during a rollout: {}. Only {windows}, {alerts} and {hooks} can \
+                 change. To change other fields, run `liftlock abort` and apply the new document",
                 fields.join(", "),
             )));
         }

@@ -83,8 +83,8 @@ impl Keeper {
         let refusal = |node: &NodeName| Refusal {
             rule: "agent-silent",
             message: format!(
-                "{node}'s agent is connected but has sent no facts within {} s: check \
-                 `journalctl -u liftlock-agent` there",
+                "{node}'s agent is connected but has sent no facts within {} s. Check `journalctl -u \
+                 liftlock-agent` there",
                 LIMIT.as_secs()
             ),
             acceptable: false,

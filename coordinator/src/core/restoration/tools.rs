@@ -113,7 +113,7 @@ impl Tools {
             format!("etcdctl {etcd}")
         };
         vec![Instruction::Do(format!(
-            "install {what}: this node has no program that restores snapshots, and containerd has no image \
+            "install {what}. This node has no program that restores snapshots, and containerd has no image \
              of etcd"
         ))]
     }

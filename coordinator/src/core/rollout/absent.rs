@@ -127,14 +127,15 @@ fn not_connected_message<'a>(
         None => {
             let (need, place) = if names.len() > 1 { (several, "these nodes") } else { (one, "that node") };
             format!(
-                "{} {need}, but no agent is connected there: run `systemctl status liftlock-agent` on {place}",
+                "{} {need}, but no agent is connected there. Run `systemctl status liftlock-agent` on \
+                 {place}",
                 named(&names)?
             )
         }
     };
     if nodes.iter().any(|planned| planned.role == Role::Worker) {
-        message += ". If a worker is lost permanently, run `kubectl delete node NAME`; the rollout then \
-                    continues without it";
+        message += ". If a worker is lost permanently, run `kubectl delete node NAME`. The rollout then \
+            continues without it";
     }
     if nodes.iter().any(|planned| planned.role != Role::Worker) {
         message += ". If a control plane is lost permanently, run `liftlock abort` and `kubectl delete node \

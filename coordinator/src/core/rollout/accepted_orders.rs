@@ -60,8 +60,8 @@ impl Rollout {
         let why = if self.intent == Intent::Abort {
             "it is being aborted, and ends when the node upgrades in progress have finished"
         } else if wanted != Intent::Run && self.phase() == Phase::RollingBack {
-            "its nodes are being rolled back, and a rollback must not stop halfway; `liftlock \
-             status --watch` shows the progress of the rollback"
+            "its nodes are being rolled back, and a rollback must not stop halfway. `liftlock status \
+             --watch` shows the progress of the rollback"
         } else {
             return Ok(());
         };
@@ -115,9 +115,9 @@ impl Rollout {
     pub(super) fn why_not_to_resume(&self) -> String {
         match (self.phase(), self.to_retry()) {
             (Phase::Halted { .. }, Some((node, what))) => {
-                format!("{node} {what}: run `liftlock retry {node}`")
+                format!("{node} {what}. Run `liftlock retry {node}`")
             }
-            _ => "it is not paused; `liftlock status` shows what it waits for".to_owned(),
+            _ => "it is not paused. `liftlock status` shows what it waits for".to_owned(),
         }
     }
 
@@ -204,7 +204,7 @@ mod tests {
         let refusal = |rollout: &Rollout| rollout.after(&Event::Resumed).unwrap_err().to_string();
         assert!(refusal(&start).contains("it is not paused"));
         let halted = after(&start, &[granted("cp1", 1), failed("cp1", 1)]);
-        assert!(refusal(&halted).ends_with("cp1 failed: run `liftlock retry cp1`"), "{}", refusal(&halted));
+        assert!(refusal(&halted).ends_with("cp1 failed. Run `liftlock retry cp1`"), "{}", refusal(&halted));
         assert_eq!(halted.with_command(), " with `liftlock retry cp1`");
     }
 }

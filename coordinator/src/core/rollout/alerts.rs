@@ -64,7 +64,7 @@ pub enum Alarm {
 pub enum AnswerError {
     /// The answer does not have the format of `/api/v1/alerts`.
     #[error(
-        "the answer from the URL in [alerts] does not have the format of Prometheus' /api/v1/alerts: {0}"
+        "the answer from the URL in [alerts] does not have the format of Prometheus' /api/v1/alerts ({0})"
     )]
     Form(#[from] serde_json::Error),
     /// Prometheus reports an error.
@@ -163,8 +163,9 @@ impl fmt::Display for Alarm {
             }
             Self::Unknown(why) => write!(
                 f,
-                "no other node is upgraded until the coordinator can check for alerts: {why}; fix \
-                 Prometheus, or correct the section [alerts] in the coordinator's configuration"
+                "no other node is upgraded until the coordinator can check for alerts. The last check \
+                 failed: {why}. Fix Prometheus, or correct the section [alerts] in the coordinator's \
+                 configuration"
             ),
         }
     }

@@ -179,7 +179,7 @@ pub enum Event {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransitionError {
     /// The plan does not contain the node.
-    #[error("node {node} is not in plan {plan}: `liftlock status` lists the plan's nodes")]
+    #[error("node {node} is not in plan {plan}. `liftlock status` lists the plan's nodes")]
     UnknownNode {
         /// The node name that the plan does not contain.
         node: NodeName,
@@ -208,8 +208,8 @@ pub enum TransitionError {
     },
     /// A Node that the rollout needs no longer exists.
     #[error(
-        "the rollout cannot continue, because the Node {node} was deleted while its state in the rollout \
-         was {state}: see `liftlock status`"
+        "the rollout cannot continue, because the Node {node} was deleted while its state in the rollout was \
+         {state}. See `liftlock status`"
     )]
     Needed {
         /// The node's name.
@@ -219,8 +219,8 @@ pub enum TransitionError {
     },
     /// Only a node that failed or was rolled back can be retried.
     #[error(
-        "node {node} cannot be retried, because its state is {state}: only a node that failed or was rolled \
-         back can be retried; `liftlock status` shows the state of each node"
+        "node {node} cannot be retried, because its state is {state}. Only a node that failed or was rolled \
+         back can be retried. `liftlock status` shows the state of each node"
     )]
     NotFailed {
         /// The node's name.
@@ -238,7 +238,7 @@ pub enum TransitionError {
         why: String,
     },
     /// The rollout has ended and accepts no more events.
-    #[error("the rollout of plan {plan} has ended: start another with `liftlock apply`")]
+    #[error("the rollout of plan {plan} has ended. Start another with `liftlock apply`")]
     Final {
         /// The plan's ID.
         plan: String,

@@ -130,15 +130,15 @@ impl Hold {
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
-                "{node} {what}, because its agent cannot read files that kubeadm overwrites: {}; repair \
-                 these files on {node}, and the rollout continues by itself",
+                "{node} {what}, because its agent cannot read files that kubeadm overwrites: {}. Repair \
+                 these files on {node}. The rollout then continues by itself",
                 listed(errors)
             )),
             Self::LateEdits { node, lost } => Some(format!(
-                "{node} {what}, because kubeadm would overwrite settings that were changed after the \
-                 rollout had started: {}. To keep these settings, add them to the ConfigMap kubeadm-config \
-                 or kubelet-config; the rollout then continues by itself. To let kubeadm overwrite them, \
-                 run `liftlock retry {node}`",
+                "{node} {what}, because kubeadm would overwrite settings that were changed after the rollout \
+                 had started: {}. To keep these settings, add them to the ConfigMap kubeadm-config or \
+                 kubelet-config. The rollout then continues by itself. To let kubeadm overwrite the settings \
+                 instead, run `liftlock retry {node}`",
                 listed(lost)
             )),
             _ => None,
@@ -164,35 +164,35 @@ impl fmt::Display for Hold {
             }
             Self::NodeGone(name) => write!(
                 f,
-                "{name} cannot be upgraded, because the cluster no longer has a Node of that name: to bring \
+                "{name} cannot be upgraded, because the cluster no longer has a Node of that name. To bring \
                  the Node back, run `systemctl restart kubelet` on {name}. If the node is a worker that you \
-                 want to remove permanently, run `systemctl disable --now liftlock-agent` on it; the \
-                 rollout then continues without it"
+                 want to remove permanently, run `systemctl disable --now liftlock-agent` on it. The rollout \
+                 then continues without it"
             ),
             Self::AgentUpgrade(name) => write!(
                 f,
                 "the upgrade of {name} waits until liftlock-agent on this node has been upgraded and is \
-                 connected again: the rollout then continues by itself"
+                 connected again. The rollout then continues by itself"
             ),
             Self::UnreadableFiles { .. } | Self::LateEdits { .. } => {
                 f.write_str(&self.in_files("is not upgraded yet").unwrap_or_default())
             }
             Self::Budget(found) | Self::Hook(found) => f.write_str(found),
             Self::Silent(names) if names.is_empty() => f.write_str(
-                "no control plane has a connected agent. No other node is upgraded until a control \
-                 plane reports the state of the cluster: see `systemctl status liftlock-agent` on the \
-                 control planes",
+                "no control plane has a connected agent. No other node is upgraded until a control plane \
+                 reports the state of the cluster. See `systemctl status liftlock-agent` on the control \
+                 planes",
             ),
             Self::Silent(names) => write!(
                 f,
                 "no other node is upgraded until every connected control plane reports the state of the \
-                 cluster. No report has come from {} for more than a minute: run `journalctl -u \
+                 cluster. No report has come from {} for more than a minute. Run `journalctl -u \
                  liftlock-agent` there to see why. To make the agent report again, run `systemctl restart \
                  liftlock-agent`",
                 listed(names)
             ),
             Self::Replacement(found) => {
-                write!(f, "the replacement does not continue until this is resolved: {found}")
+                write!(f, "the replacement does not continue until this problem is solved: {found}")
             }
         }
     }
@@ -212,17 +212,19 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
     let refusal = |role: Role| {
         let name = role.name();
         let known = match expected.leases(role) {
-            0 => "no node with this role was upgraded in this cluster yet, so this estimate is the drain's \
-                 time limit plus 30 min"
+            0 => "This estimate is the drain's time limit plus 30 min, because no node with this role was \
+                upgraded in this cluster yet"
                 .to_owned(),
-            1 => "measured in one earlier upgrade of a node with this role".to_owned(),
-            leases => format!("measured in {leases} earlier upgrades of nodes with this role"),
+            1 => "This time was measured in one earlier upgrade of a node with this role".to_owned(),
+            leases => format!("This time was measured in {leases} earlier upgrades of nodes with this role"),
         };
         let longest = longest.as_ref().map_or_else(
-            || "no window opens in the next two weeks".to_owned(),
+            || "But no window in spec.windows opens in the next two weeks. Set a window that opens sooner \
+                and is long enough".to_owned(),
             |opening| {
                 format!(
-                    "the longest window opens {} and lasts {}",
+                    "But no window in spec.windows is that long: the longest window opens {} and lasts {}. \
+                     Set a longer window",
                     opening.zone.format_time(opening.opens),
                     minutes(opening.lasts())
                 )
@@ -230,8 +232,7 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         );
         refusal!(
             "window-too-short",
-            "the upgrade of a node with the role {name} is expected to take {} ({known}). But no window in \
-             spec.windows is that long ({longest}): set a longer window",
+            "the upgrade of a node with the role {name} is expected to take {}. {known}. {longest}",
             minutes(duration(expected.lease_ms(role)))
         )
     };
@@ -272,7 +273,7 @@ pub fn estimate_schedule(
         format!("take {} windows", used.len())
     };
     Some(format!(
-        "{begins}. Together, the upgrades of all nodes {windows}. The last upgrade would end around {}",
+        "{begins}. Together, the upgrades of all nodes {windows}. The last node would be done around {}",
         zone.format_time(at)
     ))
 }

@@ -287,7 +287,7 @@ impl Call {
             None => format!("waits for {self}"),
             Some(why) => format!(
                 "{self} {}: {why}. The coordinator retries the hook every minute. No other node is upgraded \
-                 until the hook succeeds: fix the hook, or remove it from spec.hooks (`liftlock edit`)",
+                 until the hook succeeds. Fix the hook, or remove it from spec.hooks (`liftlock edit`)",
                 match self.last.as_ref().map_or(1, |last| last.failures) {
                     0 | 1 => "has failed".to_owned(),
                     failures => format!("has failed {failures} times, most recently with this error"),

@@ -56,7 +56,7 @@ impl Rollout {
             let of_this =
                 self.nodes().filter(|(planned, state)| self.unfinished_work(planned, state) == Some(half));
             let names: Vec<&str> = of_this.map(|(planned, _)| planned.name.as_str()).collect();
-            let (were, they) = if names.len() == 1 { ("was", "it") } else { ("were", "they") };
+            let (were, they) = if names.len() == 1 { ("was", "It") } else { ("were", "They") };
             let why = match half {
                 UnfinishedWork::Emptied => format!("{were} being drained"),
                 UnfinishedWork::NotDrained => format!("could not be drained and {were} not rolled back yet"),
@@ -68,12 +68,12 @@ impl Rollout {
             } else {
                 format!(
                     " and may already run some components of {target}. To upgrade the other components, run \
-                     `liftlock apply {target}` (add --accept drift if a control plane already has kubeadm \
-                     {target} but still runs the old API server)"
+                     `liftlock apply {target}`. Add --accept drift if a control plane already has kubeadm \
+                     {target} but still runs the old API server"
                 )
             };
             let listed = listed_if_any(&names)?;
-            Some(format!("{listed} {why}: {they} may be cordoned{goes_on}; {}", uncordon(&names.join(" "))))
+            Some(format!("{listed} {why}. {they} may be cordoned{goes_on}. {}", uncordon(&names.join(" "))))
         })
     }
 
@@ -110,21 +110,21 @@ impl Rollout {
         }
         let of_etcd = role.is_control_plane();
         let replaces = self.nodes().any(|(other, state)| other.part() == Part::Leave && !state.is_raised());
-        let leave = format!("to remove {name}, run {}", self.leave(name, *role, certificates));
+        let leave = format!("To remove {name}, first run {}", self.leave(name, *role, certificates));
         match (joined, of_etcd) {
             // A worker that has joined completely needs no repair, because an additional worker
             // does no harm.
             (true, false) => None,
             (true, true) if !replaces => None,
             (true, true) => Some(format!(
-                "{name} has joined, but the node that it replaces has not left. So etcd has an extra \
-                 member, and may now need more healthy members for a quorum; {leave}"
+                "{name} has joined, but the node that it replaces has not left. So etcd has an extra member, \
+                 and may now need more healthy members for a quorum. {leave}"
             )),
             (false, true) => Some(format!(
-                "{name} may have joined only partly. If its etcd member was added but does not answer, \
-                 etcd is closer to losing its quorum; {leave}"
+                "{name} may have joined only partly. If its etcd member was added but does not answer, etcd \
+                 is closer to losing its quorum. {leave}"
             )),
-            (false, false) => Some(format!("{name} may have joined only partly: {leave}")),
+            (false, false) => Some(format!("{name} may have joined only partly. {leave}")),
         }
     }
 
@@ -151,11 +151,11 @@ impl Rollout {
         }
         if may_be_past(planned, state, |step| matches!(step, Step::KubeadmReset { .. })) {
             return Some(format!(
-                "{name} has started to leave the cluster: to finish its removal, run {}",
+                "{name} has started to leave the cluster. To finish its removal, first run {}",
                 self.leave(name, *role, certificates)
             ));
         }
-        Some(format!("{name} was about to leave and may be cordoned: {}", uncordon(name.as_str())))
+        Some(format!("{name} was about to leave and may be cordoned. {}", uncordon(name.as_str())))
     }
 
     /// Describes the machines that have left the cluster but whose Node objects and etcd members
@@ -174,11 +174,11 @@ impl Rollout {
         let names = || left.iter().map(|planned| &planned.name);
         let member = left.iter().find(|planned| planned.role.is_control_plane());
         let member =
-            member.map(|planned| format!("{}; then run ", self.remove_member(&planned.name, certificates)));
+            member.map(|planned| format!("{}. Then run ", self.remove_member(&planned.name, certificates)));
         let its = if left.len() == 1 { "its Node" } else { "their Nodes" };
         let of_etcd = if first.role.is_control_plane() { " and its etcd member" } else { "" };
         Some(format!(
-            "{} left the cluster, but {its}{of_etcd} may still exist: run {}{}",
+            "{} left the cluster, but {its}{of_etcd} may still exist. To remove what is left, run {}{}",
             listed(names()),
             member.unwrap_or_default(),
             listed(names().map(|name| format!("`kubectl delete node {name}`")))
@@ -188,12 +188,12 @@ impl Rollout {
     /// The commands that remove a node from the cluster.
     fn leave(&self, name: &NodeName, role: Role, certificates: &str) -> String {
         let member = if role.is_control_plane() {
-            format!("then run {}; ", self.remove_member(name, certificates))
+            format!("Then run {}. ", self.remove_member(name, certificates))
         } else {
             String::new()
         };
         let reset = argv::kubeadm_reset(role).join(" ");
-        format!("`{reset}` on {name}; {member}then run `kubectl delete node {name}`")
+        format!("`{reset}` on {name}. {member}Then run `kubectl delete node {name}`")
     }
 
     /// The commands that remove the etcd member of the node `name`. The etcd member has the same
@@ -203,7 +203,7 @@ impl Rollout {
         let on = self.cleanup_control_plane().or_else(|| self.plan.nodes.iter().find(another));
         let on = on.map_or("CONTROL-PLANE", |planned| planned.name.as_str());
         format!(
-            "`{} member list`; if {name} is in the list, run the same command with `member remove ID` in \
+            "`{} member list`. If {name} is in the list, run the same command with `member remove ID` in \
              place of `member list`",
             etcdctl(on, certificates)
         )
@@ -211,7 +211,7 @@ impl Rollout {
 }
 
 fn uncordon(names: &str) -> String {
-    format!("to allow new pods there again, run `kubectl uncordon {names}`")
+    format!("To allow new pods there again, run `kubectl uncordon {names}`")
 }
 
 /// Whether the node may have started a step that matches the predicate `wanted`.
@@ -309,7 +309,7 @@ mod tests {
             &[
                 "cp2 left the cluster",
                 "its etcd member",
-                "if cp2 is in the list",
+                "If cp2 is in the list",
                 "`kubectl delete node cp2`",
             ],
         );
@@ -341,14 +341,14 @@ mod tests {
         let failed = aborted(vec![("w1", Role::Worker, steps(), failed_at(&steps(), "drain"))]);
         assert_one_message_with(
             &failed,
-            &["w1 was only partly upgraded: it may be cordoned", "`kubectl uncordon w1`"],
+            &["w1 was only partly upgraded. It may be cordoned", "`kubectl uncordon w1`"],
         );
         let both = || failed_at(&steps(), "drain");
         let both =
             aborted(vec![("w1", Role::Worker, steps(), both()), ("w2", Role::Worker, steps(), both())]);
         assert_one_message_with(
             &both,
-            &["w1, w2 were only partly upgraded: they may be", "`kubectl uncordon w1 w2`"],
+            &["w1, w2 were only partly upgraded. They may be", "`kubectl uncordon w1 w2`"],
         );
         let untouched = aborted(vec![("w1", Role::Worker, steps(), NodeState::Prepared)]);
         assert_eq!(untouched.left_behind(CERTIFICATES), [] as [&str; 0]);

@@ -57,7 +57,7 @@ impl Rollout {
             ""
         };
         format!(
-            "{what}: no node is upgraded until you decide how to continue. To continue with this node, {}. \
+            "{what}. No node is upgraded until you decide how to continue. To continue with this node, {}. \
              Then run `liftlock retry {node}`{or_back}{without_it}. To end the rollout here, run `liftlock \
              abort`",
             enrol_again(node.as_str())
@@ -102,7 +102,7 @@ mod tests {
         let Phase::Halted { reason } = halted.phase() else { panic!("{:?}", halted.phase()) };
         assert!(reason.contains("`liftlock rollback w1`") && !reason.contains("liftlock resume"), "{reason}");
         let refused = halted.after(&Event::Resumed).unwrap_err().to_string();
-        assert!(refused.ends_with("w1 failed: run `liftlock retry w1`"), "{refused}");
+        assert!(refused.ends_with("w1 failed. Run `liftlock retry w1`"), "{refused}");
     }
 
     #[test]

@@ -16,8 +16,8 @@ use crate::core::plan::sequence::is_for_external_etcd;
 const FAILURE_SUMMARY_LIMITS: (usize, usize) = (2000, 3);
 
 /// The error message if an operator requests a rollback that is already in progress.
-const ORDERED: &str = "its rollback was already requested and has not ended; `liftlock status` shows what \
-     the rollback waits for";
+const ORDERED: &str = "its rollback was already requested and has not ended. `liftlock status` shows what \
+    the rollback waits for";
 
 impl Rollout {
     /// Starts the rollback of one node, or of all changed nodes if `node` is `None`.
@@ -71,13 +71,14 @@ impl Rollout {
         }
         if let Some((holder, lease)) = self.leased().next() {
             let wait = match self.phase() {
-                Phase::RollingBack => "wait until the current rollback has ended (`liftlock status --watch`)",
+                Phase::RollingBack => "Wait until the current rollback has ended (`liftlock status \
+                    --watch`)",
                 Phase::Paused | Phase::Halted { .. } => {
-                    "wait until the lease ends (`liftlock status --watch`)"
+                    "Wait until the lease ends (`liftlock status --watch`)"
                 }
-                _ => "run `liftlock pause` and wait until the lease ends",
+                _ => "Run `liftlock pause` and wait until the lease ends",
             };
-            return refused(format!("{} holds lease {}: {wait}", holder.name, lease.token));
+            return refused(format!("{} holds lease {}. {wait}", holder.name, lease.token));
         }
         if let Some((_, NodeState::ToRollBack { .. })) = node.and_then(|node| self.node(node)) {
             return refused(ORDERED.to_owned());
@@ -120,7 +121,7 @@ impl Rollout {
         if let Some((planned, _)) = started.iter().find(|(planned, at)| is_replaced(planned, *at)) {
             return refused(format!(
                 "the operating system of {} was replaced as a whole, and the earlier system no longer \
-                 exists: continue the upgrade{}, or reinstall the earlier system by hand",
+                 exists. Continue the upgrade{}, or reinstall the earlier system by hand",
                 planned.name,
                 self.with_command()
             ));

@@ -127,7 +127,7 @@ impl FromStr for Day {
     fn from_str(text: &str) -> Result<Self, WindowError> {
         let days = || listed(Self::ALL.map(Self::name));
         let day = Self::ALL.into_iter().find(|day| day.name() == text);
-        day.ok_or_else(|| WindowError(format!("\"{text}\" is not a day: use one of {}", days())))
+        day.ok_or_else(|| WindowError(format!("\"{text}\" is not a day. Use one of {}", days())))
     }
 }
 
@@ -144,7 +144,7 @@ impl TryFrom<String> for TimeOfDay {
             .and_then(|(hour, minute)| Time::new(number(hour, 23)?, number(minute, 59)?, 0, 0).ok());
         time.map(Self).ok_or_else(|| {
             WindowError(format!(
-                "\"{text}\" is not a time of day: use 00:00 (midnight) to 23:59, such as 22:00"
+                "\"{text}\" is not a time of day. Use 00:00 (midnight) to 23:59, such as 22:00"
             ))
         })
     }
@@ -168,7 +168,7 @@ impl TryFrom<String> for Zone {
     fn try_from(text: String) -> Result<Self, WindowError> {
         ZONES.get(&text).map(Self).map_err(|_| {
             WindowError(format!(
-                "\"{text}\" is not a time zone that this version of Liftlock knows: use a name of the IANA \
+                "\"{text}\" is not a time zone that this version of Liftlock knows. Use a name of the IANA \
                  time zone database, such as Europe/Berlin or UTC"
             ))
         })
@@ -291,7 +291,7 @@ impl fmt::Display for WindowWait {
         match (&self.ending, &self.next) {
             (_, None) => write!(
                 f,
-                "no window is long enough: the upgrade of the next node is expected to take {takes}; make a \
+                "no window is long enough. The upgrade of the next node is expected to take {takes}. Make a \
                  window in spec.windows longer"
             ),
             (None, Some(next)) => {
@@ -299,7 +299,7 @@ impl fmt::Display for WindowWait {
             }
             (Some(ending), Some(next)) => write!(
                 f,
-                "waits for the next window: the upgrade of the next node is expected to take {takes}, but \
+                "waits for the next window. The upgrade of the next node is expected to take {takes}, but \
                  the current window closes {}. The next window opens {}",
                 ending.zone.format_time(ending.closes),
                 next.zone.format_time(next.opens)
