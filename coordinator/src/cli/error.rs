@@ -45,7 +45,7 @@ pub enum CliError {
         missing: &'static str,
     },
     /// The key, the certificate or the CA is invalid.
-    #[error("the identity in {} cannot be used ({why}): run `liftlock login` again", folder.display())]
+    #[error("the identity in {} cannot be used: {why}. Run `liftlock login` again", folder.display())]
     UnusableIdentity {
         /// The identity's folder.
         folder: PathBuf,
@@ -68,7 +68,7 @@ pub enum CliError {
     #[error(transparent)]
     Configuration(#[from] ServeError),
     /// The document that describes the upgrade is invalid.
-    #[error("{name} is not an upgrade plan: {error}; `liftlock schema` prints the allowed fields")]
+    #[error("{name} is not an upgrade plan: {error}. `liftlock schema` prints the allowed fields")]
     Document {
         /// The file's name, or `standard input`.
         name: String,
@@ -84,8 +84,8 @@ pub enum CliError {
     NotCompared(Box<CliError>),
     /// The coordinator does not answer.
     #[error(
-        "cannot reach the coordinator at {coordinator} ({why}): check that `liftlock serve` is running there, or \
-         give another address with --coordinator URL"
+        "cannot reach the coordinator at {coordinator}: {why}. Check that `liftlock serve` is running there, \
+         or give another address with --coordinator URL"
     )]
     Unreachable {
         /// The address to which `liftlock` tried to connect.
@@ -95,14 +95,14 @@ pub enum CliError {
     },
     /// The connection broke after it was established. The text is the network error.
     #[error(
-        "lost the connection to the coordinator ({0}). If `liftlock serve` has stopped, start it again: it \
-         continues the rollout. If the coordinator has rejected your certificate, run `liftlock login` with a new \
-         token"
+        "lost the connection to the coordinator: {0}. If `liftlock serve` has stopped, start it again. The \
+         rollout then continues. If the coordinator has rejected your certificate, run `liftlock login` with \
+         a new token"
     )]
     Lost(String),
     /// The coordinator's certificate is not trusted.
     #[error(
-        "cannot trust the certificate of the coordinator at {coordinator} ({why}): {}",
+        "cannot trust the certificate of the coordinator at {coordinator}: {why}. {}",
         certificate_advice(why)
     )]
     CoordinatorNotTrusted {
@@ -113,7 +113,9 @@ pub enum CliError {
     },
     /// The identity's certificate has expired.
     #[error(
-        "the certificate in {} expired at {ended}: get a new token from an operator and run `liftlock login` again", folder.display()
+        "the certificate in {} expired at {ended}. Get a new token from an operator and run `liftlock \
+         login` again",
+        folder.display()
     )]
     CertificateEnded {
         /// The identity's folder.
@@ -135,7 +137,8 @@ pub enum CliError {
     Agent(String),
     /// The coordinator failed.
     #[error(
-        "the coordinator failed: {message} ({code:?}). `journalctl -u liftlock` on its machine shows more"
+        "the coordinator failed with the gRPC status {code:?}: {message}. For details, run `journalctl -u \
+         liftlock` on the coordinator's machine"
     )]
     Coordinator {
         /// The gRPC status code.
@@ -246,18 +249,18 @@ pub(crate) fn is_connection_lost(status: &Status) -> bool {
 fn certificate_advice(why: &CertificateError) -> &'static str {
     match why {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "give --coordinator URL with a host name from the setting `names` in \
+            "To fix this, give --coordinator URL with a host name from the setting `names` in \
              /etc/liftlock/coordinator.toml on the coordinator's machine"
         }
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }
         | CertificateError::NotValidYet
         | CertificateError::NotValidYetContext { .. } => {
-            "check the clocks of your machine and of the coordinator. If both are right, restart the \
+            "First check the clocks of your machine and of the coordinator. If both are right, restart the \
              coordinator"
         }
         _ => {
-            "the certificate is not from the CA that you trust. If the coordinator has a new CA, run \
+            "The certificate is not from the CA that you trust. If the coordinator has a new CA, run \
              `liftlock login` with a new token. Otherwise check that the address is your coordinator's"
         }
     }

@@ -84,8 +84,8 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
         && !situation.members.iter().any(|member| member.node == *node)
     {
         return Err(CliError::NotFound(format!(
-            "{node} runs no etcd member: give the name of a control plane; `liftlock nodes` shows the role of each \
-             node"
+            "{node} runs no etcd member. Give the name of a control plane. `liftlock nodes` shows the role \
+             of each node"
         )));
     }
     if let Some(node) = &args.scope.node
@@ -164,7 +164,7 @@ async fn choose(client: &mut Client, situation: &Situation, args: &RestoreArgs) 
         let backups = match ask(client, node, Kind::ListBackups(ListBackups {}), answer!(Backups)).await {
             Ok(backups) => backups.backups,
             Err(error) => {
-                failures.push(format!("{node}: {error}"));
+                failures.push(format!(". The backups on {node} could not be listed: {error}"));
                 continue;
             }
         };
@@ -178,16 +178,15 @@ async fn choose(client: &mut Client, situation: &Situation, args: &RestoreArgs) 
         }
     }
     newest.ok_or_else(|| {
-        let failures =
-            if failures.is_empty() { String::new() } else { format!(" ({})", failures.join("; ")) };
+        let failures = failures.concat();
         CliError::NotFound(match &args.backup {
             Some(name) => format!(
-                "found no backup {name} on the control planes{failures}: `liftlock backups list NODE` shows the backups \
-                 of a node"
+                "found no backup {name} on the control planes. `liftlock backups list NODE` shows the \
+                 backups of a node{failures}"
             ),
             None => format!(
-                "found no complete backup with a snapshot of etcd on the control planes{failures}: `liftlock backups \
-                 list NODE` shows the backups of a node"
+                "found no complete backup with a snapshot of etcd on the control planes. `liftlock backups \
+                 list NODE` shows the backups of a node{failures}"
             ),
         })
     })
@@ -197,7 +196,7 @@ async fn rehearse(client: &mut Client, backup: &Backup) -> Result<Snapshot, CliE
     let asked = Kind::RehearseSnapshot(RehearseSnapshot { backup: backup.name.clone() });
     let rehearsal = ask(client, &backup.node, asked, answer!(Rehearsal)).await?;
     output::note(&format!(
-        "Verified the backup {} on {} and tested its restore with {}: revision {}, {}.",
+        "Verified the backup {} on {} and tested its restore with {}. The snapshot has revision {} and {}.",
         backup.name,
         backup.node,
         rehearsal.with,

@@ -27,11 +27,11 @@ const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 fn stopped(phase: RolloutPhase) -> String {
     match phase {
         RolloutPhase::Paused | RolloutPhase::Halted => format!(
-            "Stopped following. The rollout is still {}: `liftlock status` shows how to continue it.",
+            "Stopped following. The rollout is still {}. `liftlock status` shows how to continue it.",
             phase.name()
         ),
         RolloutPhase::RollingBack => {
-            "Stopped following. The rollback continues: `liftlock status --watch` follows it again."
+            "Stopped following. The rollback continues. To follow it again, run `liftlock status --watch`."
                 .to_owned()
         }
         _ => "Stopped following. The rollout continues. To follow it again, run `liftlock status \
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn message_after_ctrl_c_says_whether_the_rollout_continues() {
         assert!(stopped(RolloutPhase::Running).contains("The rollout continues"));
-        assert!(stopped(RolloutPhase::Paused).contains("The rollout is still paused: `liftlock status`"));
+        assert!(stopped(RolloutPhase::Paused).contains("The rollout is still paused. `liftlock status`"));
         assert!(stopped(RolloutPhase::Halted).contains("The rollout is still halted"));
     }
 }

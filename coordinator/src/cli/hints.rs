@@ -23,7 +23,7 @@ use crate::view::wrap::wrapped;
 const SUBCOMMAND_HINTS: [(&str, &str); 5] = [
     (
         "stop",
-        "`liftlock pause` stops the rollout until you run `liftlock resume`; `liftlock abort` ends the \
+        "`liftlock pause` stops the rollout until you run `liftlock resume`. `liftlock abort` ends the \
          rollout",
     ),
     (
@@ -42,8 +42,8 @@ const SUBCOMMAND_HINTS: [(&str, &str); 5] = [
 /// passes such an option to a subcommand that does not support it.
 const OPTION_HINTS: [(&str, &str); 2] = [("--wait", FOLLOWS), ("--watch", FOLLOWS)];
 
-const FOLLOWS: &str = "`liftlock apply` already shows the progress until the upgrade ends; to follow any rollout, run \
-     `liftlock status --watch`";
+const FOLLOWS: &str = "`liftlock apply` already shows the progress until the upgrade ends. To follow any \
+     rollout, run `liftlock status --watch`";
 
 /// The hint that is printed if the user puts `--output` before the subcommand.
 const FORMAT_FIRST: &str = "give the output format after the command, such as `liftlock nodes -o json`";

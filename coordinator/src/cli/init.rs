@@ -155,8 +155,8 @@ async fn wait_for_coordinator(operator: &Path) -> Result<(), CliError> {
         let Err(error) = ping_coordinator(&whereabouts).await else { return Ok(()) };
         if Instant::now() >= end {
             return Err(CliError::Failed(format!(
-                "the service has started, but the coordinator has not answered within {} s: {error}; \
-                 `journalctl -u liftlock -n 30` shows its log",
+                "the service has started, but the coordinator has not answered within {} s: {error}. \
+                 `journalctl -u liftlock -n 30` shows the coordinator's log",
                 STARTUP_TIMEOUT.as_secs()
             )));
         }

@@ -45,7 +45,7 @@ pub(super) fn read(path: &Path) -> Result<NodeList, CliError> {
     let content = document::content(path, MAX_FILE_BYTES, "a list of nodes")?;
     let list = parse(&content).map_err(|why| {
         CliError::Usage(format!(
-            "{}: {why}; write one name per line, as `kubectl get nodes -o name` prints them",
+            "in {}, {why}. Write one name per line, as `kubectl get nodes -o name` prints them",
             document::name(path)
         ))
     })?;
@@ -65,7 +65,7 @@ fn parse(content: &[u8]) -> Result<NodeList, String> {
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.trim();
         if !line.is_empty() && !line.starts_with('#') {
-            nodes.push(name(line).map_err(|error| format!("line {number}: {error}"))?);
+            nodes.push(name(line).map_err(|error| format!("line {number} is invalid. {error}"))?);
         }
     }
     Ok(NodeList::of(nodes))
@@ -112,7 +112,7 @@ mod tests {
     fn error_about_an_invalid_node_list_includes_the_line_number() {
         let table = "cp1\nw1   Ready   <none>   3d   v1.30.4\n";
         let error = parse(table.as_bytes()).unwrap_err();
-        assert!(error.starts_with("line 2: \"w1   Ready"), "{error}");
+        assert!(error.starts_with("line 2 is invalid. \"w1   Ready"), "{error}");
         assert_eq!(parse(b"cp1\n\xff\n").unwrap_err(), "line 2, column 1: this is not UTF-8 text");
     }
 }

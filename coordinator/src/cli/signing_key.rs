@@ -40,7 +40,10 @@ impl SigningKey {
         let public = match &private {
             Some(private) => private.public_key().clone(),
             None => PublicKey::from_openssh(text.trim()).map_err(|_| {
-                unusable("it is not an Ed25519 key in OpenSSH's format; `ssh-keygen -t ed25519` makes one")
+                unusable(
+                    "the file is not an Ed25519 key in OpenSSH's format. To create such a key, run \
+                     `ssh-keygen -t ed25519`",
+                )
             })?,
         };
         let fingerprint = fingerprint(&public).map_err(|why| unusable(&why))?;
@@ -85,14 +88,14 @@ impl SigningKey {
         let socket = agent.ok_or_else(|| {
             self.failed(
                 "ssh-agent is needed to sign with a .pub file, a passphrase-protected key or a hardware \
-                 token, but SSH_AUTH_SOCK is not set; start ssh-agent, and add the private key with \
+                 token, but SSH_AUTH_SOCK is not set. Start ssh-agent, and add the private key with \
                  `ssh-add`",
             )
         })?;
         request(socket).await.map_err(|error| {
             self.failed(format!(
-                "ssh-agent cannot sign ({error}); check that it listens on {} (SSH_AUTH_SOCK), and add the \
-                 private key with `ssh-add`",
+                "ssh-agent cannot sign. The request failed with \"{error}\". Check that ssh-agent listens on \
+                 {} (SSH_AUTH_SOCK), and add the private key with `ssh-add`",
                 socket.display()
             ))
         })

@@ -158,8 +158,8 @@ async fn check_for_upgrade(mut client: Client, node: NodeName, wanted: String) -
         Err(CliError::Refused(why) | CliError::Agent(why)) => {
             let why = if why.contains(UNKNOWN_QUESTION) {
                 format!(
-                    "the agent on {node} is too old to upgrade itself: copy the new package to {node}, and run `apt \
-                     install ./liftlock-agent_*.deb` or `dnf install ./liftlock-agent-*.rpm` there"
+                    "the agent on {node} is too old to upgrade itself. Copy the new package to {node}. Then \
+                     run `apt install ./liftlock-agent_*.deb` or `dnf install ./liftlock-agent-*.rpm` there"
                 )
             } else {
                 why
@@ -209,8 +209,8 @@ async fn upgrade(
             let asked = Kind::DescribeAgentPackage(DescribeAgentPackage::default());
             seen = match ask(client, node, asked, answer!(AgentPackage)).await {
                 Ok(package) if package.installed == version => return,
-                Ok(package) => format!("the agent still has version {}", package.installed),
-                Err(error) => error.to_string(),
+                Ok(package) => format!(". It still has version {}", package.installed),
+                Err(error) => format!(". The last attempt to reach it failed: {error}"),
             };
             sleep(PAUSE).await;
         }
@@ -218,8 +218,9 @@ async fn upgrade(
     let waited = timeout(limit, back).await;
     waited.map_err(|_elapsed| {
         CliError::Agent(format!(
-            "the agent did not connect with version {version} within {} s ({seen}): `journalctl -u liftlock-agent` on \
-             {node} shows why. Repair this agent. No other agent can be upgraded until this one is connected",
+            "the agent did not connect with version {version} within {} s{seen}. To find out why, run \
+             `journalctl -u liftlock-agent` on {node}. Repair this agent. No other agent can be upgraded \
+             until this one is connected",
             limit.as_secs()
         ))
     })

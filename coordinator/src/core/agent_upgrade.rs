@@ -54,17 +54,18 @@ pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
     match rollout.phase() {
         Phase::Raised | Phase::Aborted | Phase::RolledBack => None,
         Phase::Preparing | Phase::Running | Phase::BetweenStops => Some(format!(
-            "the rollout of plan {plan} is running: wait until it has ended or run `liftlock pause`, and then \
+            "the rollout of plan {plan} is running. Wait until it has ended, or run `liftlock pause`. Then \
              upgrade the agents"
         )),
         Phase::Aborting | Phase::RollingBack => Some(format!(
-            "the rollout of plan {plan} is still changing nodes: wait until it has ended (`liftlock status \
-             --watch`), and then upgrade the agents"
+            "the rollout of plan {plan} is still changing nodes. Wait until `liftlock status --watch` shows \
+             that it has ended. Then upgrade the agents"
         )),
         Phase::Paused | Phase::Halted { .. } => {
             let holder = rollout.leased().next().map(|(holder, lease)| {
                 format!(
-                    "{} holds lease {}: wait until the lease has ended (`liftlock status`), and then upgrade the agents",
+                    "{} holds lease {}. Wait until `liftlock status` shows that the lease has ended. Then \
+                     upgrade the agents",
                     holder.name, lease.token
                 )
             });
@@ -72,8 +73,8 @@ pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
                 let is_pending = matches!(rollout.node(node), Some((_, NodeState::Pending)));
                 is_pending.then(|| {
                     format!(
-                        "{node} is still downloading packages for plan {plan}: upgrade its agent when \
-                        the download has finished"
+                        "{node} is still downloading packages for plan {plan}. Upgrade the node's agent when \
+                         the download has finished"
                     )
                 })
             })
@@ -121,7 +122,7 @@ mod tests {
         assert!(obstacle(&[]).contains("`liftlock pause`"));
         assert_eq!(obstacle(&[Event::Paused]), "");
         let leased = [granted("w1", 7), Event::Paused];
-        assert!(obstacle(&leased).starts_with("w1 holds lease 7: "));
+        assert!(obstacle(&leased).starts_with("w1 holds lease 7. "));
         assert_eq!(obstacle(&[granted("w1", 7), Event::Paused, ended("w1", 7, None)]), "");
         assert_eq!(obstacle(&[granted("w1", 7), failed("w1", 7)]), "", "the rollout waits for an operator");
         assert_eq!(obstacle(&[Event::Aborted { at_ms: 1 }]), "");

@@ -237,13 +237,13 @@ impl ClusterReport {
         match self.nodes.iter().find_map(control_plane) {
             Some((name, errors)) => format!(
                 "{name}'s agent is connected, but cannot read the state of the cluster from the API server: \
-                 {errors}; the API server's log is in /var/log/pods/kube-system_kube-apiserver-… on that \
+                 {errors}. The API server's log is in /var/log/pods/kube-system_kube-apiserver-… on that \
                  node"
             ),
             None => format!(
-                "no control plane has reported the state of the cluster yet: after a restart of the \
-                 coordinator, agents connect within {MAX_RECONNECT_S} s; if they do not, start liftlock-agent \
-                 on the control planes and see `liftlock nodes`"
+                "no control plane has reported the state of the cluster yet. After a restart of the \
+                 coordinator, agents connect within {MAX_RECONNECT_S} s. If they do not, start \
+                 liftlock-agent on the control planes and see `liftlock nodes`"
             ),
         }
     }

@@ -139,7 +139,7 @@ async fn revoke(client: &mut Client, created: &[CreateTokenResponse]) {
 fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommandView, CliError> {
     if created.coordinator.is_empty() {
         return Err(CliError::Failed(
-            "the coordinator runs an older version of Liftlock and does not report its own address: install \
+            "the coordinator runs an older version of Liftlock and does not report its own address. Install \
              the same version on both machines, or create a token for a single node with --node"
                 .to_owned(),
         ));
@@ -147,7 +147,8 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
     let token: JoinToken = created.token.parse()?;
     let coordinator = created.coordinator.parse::<CoordinatorUrl>().map_err(|error| {
         CliError::Failed(format!(
-            "the coordinator has no usable name: {error}; set one with `liftlock init --name NAME` on its machine"
+            "the coordinator has no usable name, because {error}. To set a name, run `liftlock init --name \
+             NAME` on the coordinator's machine"
         ))
     })?;
     Ok(JoinCommandView::new(node, &token, &coordinator, created.expires_at_ms))

@@ -59,15 +59,15 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
     let (mut refusals, mut seen) = (Vec::new(), BTreeSet::new());
     for NodePolicy { name, .. } in &policy.workers.nodes {
         let why = match situation.nodes().find(|node| node.name.as_str() == name) {
-            _ if !seen.insert(name) => "has two entries in workers.nodes: remove one of them".to_owned(),
+            _ if !seen.insert(name) => "has two entries in workers.nodes. Remove one of them".to_owned(),
             Some(node) if !node.control_plane() => continue,
-            Some(_) => "is a control plane: set onBlocked only for workers, because Liftlock never skips a \
+            Some(_) => "is a control plane. Set onBlocked only for workers, because Liftlock never skips a \
                  control plane or force-deletes its pods"
                 .to_owned(),
             None => {
                 let workers = situation.nodes().filter(|node| !node.control_plane());
                 format!(
-                    "is not a node of this cluster: the cluster's workers are {}",
+                    "is not a node of this cluster. The cluster's workers are {}",
                     listed(workers.map(|node| node.name))
                 )
             }
@@ -78,7 +78,11 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
         let why = annotation(node)?.parse::<OnBlocked>().err()?;
         Some((
             node.name,
-            refusal!(gates::ON_BLOCKED.name, "the annotation {ON_BLOCKED} of the Node {}: {why}", node.name),
+            refusal!(
+                gates::ON_BLOCKED.name,
+                "the Node {} has an invalid annotation {ON_BLOCKED}, because {why}",
+                node.name
+            ),
         ))
     });
     refusals.extend(Refusal::joined(annotated));

@@ -32,7 +32,7 @@ impl Display for Finding {
                     "remove all of these budgets except one"
                 };
                 match on_blocked {
-                    OnBlocked::Pause => write!(f, ": {remedy}"),
+                    OnBlocked::Pause => write!(f, ". To unblock the drain, {remedy}"),
                     OnBlocked::Skip => write!(
                         f,
                         ". After the time limit, {node} is rolled back and skipped. The rollout upgrades \
@@ -40,10 +40,10 @@ impl Display for Finding {
                          {node}, {remedy}"
                     ),
                     OnBlocked::Force => {
-                        let they = if *pods == 1 { "it is" } else { "they are" };
+                        let they = if *pods == 1 { "the pod is" } else { "the pods are" };
                         write!(
                             f,
-                            ". After the time limit, {they} deleted despite the budget; to prevent this, \
+                            ". After the time limit, {they} deleted despite the budget. To prevent this, \
                              {remedy}",
                         )
                     }
@@ -51,29 +51,29 @@ impl Display for Finding {
             }
             FindingKind::Refused(Forbidden::Unmanaged) => write!(
                 f,
-                "the agent will refuse to drain {node}: {workload} has no controller that would \
-                 recreate it (move the pod, or allow its deletion with --delete-unmanaged-pods)"
+                "the agent will refuse to drain {node}: {workload} has no controller that would recreate it. \
+                 Move the pod, or allow its deletion with --delete-unmanaged-pods"
             ),
             FindingKind::Refused(Forbidden::EmptyDir) => write!(
                 f,
                 "the agent will refuse to drain {node}: {of_them} of {workload} would lose the data in an \
-                 emptyDir (allow this with --delete-empty-dir-data)"
+                 emptyDir. To allow this loss, use --delete-empty-dir-data"
             ),
             FindingKind::Downtime(Cause::Interrupted) => write!(
                 f,
-                "{of_them} of {workload} will be interrupted (this first happens when {node} is drained); \
-                 the Job starts new pods until it reaches its backoffLimit"
+                "{of_them} of {workload} will be interrupted. This first happens when {node} is drained. The \
+                 Job starts new pods until it reaches its backoffLimit"
             ),
             FindingKind::Downtime(Cause::OneReplica) => write!(
                 f,
-                "{workload} will be down while its only ready pod moves to another node (this first happens \
-                 when {node} is drained): to avoid this, run a second pod"
+                "{workload} will be down while its only ready pod moves to another node. This first happens \
+                 when {node} is drained. To avoid the downtime, run a second pod"
             ),
             FindingKind::Downtime(Cause::AllOnOneNode) => write!(
                 f,
-                "{workload} will be down when {node} is drained: by then all its {pods} ready pods will \
-                 be on this node, and will be evicted together; spread the pods over several nodes, or \
-                 create a PodDisruptionBudget"
+                "{workload} will be down when {node} is drained. By then all its {pods} ready pods will be \
+                 on this node, and will be evicted together. Spread the pods over several nodes, or create a \
+                 PodDisruptionBudget"
             ),
             FindingKind::Downtime(Cause::NoController) => {
                 write!(f, "{workload} will end when {node} is drained, and no controller will start it again")
@@ -107,10 +107,10 @@ impl Display for Finding {
                     ),
                 }?;
                 f.write_str(if *comes_back {
-                    "; the pods stay pending until the drained node accepts pods again"
+                    ". The pods stay pending until the drained node accepts pods again"
                 } else {
-                    "; the drained node leaves the cluster, so the pods stay pending until another node \
-                     has room"
+                    ". The drained node leaves the cluster, so the pods stay pending until another node has \
+                     room"
                 })
             }
         }

@@ -68,8 +68,8 @@ fn differ(situation: &Situation<'_>) -> Vec<Finding> {
         format!("{} on {}", digest.as_deref().unwrap_or("none"), listed(nodes))
     });
     vec![Finding::closed(format!(
-        "the add-ons for {name} differ between the control planes (SHA-256: {}): make the add-on files \
-         and the section [addons] of agent.toml the same on every control plane",
+        "the add-ons for {name} differ between the control planes (SHA-256: {}). Make the add-on files and \
+         the section [addons] of agent.toml the same on every control plane",
         descriptions.collect::<Vec<_>>().join("; ")
     ))]
 }

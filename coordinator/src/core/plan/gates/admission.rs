@@ -28,14 +28,14 @@ pub(super) static JOB: Gate = Gate {
                 if !job_refused.is_empty() {
                     return Some(format!(
                         "kubeadm runs a Job to check the cluster before an upgrade, but the API server \
-                         refuses this Job: {job_refused}; allow the Job in kube-system, {instead}"
+                         refuses this Job: {job_refused}. Allow the Job in kube-system, {instead}"
                     ));
                 }
                 job_without_node.then(|| {
                     format!(
-                        "kubeadm runs a Job to check the cluster before an upgrade, but no node can run \
-                         this Job: every node is cordoned, has a taint or is not Ready; make one node \
-                         usable (`kubectl describe nodes` shows the taints), {instead}"
+                        "kubeadm runs a Job to check the cluster before an upgrade, but no node can run this \
+                         Job. Every node is cordoned, has a taint or is not Ready. `kubectl describe nodes` \
+                         shows the taints. Make one node usable, {instead}"
                     )
                 })
             })

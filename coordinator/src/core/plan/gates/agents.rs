@@ -15,9 +15,9 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
     check: GateCheck::Nodes(|_, node| {
         node.object().is_none().then(|| {
             Finding::closed(format!(
-                "{0} has an agent, but the cluster has no Node named {0}: if the machine is in the cluster \
-                 under another name, run `liftlock token create --nodes NAME` with that name, and then run \
-                 the printed command on the machine",
+                "{0} has an agent, but the cluster has no Node named {0}. If the machine is in the cluster \
+                 under another name, run `liftlock token create --nodes NAME` with that name. Then run the \
+                 printed command on the machine",
                 node.name
             ))
         })
@@ -36,15 +36,15 @@ pub(super) static MISSING: Gate = Gate {
         is_missing.then(|| {
             Finding::closed(if situation.is_enrolled(node) {
                 format!(
-                    "{}'s agent has not connected since the coordinator started: agents normally reconnect \
-                     within {MAX_RECONNECT_S} s; if this agent takes longer, see `systemctl status \
-                     liftlock-agent` there",
+                    "{}'s agent has not connected since the coordinator started. Agents normally reconnect \
+                     within {MAX_RECONNECT_S} s. If this agent takes longer, see `systemctl status \
+                     liftlock-agent` on that node",
                     node.name
                 )
             } else {
                 format!(
-                    "{0} is in the cluster but has no agent: install liftlock-agent there; run `liftlock \
-                     token create --nodes {0}`, then run the printed command on {0}",
+                    "{0} is in the cluster but has no agent. First install liftlock-agent on {0}. Then run \
+                     `liftlock token create --nodes {0}`, and run the printed command on {0}",
                     node.name
                 )
             })
@@ -83,8 +83,11 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
         let offered = listed_if_any(&agent.offered).unwrap_or_else(|| "nothing".to_owned());
         // Add the agent's errors to the message. They may reveal the real cause, such as an
         // unreadable repository.
-        let errors =
-            if agent.errors.is_empty() { String::new() } else { format!("; {}", agent.errors.join("; ")) };
+        let errors = if agent.errors.is_empty() {
+            String::new()
+        } else {
+            format!(". The node's agent also reports: {}", agent.errors.join("; "))
+        };
         Some(Finding::closed(format!(
             "{}'s package repositories do not offer kubeadm, kubelet and kubectl at {target} (they offer \
              {offered}). Add {} on that node, or choose a version that `liftlock versions` shows{errors}",
