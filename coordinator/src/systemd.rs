@@ -17,7 +17,8 @@ pub(crate) enum ServiceError {
     )]
     NoSystemd,
     #[error(
-        "`systemctl {verb} {UNIT}` failed: {why}; `journalctl -u liftlock -n 30` shows the log of the coordinator"
+        "`systemctl {verb} {UNIT}` failed: {why}. To see the coordinator's log, run \
+         `journalctl -u liftlock -n 30`"
     )]
     Failed { verb: &'static str, why: String },
 }

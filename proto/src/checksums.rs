@@ -12,14 +12,14 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
         if line.trim().is_empty() {
             continue;
         }
-        let refuse = |why: &str| format!("line {number}, {line:?}: {why}");
-        let (sum, name) = line.split_once(' ').ok_or_else(|| {
-            refuse("the line does not have sha256sum's format (checksum, two spaces, file name)")
-        })?;
+        let refuse = |why: &str| format!("line {number} is invalid, because {why}. The line is {line:?}");
+        let (sum, name) = line
+            .split_once(' ')
+            .ok_or_else(|| refuse("it does not have sha256sum's format (checksum, two spaces, file name)"))?;
         let name = name.strip_prefix([' ', '*']).unwrap_or(name);
         let name = name.strip_prefix("./").unwrap_or(name);
         if !is_sha256(sum) {
-            return Err(refuse("the line does not start with a SHA-256 checksum (64 hexadecimal digits)"));
+            return Err(refuse("it does not start with a SHA-256 checksum (64 hexadecimal digits)"));
         }
         let stays = |part: Component<'_>| matches!(part, Component::Normal(_));
         if name.is_empty() || !Path::new(name).components().all(stays) {

@@ -41,7 +41,7 @@ impl FromStr for Recipient {
         let text = text.trim();
         let post_quantum = |_| text.parse().map(|key| Self::PostQuantum(Box::new(key)));
         text.parse().map(Self::Classic).or_else(post_quantum).map_err(|_| {
-            "this is not a public key for the tool `age`: such a key starts with age1. To print your \
+            "this is not a public key for the tool `age`. Such a key starts with age1. To print your \
                  public key, run `age-keygen -y FILE`"
         })
     }
@@ -72,7 +72,7 @@ impl FromStr for SecretKey {
         line.parse()
             .map(Self::Classic)
             .or_else(post_quantum)
-            .map_err(|_| "it contains no age private key: to create a key file, run `age-keygen -o FILE`")
+            .map_err(|_| "the file contains no age private key. To create one, run `age-keygen -o FILE`")
     }
 }
 

@@ -141,7 +141,7 @@ pub enum EnrollmentError {
     },
     /// The coordinator could not answer, or its answer was lost. Try again with the same token and
     /// key.
-    #[error("the coordinator at {coordinator} could not accept the token now: {}; try again", causes(status))]
+    #[error("the coordinator at {coordinator} could not accept the token now: {}. Try again", causes(status))]
     NotNow {
         /// The coordinator's address.
         coordinator: CoordinatorUrl,

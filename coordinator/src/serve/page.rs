@@ -64,12 +64,12 @@ pub(super) struct CertificateFiles {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PageError {
     #[error(
-        "cannot listen on {address} for the web page: {source}; free this port, or change the setting \
+        "cannot listen on {address} for the web page: {source}. Free this port, or change the setting \
          `page-listen` and run `systemctl restart liftlock`"
     )]
     Listen { address: SocketAddr, source: io::Error },
     #[error(
-        "cannot use the web page's certificate: {0}; correct the file, or set page-certificate to another \
+        "cannot use the web page's certificate: {0}. Correct the file, or set page-certificate to another \
          file and run `systemctl restart liftlock`"
     )]
     Certificate(String),
@@ -167,7 +167,7 @@ fn text(path: &Path) -> Result<String, String> {
 }
 
 fn invalid(path: &Path, error: &dyn Error) -> String {
-    format!("{} is not valid: {error}", path.display())
+    format!("{} is not valid. Reason: {error}", path.display())
 }
 
 impl Page {
@@ -177,7 +177,8 @@ impl Page {
         let opened = OpenedPage::open(settings.clone(), own.clone()).await;
         let opened = opened.inspect_err(|error| {
             tracing::error!(
-                "cannot serve the web page; the coordinator runs without it, and tries again every {} s: {error}",
+                "cannot serve the web page. The coordinator runs without the page, and tries again every \
+                 {} s. Reason: {error}",
                 RETRY.as_secs()
             );
         });

@@ -315,11 +315,11 @@ fn catalogue_source(
     match sha256 {
         None if is_path => Ok(Some(CatalogueSource::File(named.into()))),
         Some(_) if is_path => refused(
-            "catalogue-sha256 works only with an https URL: remove this setting if the catalogue is \
-                 a local file",
+            "catalogue-sha256 works only with an https URL. If the catalogue is a local file, remove \
+             catalogue-sha256",
         ),
         None => refused(
-            "a catalogue from a URL needs a checksum: set catalogue-sha256 to the 64 digits that `sha256sum` \
+            "a catalogue from a URL needs a checksum. Set catalogue-sha256 to the 64 digits that `sha256sum` \
              prints",
         ),
         Some(sha256) => match named.parse::<Uri>() {

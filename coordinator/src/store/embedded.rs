@@ -219,16 +219,18 @@ fn read_counter(folder: &Path, db: &sled::Db, key: &[u8]) -> Result<Option<u64>,
 fn verify_commit_count(folder: &Path, db: &sled::Db, witness: &CommitCountFile) -> Result<u64, StoreError> {
     let corrupt = |why: String| StoreError::Corrupt { path: folder.to_owned(), why };
     let known = read_counter(folder, db, COMMITS)?.unwrap_or(0);
-    match witness.read().map_err(|error| corrupt(format!("{}: {error}", folder.join("witness").display())))? {
+    let file = folder.join("witness");
+    let file = file.display();
+    let unreadable = |error| corrupt(format!("its commit counter {file} cannot be read. Reason: {error}"));
+    match witness.read().map_err(unreadable)? {
         None if known == 0 => Ok(0),
-        None => Err(corrupt("the database's commit counter (the file \"witness\") is missing".to_owned())),
+        None => Err(corrupt(format!("its commit counter {file} is missing or empty"))),
         Some(seen) if known == seen || known == seen + 1 => Ok(known),
         Some(seen) if known < seen => {
             Err(corrupt(format!("{} of {seen} stored changes cannot be read", seen - known)))
         }
         Some(seen) => Err(corrupt(format!(
-            "the database contains {known} commits, but its commit counter (the file \"witness\") shows \
-             only {seen}"
+            "the database contains {known} commits, but its commit counter {file} shows only {seen}"
         ))),
     }
 }
@@ -300,7 +302,7 @@ fn open_sled(folder: &Path) -> Result<sled::Db, StoreError> {
 fn panic_message(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| payload.downcast_ref::<&str>().copied())
-        .unwrap_or("sled (the database library) failed and gave no reason")
+        .unwrap_or("the database library sled failed and gave no reason")
         .to_owned()
 }
 

@@ -74,14 +74,15 @@ pub enum StoreError {
     /// Another process has opened the store.
     #[error(
         "the coordinator's database {} is open in another process. Only one coordinator may use a state \
-         folder: stop the other coordinator, or start this coordinator with a different --state-dir", path.display()
+         folder. Stop the other coordinator, or start this coordinator with a different --state-dir",
+        path.display()
     )]
     Locked {
         /// The store's folder.
         path: PathBuf,
     },
     /// A file operation failed with an I/O error.
-    #[error("the coordinator's database {} cannot be {what}: {source}; {}", path.display(), hint(source))]
+    #[error("the coordinator's database {} cannot be {what}: {source}. {}", path.display(), hint(source))]
     Io {
         /// The file or folder that the system failed to read or write.
         path: PathBuf,
@@ -93,11 +94,11 @@ pub enum StoreError {
     },
     /// The data on the disk is not what was written.
     #[error(
-        "the coordinator's database {} is damaged ({why}): restore a backup with `liftlock restore FILE \
-         --replace`. If you have no backup, move the database's folder away and start the coordinator with \
-         an empty database. The agents then reconnect, but the current upgrade and the history are lost. \
-         With a backup or an empty database, certificates that you had revoked may become valid again. \
-         Check them, and revoke them again if necessary", path.display()
+        "the coordinator's database {} is damaged: {why}. Restore a backup with `liftlock restore FILE \
+         --replace`. If you have no backup, move the database's folder away and start the coordinator. The \
+         agents then reconnect, but the current upgrade and the history are lost. In both cases, revoked \
+         certificates may become valid again. Check these certificates, and revoke them again if \
+         necessary", path.display()
     )]
     Corrupt {
         /// The store's folder.
@@ -107,8 +108,8 @@ pub enum StoreError {
     },
     /// A record cannot be parsed.
     #[error(
-        "the record {key} in the coordinator's database cannot be read ({why}): install the version of Liftlock that \
-         ran here last, or restore a backup with `liftlock restore FILE --replace`"
+        "the record {key} in the coordinator's database cannot be read: {why}. Install the version of \
+         Liftlock that ran here last, or restore a backup with `liftlock restore FILE --replace`"
     )]
     Unreadable {
         /// The record's key.
@@ -128,7 +129,10 @@ pub enum StoreError {
         known: u32,
     },
     /// An earlier write to the database failed.
-    #[error("the coordinator's database accepts no more changes, because an earlier change failed: {why}")]
+    #[error(
+        "the coordinator's database accepts no more changes, because an earlier change failed. \
+         Reason: {why}"
+    )]
     Failed {
         /// The error of the first batch that failed.
         why: String,
@@ -138,12 +142,12 @@ pub enum StoreError {
 fn hint(source: &std::io::Error) -> &'static str {
     match source.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-            "make room on that file system, then restart the coordinator"
+            "Make room on that file system, then restart the coordinator"
         }
         std::io::ErrorKind::PermissionDenied => {
-            "run the coordinator as the user that owns the database, or with another --state-dir"
+            "Run the coordinator as the user that owns the database, or with another --state-dir"
         }
-        std::io::ErrorKind::ReadOnlyFilesystem => "mount that file system read-write",
-        _ => "check the file system and its disk, then restart the coordinator",
+        std::io::ErrorKind::ReadOnlyFilesystem => "Mount that file system read-write",
+        _ => "Check the file system and its disk, then restart the coordinator",
     }
 }

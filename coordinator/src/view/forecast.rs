@@ -181,7 +181,7 @@ impl ForecastView {
     pub fn table(&self, paint: Paint) -> String {
         let halts = self.findings.iter().any(FindingView::halts);
         let (tone, verdict) = match &self.unknown {
-            Some(why) => (Tone::Notice, format!("the effect of the drains is unknown: {why}")),
+            Some(why) => (Tone::Notice, format!("the effect of the drains is unknown. Reason: {why}")),
             None if halts => (Tone::Bad, "the rollout will halt at a drain".to_owned()),
             None if self.findings.is_empty() => (
                 Tone::Strong,
@@ -189,9 +189,9 @@ impl ForecastView {
             ),
             None => (Tone::Notice, self.summary_without_halt()),
         };
-        let mut text = format!("{} {verdict}; {}.\n", paint.paint(tone, "Forecast:"), self.how_long());
+        let mut text = format!("{} {verdict}. {}.\n", paint.paint(tone, "Forecast:"), self.how_long());
         if let Some(windows) = &self.windows {
-            let _ = writeln!(text, "  Windows: {windows}");
+            let _ = writeln!(text, "  Maintenance windows: {windows}");
         }
         for (kind, most) in [
             (BLOCKED, usize::MAX),
@@ -253,7 +253,7 @@ impl ForecastView {
             let raised = self.leases.iter().all(|role| role.part.is_none());
             let earlier =
                 counted(leases, if raised { "earlier node upgrade" } else { "earlier node change" });
-            return format!("estimated duration {}, based on {earlier}", format_duration(duration));
+            return format!("The estimated duration is {}, based on {earlier}", format_duration(duration));
         }
         let known: Vec<String> = self
             .leases
@@ -261,9 +261,9 @@ impl ForecastView {
             .map(|known| format!("{} takes {}", known.what(), format_duration(known.lease_s)))
             .collect();
         if known.is_empty() {
-            "the duration is unknown, because Liftlock has no timings from a comparable upgrade".to_owned()
+            "The duration is unknown, because Liftlock has no timings from a comparable upgrade".to_owned()
         } else {
-            format!("the total duration is unknown, but {}", known.join(", "))
+            format!("The total duration is unknown, but {}", known.join(", "))
         }
     }
 }

@@ -55,23 +55,24 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
             format!("{}{of}", names.join(", "))
         });
         let meaning = if pool.name == OTHERS { " (workers without a named pool)" } else { "" };
-        let _ = write!(text, "Pool {}{meaning}: {}; ", pool.name, zones.collect::<Vec<_>>().join(", then "));
+        let _ = write!(text, "Pool {}{meaning}: {}. ", pool.name, zones.collect::<Vec<_>>().join(", then "));
         let only_canaries = usize::try_from(pool.canary_nodes).is_ok_and(|canaries| canaries >= nodes.len());
         let _ = match pool.max_unavailable {
-            _ if only_canaries && nodes.len() == 1 => write!(text, "this node is a canary"),
-            _ if only_canaries => write!(text, "all of them are canaries, upgraded one at a time"),
-            None | Some(1) => write!(text, "one at a time"),
-            Some(most) => write!(text, "up to {most} at a time, within one zone"),
+            _ if only_canaries && nodes.len() == 1 => write!(text, "This node is a canary."),
+            _ if only_canaries => write!(text, "All nodes are canaries and are upgraded one at a time."),
+            None | Some(1) => write!(text, "Nodes are upgraded one at a time."),
+            Some(most) => write!(text, "Up to {most} nodes of the same zone are upgraded at a time."),
         };
         if pool.canary_nodes > 0 && !only_canaries {
             let (first, soak) = (pool.canary_nodes, format_duration(pool.soak_s.into()));
-            let _ = write!(text, "; canary nodes: {first}, upgraded first and observed for {soak}");
+            let nodes = if first == 1 { "node is" } else { "nodes are" };
+            let _ = write!(text, " {first} canary {nodes} upgraded first and observed for {soak}.");
         }
         if pool.pause_after {
-            let _ = write!(text, "; then a pause until `liftlock resume`");
+            let _ = write!(text, " After this pool, the rollout pauses until you run `liftlock resume`.");
         }
         if let Some(action) = pool.on_blocked {
-            let _ = write!(text, "; if a drain is blocked: {action}");
+            let _ = write!(text, " If a drain is blocked, the action is \"{action}\".");
         }
         text.push('\n');
     }

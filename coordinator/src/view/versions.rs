@@ -129,12 +129,12 @@ impl View for VersionsView {
             (Some(path), None) => writeln!(text, "\nThe catalogue is {path}."),
             (Some(path), Some(flaw)) => writeln!(
                 text,
-                "\n{} cannot read the catalogue {path}, so no upgrade is planned: {flaw}",
+                "\n{} cannot read the catalogue {path}, so no upgrade is planned. Reason: {flaw}",
                 paint.paint(Tone::Bad, "catalogue-unread:")
             ),
         };
         if !self.silent.is_empty() {
-            let silent = paint.paint(Tone::Notice, "No answer:");
+            let silent = paint.paint(Tone::Notice, "These nodes did not answer:");
             let _ = writeln!(
                 text,
                 "{silent} {}. For these nodes, the output shows the versions that they last reported.",
