@@ -50,19 +50,19 @@ fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) 
         Some(None) => None,
         Some(Some(why)) => Some(refusal!(
             "hook-refused",
-            "spec.hooks.{field}: the hook {name} cannot be run on {}: {why}",
+            "the hook {name} in spec.hooks.{field} cannot be run on {}: {why}",
             node.name
         )),
         None => {
             let allowed = listed_if_any(hooks.keys()).map_or_else(
-                || "that node has no hooks".to_owned(),
-                |names| format!("that node's hooks are {names}"),
+                || "That node has no hooks".to_owned(),
+                |names| format!("That node's hooks are {names}"),
             );
             Some(refusal!(
                 "unknown-hook",
-                "spec.hooks.{field}: \"{name}\" is not a hook in the configuration of {}: {allowed}; add a \
-                 section [hooks.{name}] with the hook's command to /etc/liftlock/agent.toml on that node, \
-                 then restart liftlock-agent",
+                "spec.hooks.{field} names \"{name}\", which is not a hook in the configuration of {}. \
+                 {allowed}. Add a section [hooks.{name}] with the hook's command to /etc/liftlock/agent.toml \
+                 on that node. Then restart liftlock-agent",
                 node.name
             ))
         }

@@ -479,7 +479,7 @@ impl StopVersion {
             refusal!(
                 rule,
                 "kubeadm upgrades one minor version at a time, so the upgrade to {target} must stop at \
-                 {minor}, but {why}"
+                 {minor}. But {why}"
             )
         })
     }
@@ -515,14 +515,14 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     let without = offers.iter().filter(|(_, offered)| offered.is_empty());
     if let Some(without) = listed_if_any(without.map(|(name, _)| name)) {
         return format!(
-            "the package repositories of {without} offer no kubeadm, kubelet and kubectl of {minor_name}: \
-             add the repository of {minor_name} on {without}"
+            "the package repositories of {without} offer no kubeadm, kubelet and kubectl of {minor_name}. \
+             Add the repository of {minor_name} on {without}"
         );
     }
     let each: Vec<String> =
         offers.iter().map(|(name, offered)| format!("{name} {}", listed(offered))).collect();
     format!(
-        "the nodes' package repositories have no release of {minor_name} in common ({}): add the same \
+        "the nodes' package repositories have no release of {minor_name} in common ({}). Add the same \
          repository on every node",
         each.join("; ")
     )
@@ -538,18 +538,19 @@ fn not_approved(
     let what_to_do = match listed_if_any(catalogue.approved().filter(|version| version.minor == minor.minor))
     {
         None => format!(
-            "it approves no release of {} at all: add one of the available releases to the catalogue",
+            "The catalogue approves no release of {} at all. Add one of the available releases to the \
+             catalogue",
             minor.minor_name()
         ),
         Some(approved) => {
             format!(
-                "it approves only {approved}: on every node, add a repository that offers an approved \
-                 release"
+                "The catalogue approves only {approved}. On every node, add a repository that offers an \
+                 approved release"
             )
         }
     };
     format!(
-        "the catalogue approves none of the {} releases that are available on every node ({}); {what_to_do}",
+        "the catalogue approves none of the {} releases that are available on every node ({}). {what_to_do}",
         minor.minor_name(),
         listed(for_all)
     )

@@ -155,7 +155,8 @@ pub fn plan_for_etcd(
             "etcd-version",
             "etcd must run {release} before the upgrade to the next Kubernetes minor, but Liftlock cannot \
              tell which etcd release is set in kubeadm-config: {why}. The agents may be too old to report \
-             this: on every control plane, install the same version of Liftlock as on the coordinator"
+             this setting. On every control plane, install the same version of Liftlock as on the \
+             coordinator"
         ));
     }
     if !refusals.is_empty() {
@@ -199,7 +200,7 @@ pub(in crate::core) fn seal(
     let unreadable = |error: String| {
         vec![refusal!(
             "unreadable-plan",
-            "the plan cannot be applied, because Liftlock cannot compute its ID: {error}; please report this \
+            "the plan cannot be applied, because Liftlock cannot compute its ID: {error}. Please report this \
              error"
         )]
     };
@@ -218,8 +219,9 @@ fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
         None => Err(refusal!(
             "redeploy-not-configured",
             "{name} cannot be redeployed, because its agent has no settings for replacing the operating \
-             system: add the section [redeploy] with the settings `command` and `store` to \
-             /etc/liftlock/agent.toml on {name} and restart liftlock-agent, or plan without --redeploy"
+             system. Add the section [redeploy] with the settings `command` and `store` to \
+             /etc/liftlock/agent.toml on {name}. Then restart liftlock-agent. Alternatively, plan without \
+             --redeploy"
         )),
         Some(Redeploy { refusal: Some(why), .. }) => {
             Err(refusal!("redeploy-refused", "{name} cannot be redeployed: {why}"))
@@ -275,22 +277,22 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
         refusals.push(refusal!(
             gates::DOWNGRADE.name,
             "{target} is older than {present}, the cluster's current version. kubeadm does not support \
-             downgrades: use {present} or later. To undo a rollout that has not ended, run `liftlock \
+             downgrades. Use {present} or later. To undo a rollout that has not ended, run `liftlock \
              rollback`"
         ));
     } else if target.minor > present.minor + 1 {
         refusals.push(refusal!(
             "skipped-minor",
-            "the cluster runs {present} and kubeadm upgrades one minor at a time: upgrade the cluster to {} \
-             first",
+            "the cluster runs {present} and kubeadm upgrades one minor version at a time. Upgrade the \
+             cluster to {} first",
             KubernetesVersion::new(1, present.minor + 1, 0).minor_name()
         ));
     }
     if situation.control_planes().next().is_none() {
         refusals.push(Refusal::of(
             gates::NO_CONTROL_PLANE.name,
-            "no node is known to be a control plane: start liftlock-agent on the control planes and see \
-             `liftlock nodes`",
+            "no node is known to be a control plane. Start liftlock-agent on the control planes. Then check \
+             with `liftlock nodes`",
         ));
     }
     refusals

@@ -190,14 +190,14 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
             refusals.push(refusal!("pool-name", "two pools are named {}: rename one of them", pool.name));
         }
         if let Err(error) = pool.selector.parse::<Selector>() {
-            refusals.push(refusal!("pool-selector", "pool {}: {error}", pool.name));
+            refusals.push(refusal!("pool-selector", "in pool {}, {error}", pool.name));
         }
     }
     if workers.failure_budget > 0 && policy.on_failure != OnFailure::Halt {
         refusals.push(refusal!(
             "failure-budget",
             "failureBudget and onFailure conflict. failureBudget is {}, which lets the rollout continue \
-             after a worker has failed. But onFailure is {}, which starts a rollback: set only one of the \
+             after a worker has failed. But onFailure is {}, which starts a rollback. Set only one of the \
              two",
             workers.failure_budget,
             policy.on_failure
@@ -262,7 +262,7 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
         return vec![refusal!(
             "labels-unknown",
             "workers cannot be assigned to pools, because the labels of {names} are unknown. These labels \
-             are too large for the report that a control plane's agent sends: plan without pools"
+             are too large for the report that a control plane's agent sends. Make the plan without pools"
         )];
     }
     let selectors = Selectors::of(workers);
@@ -270,13 +270,13 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     let empty = workers.pools.iter().enumerate().filter(|(position, _)| !taken.contains(position));
     let refusal = |(position, Pool { name, selector, .. }): (usize, &Pool)| {
         let why = if candidates().any(|node| selectors.selects(position, node)) {
-            "selects only workers that already belong to earlier pools: move this pool up in the list of \
+            "selects only workers that already belong to earlier pools. Move this pool up in the list of \
              pools, or remove it"
         } else {
-            "selects no worker of this cluster: see the labels with `kubectl get nodes --show-labels` and \
-             fix the selector, or remove the pool"
+            "selects no worker of this cluster. To see the labels, run `kubectl get nodes --show-labels`. \
+             Then fix the selector, or remove the pool"
         };
-        refusal!("pool-empty", "pool {name}: the selector \"{selector}\" {why}")
+        refusal!("pool-empty", "the selector \"{selector}\" of pool {name} {why}")
     };
     empty.map(refusal).collect()
 }

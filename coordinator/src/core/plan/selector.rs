@@ -37,7 +37,7 @@ enum Rule {
 /// The error for a text that is not a label selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{text}\" is not a label selector: {why}; use requirements that are separated by commas, such as \
+    "\"{text}\" is not a label selector: {why}. Use requirements that are separated by commas, such as \
      pool=gpu, tier!=db, zone in (a,b), zone notin (a,b), ssd or !ssd"
 )]
 pub struct SelectorError {
@@ -107,8 +107,8 @@ fn requirement(text: &str) -> Result<Requirement, String> {
             (Some("notin"), None) => Rule::NotIn(values),
             _ => {
                 return Err(format!(
-                    "\"{text}\" is not valid: a list of values must come after a key and `in` or `notin`, \
-                     as in `zone in (a,b)`"
+                    "\"{text}\" is not valid. A list of values must come after a key and `in` or `notin`, as \
+                     in `zone in (a,b)`"
                 ));
             }
         };

@@ -32,8 +32,8 @@ pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy
     refusal!(
         RULE,
         "the catalogue requires a stop at {version} for every node. But workers.strategy is {}, so the \
-         workers are replaced only after the last stop. They would skip the required version: upgrade the \
-         cluster to {version} first",
+         workers are replaced only after the last stop. The workers would skip the required version. Upgrade \
+         the cluster to {version} first",
         policy.workers.strategy
     )
 }
@@ -149,7 +149,7 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     if strategy == Strategy::Surge && policy.redeploy {
         refuse(
             "the setting redeploy keeps a control plane in the cluster and replaces its operating system. \
-             But controlPlanes.strategy is surge, which replaces control planes with new machines: remove \
+             But controlPlanes.strategy is surge, which replaces control planes with new machines. Remove \
              redeploy, or use strategy in-place",
         );
     }

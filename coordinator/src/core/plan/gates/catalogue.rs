@@ -14,7 +14,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
         let found = match situation.catalogue().entry(target) {
             Some(Entry::KnownBad { why }) if needs_upgrade(situation) => {
                 let why = why.trim().trim_end_matches('.');
-                Some(format!("the catalogue lists {target} as bad: {why}; {}", allowed(situation)))
+                Some(format!("the catalogue lists {target} as bad: {why}. {}", allowed(situation)))
             }
             _ => None,
         };
@@ -31,7 +31,7 @@ pub(super) static OFF_CATALOGUE: Gate = Gate {
     check: GateCheck::Machines(|situation| {
         let (target, catalogue) = (situation.target, situation.catalogue());
         let off = !catalogue.is_open() && catalogue.entry(target).is_none() && needs_upgrade(situation);
-        let found = off.then(|| format!("{target} is not in the catalogue: {}", allowed(situation)));
+        let found = off.then(|| format!("{target} is not in the catalogue. {}", allowed(situation)));
         found.map(Finding::closed).into_iter().collect()
     }),
 };
@@ -48,7 +48,7 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
         let passed = situation.catalogue().required_between(present, target);
         let found = passed.map(|stop| {
             Finding::closed(format!(
-                "the catalogue requires a stop at {stop} on the way from {present} to {target}: upgrade \
+                "the catalogue requires a stop at {stop} on the way from {present} to {target}. Upgrade \
                  every node to {stop} first"
             ))
         });
@@ -68,9 +68,9 @@ fn needs_upgrade(situation: &Situation<'_>) -> bool {
 fn allowed(situation: &Situation<'_>) -> String {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     match (situation.catalogue().nearest(situation.target, present).as_slice(), present) {
-        ([before, after], _) => format!("the nearest approved versions are {before} and {after}"),
-        ([one], _) => format!("the nearest approved version is {one}"),
-        (_, Some(present)) => format!("no approved version is newer than {present}"),
-        (_, None) => "no version is approved".to_owned(),
+        ([before, after], _) => format!("The nearest approved versions are {before} and {after}"),
+        ([one], _) => format!("The nearest approved version is {one}"),
+        (_, Some(present)) => format!("No approved version is newer than {present}"),
+        (_, None) => "No version is approved".to_owned(),
     }
 }

@@ -30,8 +30,8 @@ pub(super) static EXPIRING: Gate = Gate {
             let certificates = expiring.iter().map(|one| format!("{} ({}: {})", one.path, one.ends, one.why));
             let list = listed_if_any(certificates)?;
             Some(format!(
-                "certificates on {} expire within 30 days, and the upgrade does not renew them: {list}; \
-                 renew them first",
+                "certificates on {} expire within 30 days, and the upgrade does not renew them: {list}. \
+                 Renew these certificates first",
                 node.name
             ))
         })

@@ -29,7 +29,7 @@ pub(super) static EXTERNAL: Gate = Gate {
         has_external_etcd(cluster).then(|| {
             Finding::closed(
                 "etcd does not run on the control planes, so Liftlock takes no snapshot of it and cannot \
-                 check its members: take a snapshot yourself, and check that the new Kubernetes version \
+                 check its members. Take a snapshot yourself, and check that the new Kubernetes version \
                  supports this version of etcd",
             )
         })
@@ -185,16 +185,17 @@ pub(super) static API_OUTAGE: Gate = Gate {
         match cluster.etcd_members {
             0 if has_external_etcd(cluster) && situation.control_planes().count() == 1 => {
                 Some(Finding::closed(
-                    "the cluster has 1 control plane: the API is unavailable while its API server restarts",
+                    "the cluster has 1 control plane, so the API is unavailable while its API server \
+                     restarts",
                 ))
             }
-            1 => {
-                Some(Finding::closed("etcd has 1 member: the API is unavailable while this member restarts"))
-            }
+            1 => Some(Finding::closed(
+                "etcd has 1 member, so the API is unavailable while this member restarts",
+            )),
             2 => Some(Finding::closed(
                 "etcd has 2 members and needs both for its quorum. So the API is unavailable while either \
                  member restarts, and stays unavailable if a member is lost. A single member is safer than \
-                 two: use 1 or 3 members",
+                 two. Use 1 or 3 members",
             )),
             _ => None,
         }

@@ -36,7 +36,10 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
         let finding = |(name, why): (&NodeName, &str)| Finding {
             fatal: true,
             ..Finding::because(
-                format!("the agent on {name} cannot read the following file, so you must repair the file"),
+                format!(
+                    "the agent on {name} cannot read a file that the upgrade overwrites. Repair that file \
+                     first"
+                ),
                 why,
             )
             .on(name)
@@ -64,7 +67,7 @@ pub(super) static DRIFT: Gate = Gate {
                 let lost = lost(edits.iter().filter(|edit| edit.is_in_a_file()))?;
                 let found = Finding::closed(format!(
                     "an upgrade overwrites manifests on {name}, and Liftlock cannot keep these edits: \
-                     {lost}; to keep them, add them to kubeadm-config (extraArgs, imageRepository)"
+                     {lost}. To keep the edits, add them to kubeadm-config (extraArgs, imageRepository)"
                 ));
                 Some(found.on(name))
             }

@@ -22,7 +22,9 @@ pub(super) static NOT_READY: Gate = Gate {
 
 /// The message about a node that is not Ready.
 pub(in crate::core::plan) fn not_ready(name: &NodeName) -> String {
-    format!("{name} is not Ready: repair it first; `kubectl describe node {name}` shows what is wrong")
+    format!(
+        "{name} is not Ready. Repair the node first. To see what is wrong, run `kubectl describe node {name}`"
+    )
 }
 
 /// Refuses an upgrade if all control planes are in one zone. If this zone fails during the upgrade,
@@ -39,8 +41,8 @@ pub(super) static ONE_ZONE: Gate = Gate {
         let (first, others) = zones.split_first()?;
         let zone = first.filter(|_| !others.is_empty() && others.iter().all(|zone| zone == first))?;
         Some(Finding::closed(format!(
-            "all {} control planes are in the zone {zone}: if this zone fails during the upgrade, the \
-             API is unavailable and no node can be rolled back",
+            "all {} control planes are in the zone {zone}. If this zone fails during the upgrade, the API is \
+             unavailable and no node can be rolled back",
             zones.len()
         )))
     }),
@@ -63,12 +65,12 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     String::new()
                 } else {
                     format!(
-                        "; to let other nodes accept pods too, run `kubectl uncordon {}`",
+                        ". To let other nodes accept pods too, run `kubectl uncordon {}`",
                         cordoned.join(" ")
                     )
                 };
                 Some(Finding::closed(format!(
-                    "{} is the only node that accepts pods: during its upgrade, the evicted pods stay \
+                    "{} is the only node that accepts pods. During its upgrade, the evicted pods stay \
                      pending{instead}",
                     only.name
                 )))
@@ -80,8 +82,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;
                 Some(Finding::closed(format!(
-                    "no node accepts pods: every node is tainted, cordoned or not Ready. Pods that are \
-                     evicted from {emptied} would stay pending. To let a cordoned node accept pods, run \
+                    "no node accepts pods, because every node is tainted, cordoned or not Ready. Pods that \
+                     are evicted from {emptied} would stay pending. To let a cordoned node accept pods, run \
                      `kubectl uncordon`"
                 )))
             }

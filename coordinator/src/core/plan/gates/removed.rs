@@ -28,13 +28,14 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
         let why = match minors().of(target).map(|row| &row.unread) {
             Some(None) => return None,
             Some(Some(Incomplete { after, announced, .. })) => format!(
-                "this version of Liftlock knows the changes in Kubernetes only up to {after}; read about later \
-                 changes in CHANGELOG-1.{target}.md. Kubernetes has also announced that {announced}"
+                "this version of Liftlock knows the changes in Kubernetes only up to {after}. Read about \
+                 later changes in CHANGELOG-1.{target}.md. According to an announcement for v1.{target}, \
+                 {announced}"
             ),
             None => {
                 if let Some(newest) = minors().newest_complete().filter(|newest| target > *newest) {
                     format!(
-                        "this version of Liftlock supports Kubernetes versions up to v1.{newest}; choose \
+                        "this version of Liftlock supports Kubernetes versions up to v1.{newest}. Choose \
                          v1.{newest} or an earlier version, install a newer version of Liftlock, or read \
                          CHANGELOG-1.{target}.md"
                     )
@@ -42,12 +43,12 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
                     let (first, last) = minors().span().unwrap_or_default();
                     format!(
                         "this version of Liftlock knows only the Kubernetes releases from 1.{first} to \
-                         1.{last}; read CHANGELOG-1.{target}.md"
+                         1.{last}. Read CHANGELOG-1.{target}.md"
                     )
                 }
             }
         };
-        Some(Finding::unknown(&format!("exactly what {} removes", situation.target.minor_name()), &why))
+        Some(Finding::unknown(&format!("which features {} removes", situation.target.minor_name()), &why))
     }),
 };
 
@@ -73,8 +74,8 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
                 stays.then(|| format!("{} in {} (removed in 1.{minor})", flag.name, flag.file))
             });
             Some(format!(
-                "the kubelet of {} would not start, because it uses flags that the target version does \
-                 not know: {}; first remove these flags from the listed files",
+                "the kubelet of {} would not start, because it uses flags that the target version does not \
+                 know: {}. First remove these flags from the listed files",
                 node.name,
                 joined(gone)?
             ))
@@ -100,8 +101,8 @@ pub(super) static FEATURE_GATE: Gate = Gate {
                 });
                 Some(format!(
                     "the kubelet of {} would not start, because it uses feature gates that the target \
-                     version does not know: {}; first remove them from each listed place and from the \
-                     ConfigMap kubelet-config",
+                     version does not know: {}. First remove these feature gates from each listed place and \
+                     from the ConfigMap kubelet-config",
                     node.name,
                     joined(gone)?
                 ))
@@ -112,7 +113,7 @@ pub(super) static FEATURE_GATE: Gate = Gate {
             let gone = named_in(situation, arguments, Removed::FeatureGate, &["--feature-gates"]);
             Some(format!(
                 "the control plane would not start, because kubeadm-config or a manifest sets feature gates \
-                 that the target version does not know: {}; first remove these feature gates from each \
+                 that the target version does not know: {}. First remove these feature gates from each \
                  listed place",
                 joined(gone)?
             ))
@@ -144,9 +145,9 @@ pub(super) static ARGUMENT: Gate = Gate {
             let groups = named_in(situation, arguments, Removed::ApiGroup, &["--runtime-config"]);
             let values = refused_values(situation, cluster, arguments);
             Some(format!(
-                "the components would not start, because kubeadm-config or a manifest sets arguments that \
-                 the target version does not accept: {}; first remove these arguments from kubeadm-config \
-                 or the manifest",
+                "the control plane components would not start, because kubeadm-config or a manifest sets \
+                 arguments that the target version does not accept: {}. First remove these arguments from \
+                 kubeadm-config or the manifest",
                 joined(gone.chain(groups).chain(values))?
             ))
         })
@@ -166,9 +167,9 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
             let flags = ["--enable-admission-plugins", "--disable-admission-plugins"];
             let gone = named_in(situation, arguments, Removed::AdmissionPlugin, &flags);
             Some(format!(
-                "the API server of the target version would not start, because kubeadm-config or a \
-                 manifest names admission plugins that this version does not know: {}; first remove these \
-                 plugins from kubeadm-config or the manifest",
+                "the API server of the target version would not start, because kubeadm-config or a manifest \
+                 names admission plugins that this version does not know: {}. First remove these plugins \
+                 from kubeadm-config or the manifest",
                 joined(gone)?
             ))
         })

@@ -24,7 +24,7 @@ pub(super) static COREDNS_UNREADY: Gate = Gate {
         let consequence = if waits {
             "`kubeadm upgrade apply` would hang silently until a CoreDNS pod is ready"
         } else {
-            "pods cannot find Services by name, and pods that a drain moves may not start"
+            "pods cannot find Services by name. Pods that a drain moves may not start"
         };
         let found = Finding::of("whether a CoreDNS pod is ready", &cluster.dns, |dns| {
             dns.filter(|dns| dns.ready == 0).map(|dns| missing(dns, consequence))
@@ -51,8 +51,8 @@ pub(super) static COREDNS_DEGRADED: Gate = Gate {
 
 fn missing(Replicas { wanted, ready }: Replicas, consequence: &str) -> String {
     format!(
-        "{ready} of {wanted} CoreDNS pods are ready: {consequence}; `kubectl -n kube-system get pods -l \
-         k8s-app=kube-dns` shows why the pods are not ready"
+        "{ready} of {wanted} CoreDNS pods are ready, so {consequence}. To see why the CoreDNS pods are not \
+         ready, run `kubectl -n kube-system get pods -l k8s-app=kube-dns`"
     )
 }
 
@@ -71,8 +71,8 @@ pub(super) static PODS: Gate = Gate {
             };
             let unready = listed_if_any(unready.iter().map(describe))?;
             Some(format!(
-                "pods of kube-system are not ready: {unready}; repair them first; `kubectl -n kube-system \
-                 get pods -o wide` lists them"
+                "pods of kube-system are not ready: {unready}. Repair these pods first. To list them, run \
+                 `kubectl -n kube-system get pods -o wide`"
             ))
         })
     }),

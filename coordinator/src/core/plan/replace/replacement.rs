@@ -130,12 +130,12 @@ pub(super) fn new_node(
         let others = listed_or_none(unjoined_machines(report).map(|(name, _)| name));
         let why = match report.agent(with) {
             None => format!(
-                "{with} has no agent: run `liftlock token create --nodes {with}`, then run the printed \
+                "{with} has no agent. Run `liftlock token create --nodes {with}`. Then run the printed \
                  command on {with}"
             ),
-            Some(agent) if !agent.connected => {
-                format!("{with}'s agent is not connected: `journalctl -u liftlock-agent` on {with} shows why")
-            }
+            Some(agent) if !agent.connected => format!(
+                "{with}'s agent is not connected. To see why, run `journalctl -u liftlock-agent` on {with}"
+            ),
             Some(_) => format!("{with} is already in a cluster: choose another machine"),
         };
         return Some(refusal!(
@@ -156,7 +156,7 @@ pub(super) fn new_node(
         return Some(refusal!(
             "version-not-offered",
             "{with}'s package repositories do not offer kubeadm, kubelet and kubectl at the cluster's \
-             version, {version}: add {} on that machine",
+             version, {version}. Add {} on that machine",
             agent.missing_repository(version)
         ));
     }
@@ -168,14 +168,14 @@ fn disconnected_refusal(old: &NodeName, node: &NodeReport) -> Refusal {
     if node.object.as_ref().is_some_and(|object| object.ready) {
         return refusal!(
             "agent-not-connected",
-            "{old} is Ready, but its agent is not connected, so the node cannot be drained and reset: see \
+            "{old} is Ready, but its agent is not connected, so the node cannot be drained and reset. See \
              `systemctl status liftlock-agent` on {old}"
         );
     }
     Refusal {
         rule: NODE_IS_GONE,
         message: format!(
-            "{old} is not Ready and its agent is not connected, but its pods may still be running: if the \
+            "{old} is not Ready and its agent is not connected, but its pods may still be running. If the \
              machine is off permanently, confirm this with --accept {NODE_IS_GONE}"
         ),
         acceptable: true,
@@ -246,7 +246,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         return vec![Refusal::of(
             "external-etcd",
             "Liftlock can replace a control plane only if etcd runs on it, but this cluster has an external \
-             etcd: replace this control plane by hand with kubeadm",
+             etcd. Replace this control plane by hand with kubeadm",
         )];
     }
     let known = match &cluster.findings.etcd {
@@ -254,8 +254,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         Err(why) => {
             return vec![refusal!(
                 "quorum",
-                "the state of the etcd members is unknown ({why}): fix this first; each member's log is in \
-                 /var/log/pods/kube-system_etcd-… on the member's node"
+                "the state of the etcd members is unknown. Reason: {why}. Fix this error first. Each \
+                 member's log is in /var/log/pods/kube-system_etcd-… on the member's node"
             )];
         }
     };
@@ -263,7 +263,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     for member in unhealthy_members(known).filter(|member| answers || *member != old.as_str()) {
         refusals.push(refusal!(
             "quorum",
-            "etcd's member {member} is not healthy: all remaining members must be healthy. Otherwise etcd \
+            "etcd's member {member} is not healthy. All remaining members must be healthy. Otherwise etcd \
              could lose its quorum when a member joins or leaves. `{} endpoint health --cluster` shows the \
              problem",
             known.etcdctl()
@@ -274,7 +274,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         refusals.push(refusal!(
             "quorum",
             "only {healthy} of {members} etcd members are healthy, but {quorum} must be healthy before a \
-             member can be removed: repair the other members, or restore etcd with the commands that \
+             member can be removed. Repair the other members, or restore etcd with the commands that \
              `liftlock etcd restore --cluster` prints"
         ));
     }
@@ -326,7 +326,7 @@ pub fn closed_before(
     back.map(|old| {
         format!(
             "an operator confirmed that the machine of {old} is off. But its agent is connected, so the \
-             machine still runs: switch it off"
+             machine still runs. Switch the machine off"
         )
     })
 }
@@ -350,7 +350,8 @@ fn etcd_closed(
     let etcd = match &cluster.findings.etcd {
         Ok(etcd) => etcd,
         Err(why) => {
-            return changes_members.then(|| format!("the state of the etcd members is unknown ({why})"));
+            return changes_members
+                .then(|| format!("the state of the etcd members is unknown. Reason: {why}"));
         }
     };
     let leaves = |member: &str| membership.leaves.iter().any(|old| member == old.as_str());
@@ -373,8 +374,10 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
     stay.find_map(|(name, node)| {
         match &node.agent.as_ref().filter(|_| node.is_control_plane())?.findings.api_server {
             Ok(server) if server.unready.is_empty() => None,
-            Ok(server) => Some(format!("the API server of {name} is not ready: {}", server.unready)),
-            Err(why) => Some(format!("it is unknown whether the API server of {name} is ready ({why})")),
+            Ok(server) => Some(format!("the API server of {name} is not ready. Reason: {}", server.unready)),
+            Err(why) => {
+                Some(format!("it is unknown whether the API server of {name} is ready. Reason: {why}"))
+            }
         }
     })
 }
@@ -403,7 +406,7 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     }
     if new.unschedulable {
         return Some(format!(
-            "{with} has joined but is cordoned, so it cannot take over the pods of {old}: run `kubectl \
+            "{with} has joined but is cordoned, so it cannot take over the pods of {old}. Run `kubectl \
              uncordon {with}`"
         ));
     }

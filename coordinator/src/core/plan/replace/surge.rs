@@ -152,7 +152,7 @@ fn machines(
         1 => ("one machine".to_owned(), ""),
         _ => (
             format!("{needed} machines"),
-            ". To use fewer machines, list them in workers.with; all pods must fit on them",
+            ". To use fewer machines, list them in workers.with. All pods must fit on the listed machines",
         ),
     };
     Err(vec![refusal!(
@@ -287,7 +287,7 @@ fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
         refusal!(
             "agent-not-connected",
             "{name} must leave the cluster, but its agent is not connected, so the node cannot be drained \
-             and reset: see `systemctl status liftlock-agent` on {name}; to replace a node that is lost \
+             and reset. See `systemctl status liftlock-agent` on {name}. To replace a node that is lost \
              permanently, use `liftlock replace {name} --with MACHINE`"
         )
     })
