@@ -120,8 +120,8 @@ impl Start {
             None => (String::new(), "liftlock-agent".to_owned()),
         };
         bail!(
-            "another agent already runs on this node{process}: see `systemctl status {shown}`. Stop that \
-             agent before you start another one"
+            "another agent already runs on this node{process}. To see that agent, run `systemctl status \
+             {shown}`. Stop it before you start a new one"
         );
     }
 
@@ -138,7 +138,7 @@ impl Start {
         let stored = || Some(self.store.load().ok()??.coordinator);
         let coordinator = self.config.coordinator().cloned().or_else(stored).ok_or_else(|| {
             anyhow!(
-                "the coordinator's address is missing: set it with --coordinator https://HOST:7443, or with \
+                "the coordinator's address is missing. Set it with --coordinator https://HOST:7443, or with \
                  `coordinator = …` in /etc/liftlock/agent.toml"
             )
         })?;
@@ -258,11 +258,11 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
 async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     let listener = match &listen {
         Some(path) => half::listen(path).with_context(|| {
-            format!("cannot create the socket {path}; give --listen an unused path in an existing folder")
+            format!("cannot create the socket {path} (--listen needs an unused path in an existing folder)")
         })?,
         None => io::stdin().as_fd().try_clone_to_owned()?.into(),
     };
-    listener.local_addr().context("standard input is not a Unix socket: give --listen SOCKET")?;
+    listener.local_addr().context("--listen SOCKET is required, because standard input is not a Unix socket")?;
     listener.set_nonblocking(true)?;
     half::serve(listener.try_into()?).await.context("cannot accept connections from the agent's root half")
 }
@@ -293,8 +293,8 @@ async fn join(args: JoinArgs) -> Result<()> {
         && configured != given
     {
         bail!(
-            "the agent's configuration names the coordinator {configured}, but this command names {given}: remove the line \
-             `coordinator = …` from the configuration, then run this command again"
+            "the agent's configuration names the coordinator {configured}, but this command names {given}. \
+             Remove the line `coordinator = …` from the configuration, then run this command again"
         );
     }
     let from_input = args.token_file.is_none();
@@ -302,8 +302,8 @@ async fn join(args: JoinArgs) -> Result<()> {
     let own = start.config.node_name(start.disk.as_ref())?;
     if let Some(expected) = expected.filter(|expected| *expected != own) {
         bail!(
-            "the join token is for {expected}, but this machine has the name {own}: run this command on {expected}. If \
-             this machine is {expected}, add `--node {expected}`"
+            "the join token is for {expected}, but this machine has the name {own}. Run this command on \
+             {expected}. If this machine is {expected}, add `--node {expected}`"
         );
     }
     if from_input {
@@ -370,7 +370,8 @@ async fn keys(args: NodeArgs) -> Result<()> {
     let config = start.config.host(start.config.node_name(start.disk.as_ref())?);
     let key = invitation::own_key(start.disk.as_ref(), &config.layout.state_dir).with_context(|| {
         format!(
-            "cannot read or create this machine's key for joining a cluster (folder {}; only root may access the key)",
+            "cannot read or create this machine's key for joining a cluster (the key is in {}, and only root \
+             may access it)",
             config.layout.state_dir
         )
     })?;

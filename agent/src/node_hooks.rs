@@ -43,12 +43,13 @@ impl TryFrom<BTreeMap<String, RawHook>> for HookCommands {
         for (name, RawHook { command }) in &raw {
             check_name(name).map_err(|why| why.to_string())?;
             let program = command.first().map(String::as_str).unwrap_or_default();
-            clean(program).map_err(|why| format!("[hooks.{name}] command: {why}"))?;
+            clean(program).map_err(|why| format!("`command` under [hooks.{name}] is invalid: {why}"))?;
             // A hook is started through `env`. If the program's path contained `=`, `env` would
             // treat the path as a variable assignment.
             if program.contains('=') {
                 return Err(format!(
-                    "[hooks.{name}] command: the program {program:?} has a `=` in its path: use another path"
+                    "`command` under [hooks.{name}] is invalid: the program {program:?} has a `=` in its \
+                     path. Use another path"
                 ));
             }
         }
@@ -83,7 +84,7 @@ impl Hooks {
     pub async fn refusal(&self, argv: &Argv, host: &Host) -> HostResult<Option<String>> {
         let program = Utf8Path::new(argv.first().map(String::as_str).unwrap_or_default());
         if !host.files.exists(program).await? {
-            return Ok(Some(format!("its program {program} is missing: install it")));
+            return Ok(Some(format!("its program {program} is missing. Install the program")));
         }
         match untrusted_reason(host.trees.as_ref(), &host.layout, &self.file).await? {
             Some(why) => Ok(Some(why)),
@@ -118,7 +119,7 @@ mod tests {
         assert_eq!(hooks.get("lb-out").unwrap(), &["/usr/local/sbin/lb", "--out; true"]);
         for (text, part) in [
             ("[x]\ncommand = ['lb']", "absolute"),
-            ("[x]\ncommand = []", "[hooks.x] command: \"\" is not an absolute path"),
+            ("[x]\ncommand = []", "`command` under [hooks.x] is invalid: \"\" is not an absolute path"),
             ("[x]\ncommand = ['/a/../b']", "`..`"),
             ("[x]\ncommand = ['/a=b']", "has a `=`"),
             ("[X]\ncommand = ['/a']", "is not a hook name"),

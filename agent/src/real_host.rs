@@ -51,7 +51,7 @@ pub fn host(config: &RealConfig) -> HostResult<Host> {
     for folder in [&layout.root, &layout.state_dir] {
         if !folder.is_absolute() || folder.components().any(|part| part == Utf8Component::ParentDir) {
             return Err(HostError::Malformed {
-                what: format!("the folder {folder} in the agent's configuration"),
+                what: format!("the folder {folder} in the agent's configuration is invalid"),
                 why: "it must be an absolute path without `..`".to_owned(),
             });
         }

@@ -12,8 +12,9 @@ pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
     let blocked = |message| Some(Eviction::Blocked { message });
     if has_two_budgets(status) {
         return blocked(format!(
-            "more than one PodDisruptionBudget selects the pod, and the API server never evicts such a pod; keep \
-             only one of these budgets. `kubectl -n {} describe pdb` shows which pods each budget selects",
+            "more than one PodDisruptionBudget selects the pod, and the API server never evicts such a pod. \
+             Keep only one of these budgets. `kubectl -n {} describe pdb` shows which pods each budget \
+             selects",
             pod.namespace
         ));
     }

@@ -89,7 +89,7 @@ fn configuration(map: &Value) -> HostResult<Value> {
 }
 
 fn malformed(why: &str) -> HostError {
-    let what = "ClusterConfiguration in the ConfigMap kubeadm-config".to_owned();
+    let what = "cannot use the ClusterConfiguration in the ConfigMap kubeadm-config".to_owned();
     HostError::Malformed { what, why: why.to_owned() }
 }
 

@@ -408,7 +408,7 @@ impl Kube for RealKube {
         };
         let waited = tokio::time::timeout(limit, asking).await;
         waited.map_err(|_| HostError::Timeout {
-            what: format!("the API server {} to be ready with version {expected}", access.endpoint()),
+            what: format!("the API server to be ready with version {expected} ({})", access.endpoint()),
             limit,
             seen: last,
         })
@@ -582,9 +582,9 @@ impl RealKube {
         let path = self.layout.manifests().join("kube-apiserver.yaml");
         let Some(manifest) = self.files.read(&path).await? else {
             return Err(HostError::Malformed {
-                what: format!("the manifest {path}"),
-                why: "it is missing. kubeadm may have been interrupted while it replaced the file; \
-                      restore the newest copy from /etc/kubernetes/tmp"
+                what: format!("the manifest {path} is missing"),
+                why: "kubeadm may have been interrupted while it replaced the file. Restore the newest copy \
+                      from /etc/kubernetes/tmp"
                     .to_owned(),
             });
         };
@@ -697,5 +697,5 @@ fn with_body(method: Method, path: &str, kind: &str, body: &Value) -> HostResult
 }
 
 fn malformed_request(path: &str, error: &http::Error) -> HostError {
-    HostError::Malformed { what: format!("the request {path}"), why: error.to_string() }
+    HostError::Malformed { what: format!("cannot build the request {path}"), why: error.to_string() }
 }

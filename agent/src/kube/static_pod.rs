@@ -56,7 +56,10 @@ impl StaticPod {
         let manifest: Manifest = yaml::parse(&path, manifest)?;
         let container = manifest.spec.containers.into_iter().find(|container| container.name == name);
         let container = container
-            .ok_or_else(|| HostError::Malformed { what: path, why: format!("it has no container {name}") })?;
+            .ok_or_else(|| HostError::Malformed {
+                what: format!("cannot use {path}"),
+                why: format!("it has no container {name}"),
+            })?;
         let command = container.command.into_iter().chain(container.args).collect();
         Ok(Self { name: name.to_owned(), image: container.image, command })
     }
@@ -82,10 +85,9 @@ impl StaticPod {
     /// Returns the value of `flag`. kubeadm always writes this flag, so a missing flag is an error.
     pub fn required(&self, flag: &str) -> Result<&str, HostError> {
         self.flag(flag).ok_or_else(|| HostError::Malformed {
-            what: path(&self.name),
+            what: format!("cannot use {}", path(&self.name)),
             why: format!(
-                "the manifest has no --{flag}, although kubeadm always writes this flag; add the \
-                 flag again"
+                "the manifest has no --{flag}, although kubeadm always writes this flag. Add the flag again"
             ),
         })
     }

@@ -49,11 +49,11 @@ impl Apt {
             return Ok(Vec::new());
         };
         serde_json::from_slice(&note).map_err(|error| HostError::Malformed {
-            what: self.pending_holds_path().to_string(),
+            what: format!("the file {} is damaged", self.pending_holds_path()),
             why: format!(
-                "this file is damaged ({error}). The agent uses it to remember which packages to put back \
-                 on hold. If the packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm \
-                 kubelet kubectl`. In any case, remove this file"
+                "{error}. The agent uses this file to remember which packages to put back on hold. If the \
+                 packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm kubelet kubectl`. In \
+                 any case, remove this file"
             ),
         })
     }
@@ -187,13 +187,13 @@ impl Manager for Apt {
         // repository, which stays where it is.
         let archives = self.machine.layout.at("/var/cache/apt/archives");
         let path = package.local.unwrap_or_else(|| archives.join(&package.name));
-        let malformed = |why: String| HostError::Malformed { what: format!("the package {path}"), why };
+        let malformed = |why: String| HostError::Malformed { what: format!("cannot use the package {path}"), why };
         let expected = package.checksum;
         match expected.of_same_kind(self.machine.files.as_ref(), &path).await? {
             Some(found) if found == expected => Ok(path),
             Some(found) => Err(malformed(format!(
-                "the file is damaged: its checksum is {found}, but the repository lists {expected}. \
-                 Remove the file. If the file is part of a local repository, replace it"
+                "the file is damaged. Its checksum is {found}, but the repository lists {expected}. Remove \
+                 the file. If the file is part of a local repository, replace it"
             ))),
             None => Err(malformed(
                 "the file is missing. Either apt did not download it, or a setting in /etc/apt/apt.conf.d \

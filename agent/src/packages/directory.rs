@@ -104,7 +104,7 @@ impl Directory {
         let path = self.path.join(file);
         match untrusted_reason(self.trees.as_ref(), &self.layout, &path).await? {
             None => Ok(()),
-            Some(why) => Err(HostError::Malformed { what: format!("the file {path}"), why }),
+            Some(why) => Err(HostError::Malformed { what: format!("cannot use the file {path}"), why }),
         }
     }
 
@@ -119,7 +119,7 @@ impl Directory {
 
     /// Reads a `SHA256SUMS` file, and returns the SHA-256 of each file that it lists.
     async fn read(&self, list: &Utf8Path) -> HostResult<BTreeMap<String, String>> {
-        let malformed = |why: String| HostError::Malformed { what: format!("the list {list}"), why };
+        let malformed = |why: String| HostError::Malformed { what: format!("cannot use the list {list}"), why };
         let Some(text) = self.files.read(list).await? else { return Err(no_list(list)) };
         parse(&String::from_utf8_lossy(&text)).map_err(malformed)
     }
@@ -240,9 +240,9 @@ impl Directory {
         let Some((offer, sum)) = self.offer_of(listed, name, wanted) else {
             let version = wanted.spelled();
             return Err(HostError::Malformed {
-                what: format!("{name} {version}"),
+                what: format!("cannot find {name} {version}"),
                 why: format!(
-                    "{} does not list this {}; copy the file {} into the folder and add it to the list",
+                    "{} does not list this {}. Copy the file {} into the same folder and add it to the list",
                     self.path.join(LIST),
                     if self.format == PackageFormat::Program { "program" } else { "package" },
                     spelled(self.format, name, &version),
@@ -264,10 +264,10 @@ impl Directory {
         let listed = self.listed().await?;
         let file = path.strip_prefix(&self.path).unwrap_or(path).as_str();
         let sum = listed.get(file).ok_or_else(|| HostError::Malformed {
-            what: format!("the file {path}"),
+            what: format!("cannot use the file {path}"),
             why: format!(
-                "the file is no longer listed in {LIST}; add it to the list, then run `liftlock retry` \
-                 for this node"
+                "the file is no longer listed in {LIST}. Add it to the list, then run `liftlock retry` for \
+                 this node"
             ),
         })?;
         self.take(file, sum).await
@@ -278,24 +278,24 @@ impl Directory {
     /// have changed it.
     async fn take(&self, file: &str, expected: &str) -> HostResult<Utf8PathBuf> {
         let (path, copy) = (self.path.join(file), self.copies_folder().join(file));
-        let refused = |why: String| HostError::Malformed { what: format!("the file {path}"), why };
+        let refused = |why: String| HostError::Malformed { what: format!("cannot use the file {path}"), why };
         if self.path.starts_with(self.copies_folder()) {
             return Err(refused(format!(
-                "{} is the agent's own folder; put packages and images into another folder, and set `directory` in \
-                 /etc/liftlock/agent.toml to that folder",
+                "{} is the agent's own folder. Put packages and images into another folder, and set \
+                 `directory` in /etc/liftlock/agent.toml to that folder",
                 self.copies_folder()
             )));
         }
         self.check_permissions(file).await?;
         match self.files.take(&path, &copy).await? {
             None => Err(refused(format!(
-                "the file is missing, but {LIST} lists it with SHA-256 {expected}; copy the file into the \
+                "the file is missing, but {LIST} lists it with SHA-256 {expected}. Copy the file into the \
                  folder"
             ))),
             Some(found) if found.sha256 != expected => {
                 self.files.discard(&copy).await?;
                 Err(refused(format!(
-                    "the file has the SHA-256 {}, but {LIST} lists {expected}; replace the file",
+                    "the file has the SHA-256 {}, but {LIST} lists {expected}. Replace the file",
                     found.sha256
                 )))
             }
@@ -306,9 +306,8 @@ impl Directory {
 
 fn no_list(list: &Utf8Path) -> HostError {
     HostError::Malformed {
-        what: format!("the list {list}"),
-        why: "this list of checksums is missing; put packages and images into the folder, then create the \
-             list with `sha256sum`"
+        what: format!("the list of checksums {list} is missing"),
+        why: "put packages and images into its folder, then create the list with `sha256sum`"
             .to_owned(),
     }
 }
@@ -483,7 +482,7 @@ mod tests {
         let missing = why(&twin, directory.exact(&exact));
         assert!(missing.contains("the file is missing") && missing.contains(&expected), "{missing}");
         remove_list(&twin);
-        assert!(why(&twin, directory.offered()).contains("SHA256SUMS: it is missing"));
+        assert!(why(&twin, directory.offered()).contains("SHA256SUMS is missing"));
     }
 
     // Invariant: PKG-3

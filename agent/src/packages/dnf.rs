@@ -33,10 +33,11 @@ fn admit(version: &str) -> HostResult<()> {
         return Ok(());
     }
     Err(HostError::Malformed {
-        what: "the dnf of this node".to_owned(),
+        what: "cannot use this node's dnf".to_owned(),
         why: format!(
-            "`dnf --version` prints {first_line:?}, but Liftlock supports only dnf 4 and 5; create a link named `dnf` that \
-             points to dnf 4 or 5. Then make the link's folder the first entry of `path` in /etc/liftlock/agent.toml"
+            "`dnf --version` prints {first_line:?}, but Liftlock supports only dnf 4 and 5. Create a link \
+             named `dnf` that points to dnf 4 or 5. Then make the link's folder the first entry of `path` in \
+             /etc/liftlock/agent.toml"
         ),
     })
 }

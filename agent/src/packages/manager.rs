@@ -115,10 +115,9 @@ pub(super) struct Change<'a> {
 /// not installed from packages, and no folder with newer versions is configured.
 pub(super) fn no_directory() -> HostError {
     HostError::Malformed {
-        what: "the programs of Kubernetes on this node".to_owned(),
-        why: "they cannot be upgraded, because they were not installed from packages and no folder with \
-             newer versions is configured; set `directory = \"…\"` under [packages] in \
-             /etc/liftlock/agent.toml and restart liftlock-agent"
+        what: "cannot upgrade the Kubernetes binaries on this node".to_owned(),
+        why: "they were not installed from packages, and no folder with newer versions is configured. Set \
+             `directory = \"…\"` under [packages] in /etc/liftlock/agent.toml and restart liftlock-agent"
             .to_owned(),
     }
 }

@@ -142,7 +142,7 @@ pub(super) fn kubernetes_version(version: &str) -> Option<KubernetesVersion> {
 /// ALGORITHM:DIGITS`. The line contains the strongest checksum that the repository lists.
 pub(super) fn package_file(text: &str) -> HostResult<PackageFile> {
     let malformed = |why: String| HostError::Malformed {
-        what: "the answer of `apt-get download --print-uris`".to_owned(),
+        what: "cannot use the output of `apt-get download --print-uris`".to_owned(),
         why,
     };
     let read = |line: &str| {
@@ -157,11 +157,11 @@ pub(super) fn package_file(text: &str) -> HostResult<PackageFile> {
     let (local, name, sum) = text
         .lines()
         .find_map(read)
-        .ok_or_else(|| malformed(format!("it contains no package with a checksum: {text:?}")))?;
+        .ok_or_else(|| malformed(format!("it contains no package with a checksum. The output was {text:?}")))?;
     let checksum = Checksum::from_apt(&sum).ok_or_else(|| {
         malformed(format!(
             "the repository's only checksum for {name} is {sum}, and apt does not trust this kind of \
-             checksum; add SHA256 or SHA512 to the repository's index"
+             checksum. Add SHA256 or SHA512 to the repository's index"
         ))
     })?;
     Ok(PackageFile { local, name, checksum })

@@ -59,10 +59,10 @@ impl PlainFiles {
                 && let Some(target) = self.required()?.link_at(&place).await?
             {
                 return Err(HostError::Malformed {
-                    what: format!("the program {place}"),
+                    what: format!("cannot replace the program {place}"),
                     why: format!(
-                        "it is a symbolic link to {target}, and the agent does not replace links; make the \
-                         real program's folder the first entry of `path` in /etc/liftlock/agent.toml, and \
+                        "it is a symbolic link to {target}, and the agent does not replace links. Make the \
+                         real program's folder the first entry of `path` in /etc/liftlock/agent.toml. Then \
                          restart liftlock-agent"
                     ),
                 });
@@ -80,8 +80,8 @@ impl PlainFiles {
     async fn replace(&self, cx: &Change<'_>, program: &str, by: &Utf8Path) -> HostResult<()> {
         let files = self.machine.files.as_ref();
         let place = self.place(program).await?.ok_or_else(|| HostError::Malformed {
-            what: format!("the program {program}"),
-            why: "it is missing on this node, so it cannot be replaced".to_owned(),
+            what: format!("cannot replace the program {program}"),
+            why: "it is missing on this node".to_owned(),
         })?;
         if sha256_of(files, &place).await? == sha256_of(files, by).await? {
             return Ok(());

@@ -206,7 +206,7 @@ impl Manager for Rpm {
         let newest =
             builds.max_by(|(one, _), (other, _)| compare(PackageFormat::Rpm, &one.version, &other.version));
         newest.map(|(_, file)| folder.join(file)).ok_or_else(|| HostError::Malformed {
-            what: format!("the package {name} {version}"),
+            what: format!("cannot find the package {name} {version}"),
             why: "it is not among the downloaded packages".to_owned(),
         })
     }

@@ -70,7 +70,8 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
     let path = folder.path().join(NAME);
     FileDigest::of_file(&cx.host, &path).await?.ok_or_else(|| {
         StepFailure::Unproven(format!(
-            "the agent wrote {path}, but then this file disappeared; find out what removes files from its folder"
+            "the agent wrote {path}, but then this file disappeared. Find out what removes files from its \
+             folder"
         ))
     })
 }
@@ -83,8 +84,9 @@ impl Contents {
     pub async fn open(cx: &Context, backup: &Backup) -> HostResult<Self> {
         let path = backup.folder.path().join(NAME);
         let bytes = cx.host.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
-            what: format!("the file {path}, which holds the copies of protected files"),
-            why: "it is missing; restore the changed files by hand".to_owned(),
+            what: "cannot restore the protected files".to_owned(),
+            why: format!("the file {path}, which holds their copies, is missing. Restore the changed files \
+                          by hand"),
         })?;
         Ok(Self(bytes))
     }
@@ -120,8 +122,8 @@ async fn require_space(cx: &Context, folder: &Folder, manifest: &Manifest) -> Re
     }
     let mebibytes = |bytes: u64| bytes.div_ceil(1 << 20);
     Err(StepFailure::Refused(format!(
-        "the copies of the protected files need {} MiB in {}, but only {} MiB are free; free some space, then run \
-         `liftlock retry {}`",
+        "the copies of the protected files need {} MiB in {}, but only {} MiB are free. Free some space, \
+         then run `liftlock retry {}`",
         mebibytes(need),
         folder.path(),
         mebibytes(free),

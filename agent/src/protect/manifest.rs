@@ -122,13 +122,13 @@ impl Manifest {
         };
         let path = folder.path().join(NAME);
         let malformed = |why: String| HostError::Malformed {
-            what: format!("the file {path}, which records the state of the protected paths"),
+            what: format!("cannot use the file {path}, which records the state of the protected paths"),
             why,
         };
         let json = host.files.read(&path).await?.ok_or_else(|| malformed("it is missing".to_owned()))?;
         if FileDigest::of(&json) != entry.digest {
             return Err(malformed(
-                "the file is damaged: its checksum differs from the checksum in the backup's index"
+                "the file is damaged. Its checksum differs from the checksum in the backup's index"
                     .to_owned(),
             ));
         }

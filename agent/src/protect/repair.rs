@@ -62,8 +62,8 @@ fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
     }
     let kept = if restored.iter().any(Finding::is_kept_aside) {
         format!(
-            "; the changed files are in {aside} on {}. If a person or a network add-on made these changes \
-             on purpose, copy these files back",
+            ". The changed files are in {aside} on {}. If a person or a network add-on made these changes on \
+             purpose, copy these files back",
             cx.node
         )
     } else {
@@ -168,7 +168,7 @@ impl Repair<'_> {
             RepairAction::Content(entry, hash, slice) => {
                 let content = self.contents.get(*slice, *hash).ok_or_else(|| {
                     StepFailure::Unproven(format!(
-                        "cannot restore {0}: the copy in the backup is damaged; restore {0} by hand",
+                        "cannot restore {0}: the copy in the backup is damaged. Restore {0} by hand",
                         finding.path
                     ))
                 })?;
@@ -185,7 +185,7 @@ impl Repair<'_> {
         }
         tracing::warn!(%finding, "restored a protected path that had changed");
         let kept = if finding.is_kept_aside() {
-            format!("; the changed version is kept in {}", self.aside)
+            format!(". The changed version is kept in {}", self.aside)
         } else {
             String::new()
         };

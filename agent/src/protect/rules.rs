@@ -84,8 +84,8 @@ impl Rules {
         let behind_links = layout.on_node(&node.resolve(&layout.at(etcd.as_str())).await?);
         Self::read(&state_dir, &[etcd, behind_links], redeploy.as_deref(), &files).map_err(|error| {
             HostError::Malformed {
-                what: "the list of protected paths".to_owned(),
-                why: format!("{error}; correct this line, then try again"),
+                what: "the list of protected paths is invalid".to_owned(),
+                why: format!("{error}. Correct this line, then try again"),
             }
         })
     }
@@ -125,7 +125,7 @@ impl Rules {
         let mut configured: Vec<Rule> = Vec::new();
         for (file, content) in files {
             for rule in parse(file, content)? {
-                let refuse = |why: String| Err(format!("{}: {why}", rule.source));
+                let refuse = |why: String| Err(format!("at {}, {why}", rule.source));
                 if rule.class != Class::Except
                     && [state_dir, &tmp].into_iter().any(|ours| rule.path.starts_with(ours))
                 {
@@ -206,7 +206,7 @@ fn parse(file: &str, content: &[u8]) -> Result<Vec<Rule>, String> {
     let mut rules = Vec::new();
     for (number, line) in content.split(|&byte| byte == b'\n').enumerate() {
         let source = format!("{file}:{}", number + 1);
-        let refuse = |why: String| format!("{source}: {why}");
+        let refuse = |why: String| format!("at {source}, {why}");
         let line = std::str::from_utf8(line).map_err(|_| refuse("the line is not UTF-8".to_owned()))?.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;
@@ -229,11 +229,11 @@ fn class(class_name: &str) -> Result<Class, String> {
         "live" => Ok(Class::Live),
         "except" => Ok(Class::Except),
         "managed" => Err(format!(
-            "you cannot set the class `managed`: it is reserved for {KUBERNETES}, which has this class by \
+            "you cannot set the class `managed`. It is reserved for {KUBERNETES}, which has this class by \
              default"
         )),
         other => Err(format!(
-            "{other:?} is not a protection class; write `sealed`, `live` or `except` before the path, or \
+            "{other:?} is not a protection class. Write `sealed`, `live` or `except` before the path, or \
              write only the path"
         )),
     }
@@ -317,11 +317,11 @@ mod tests {
         ] {
             let error =
                 read(None, &[("/etc/liftlock/protect.d/a.conf", &format!("# x\n{line}\n"))]).unwrap_err();
-            assert!(error.starts_with("/etc/liftlock/protect.d/a.conf:2: "), "{error}");
+            assert!(error.starts_with("at /etc/liftlock/protect.d/a.conf:2, "), "{error}");
             assert!(error.contains(why), "{line}: {error}");
         }
         let error = read(None, &[("a.conf", "/srv/x"), ("b.conf", "live /srv/x")]).unwrap_err();
-        assert_eq!(error, "b.conf:1: /srv/x already has the class `sealed` in a.conf:1");
+        assert_eq!(error, "at b.conf:1, /srv/x already has the class `sealed` in a.conf:1");
     }
 
     fn limits() -> Limits {

@@ -45,7 +45,7 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     };
     if key.is_none() {
         let text = format!(
-            "the files that are saved in {store} contain this node's secrets and are not encrypted: to \
+            "the files that are saved in {store} contain this node's secrets and are not encrypted. To \
              encrypt them, set `key-file` under [redeploy] in /etc/liftlock/agent.toml"
         );
         cx.reporter.warn(cx.step, &text);
@@ -69,8 +69,8 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
                 cx.permit()?;
                 let slice = pack.add(cx, &place, hash).await?.ok_or_else(|| {
                     StepFailure::Unproven(format!(
-                        "{} changed while the agent was copying it; stop the program that writes there, \
-                         then run `liftlock retry {}`",
+                        "{} changed while the agent was copying it. Stop the program that writes there, then \
+                         run `liftlock retry {}`",
                         place.display(),
                         cx.node
                     ))
@@ -83,7 +83,7 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     let path = key::path(&export.folder, index::NAME, key.is_some());
     let mut json = index
         .sealed()
-        .map_err(|error| HostError::Malformed { what: path.to_string(), why: error.to_string() })?;
+        .map_err(|error| HostError::Malformed { what: format!("cannot write {path}"), why: error.to_string() })?;
     if let Some(key) = &key {
         json = key::encrypt_index(key, &json).map_err(key::failed(&path))?;
     }

@@ -94,10 +94,10 @@ pub enum ImportError {
     /// The file with the fencing token is damaged, and this system has no journal from which to
     /// recover the token.
     #[error(
-        "the file {fence}, which records this node's newest lease, is damaged. Without it, the agent cannot \
-         tell whether the saved files in {saved} are outdated. Nothing was changed. If this node has been \
-         in use since these files were saved, move {saved} to another folder. If the node's operating \
-         system is new and still needs these files, remove {fence}. Then run `systemctl start \
+        "the agent cannot tell whether the saved files are outdated, because the record of this node's \
+         newest lease is damaged. Nothing was changed. First choose one fix. If the operating system was \
+         just replaced and needs the saved files, remove the damaged record {fence}. If the node has been in \
+         use since the files were saved, move {saved} to another folder. Then run `systemctl start \
          liftlock-agent`"
     )]
     Fence {
@@ -169,8 +169,8 @@ pub async fn import(
     };
     if let Some(seen) = seen_since(host, export, fence.as_deref()).await? {
         return Ok(Imported::Nothing(format!(
-            "this operating system does not need the files in {}, which were saved during lease {}. The \
-             system is not new: it has already received lease {seen}",
+            "the files in {} are outdated. They were saved during lease {}, and this operating system has \
+             already received lease {seen}. Saved files are restored only on a newly installed system",
             export.folder, export.token
         )));
     }
@@ -184,12 +184,12 @@ pub async fn import(
     let index = Index::read(host, &export.folder, key.as_ref()).await?;
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
-            "the index in this folder belongs to a different set of saved files (lease {} on node {}); \
-             replace the folder with an intact copy",
+            "the index in this folder belongs to a different set of saved files (lease {} on node {}). \
+             Replace the folder with an intact copy",
             index.token, index.node
         );
         return Err(
-            HostError::Malformed { what: format!("the saved files in {}", export.folder), why }.into()
+            HostError::Malformed { what: format!("cannot use the saved files in {}", export.folder), why }.into()
         );
     }
     for path in &index.kept {
@@ -320,7 +320,7 @@ impl Import<'_> {
         let record = Record { plan: self.index.plan.clone(), token: self.index.token, paths };
         let root = Record::path(&self.host.layout);
         let json = serde_json::to_vec(&record)
-            .map_err(|error| HostError::Malformed { what: root.to_string(), why: error.to_string() })?;
+            .map_err(|error| HostError::Malformed { what: format!("cannot write {root}"), why: error.to_string() })?;
         // Give the file the same owner as its parent, the agent's state folder.
         let folders = self.index.trees.iter().filter_map(|exported| {
             let below = root.parent()?.strip_prefix(self.host.layout.at(exported.path.as_str())).ok()?;

@@ -65,7 +65,7 @@ impl TryFrom<RawSettings> for Replacement {
         let limit = |limit: Option<SignedDuration>, usual: Duration| {
             let limit = limit.map_or(Ok(usual), Duration::try_from).ok().filter(|limit| !limit.is_zero());
             limit.ok_or_else(|| {
-                "time-limit or silence-limit is zero or negative; set a positive duration, such as '30m'"
+                "time-limit or silence-limit is zero or negative. Set a positive duration, such as '30m'"
                     .to_owned()
             })
         };
@@ -132,12 +132,12 @@ impl Replacement {
         let program = Utf8Path::new(command.first().map(String::as_str).unwrap_or_default());
         if !files.exists(program).await? {
             return Ok(Some(format!(
-                "the program {program}, which replaces the system, is missing; install it"
+                "the program {program}, which replaces the system, is missing. Install the program"
             )));
         }
         if !files.exists(&store).await? {
             return Ok(Some(format!(
-                "the folder {store} for this node's saved files is missing; mount it or create it"
+                "the folder {store} for this node's saved files is missing. Mount or create the folder"
             )));
         }
         let root = files.space(&host.layout.root).await?.device;
@@ -156,7 +156,7 @@ impl Replacement {
             if file.starts_with(&self.store) {
                 return Ok(Some(format!(
                     "the key {file} is in the folder for the saved files, so anybody who can read that \
-                     folder can decrypt the files; put the key into the image of the new operating system, \
+                     folder can decrypt the files. Put the key into the image of the new operating system, \
                      or on another file system"
                 )));
             }

@@ -33,7 +33,8 @@ pub const PINNED_CA: &str = "cluster-ca.json";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
     #[error(
-        "this node runs only signed plans, but the coordinator sent no signature: run `liftlock approve --sign KEY`"
+        "this node runs only signed plans, but the coordinator sent no signature. Run `liftlock approve \
+         --sign KEY`"
     )]
     NoApproval,
     #[error("{0}")]
@@ -295,7 +296,7 @@ fn read<T: DeserializeOwned>(place: &AgentContext, name: &str) -> Result<Option<
     let path = place.host.layout.state_dir.join(name);
     let parse = |json: Vec<u8>| {
         let damaged =
-            |error| io::Error::other(format!("the file is damaged ({error}): remove it, and try again"));
+            |error| io::Error::other(format!("the file is damaged ({error}). Remove it, and try again"));
         serde_json::from_slice(&json).map_err(damaged)
     };
     let read = place.disk.read(&path).and_then(|json| json.map(parse).transpose());

@@ -168,8 +168,8 @@ pub(crate) enum Done {
 /// the agent can continue the lease's steps after a restart.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the agent failed while it ran the steps of a lease ({0}). The agent exits now; after a restart it continues from \
-     its journal"
+    "the agent failed while it ran the steps of a lease ({0}). The agent exits now. After a restart, it \
+     continues from its journal"
 )]
 pub(crate) struct EngineFailed(String);
 
@@ -601,14 +601,14 @@ fn record_success(place: &AgentContext, token: FencingToken) {
 fn idle(turn: &WorkLock, held: Option<&Held>, unreadable: Option<&str>) -> Idleness {
     match (held, unreadable) {
         (Some(held), _) => {
-            Err(format!("this node holds lease {}: wait until the lease has ended", held.token))
+            Err(format!("this node holds lease {}. Wait until the lease has ended", held.token))
         }
         (None, Some(why)) => {
             Err(format!("the agent cannot find out whether this node still holds a lease: {why}"))
         }
         (None, None) => turn.idle().ok_or_else(|| {
-            "the agent on this node is busy with another task, such as testing a backup or finishing a lease: \
-             try again later"
+            "the agent on this node is busy with another task, such as testing a backup or finishing a \
+             lease. Try again later"
                 .to_owned()
         }),
     }

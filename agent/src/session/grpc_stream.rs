@@ -46,7 +46,8 @@ pub(crate) enum Broken {
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
     #[error(
-        "the lease expired before it was renewed; the agent connects again and asks the coordinator for the same lease"
+        "the lease expired before it was renewed. The agent connects again and asks the coordinator for the \
+         same lease"
     )]
     LeaseLapsed,
     /// The agent failed while it ran the steps of a lease. Only a restart of the agent can fix

@@ -59,7 +59,7 @@ enum NoReply {
     #[error(transparent)]
     Host(#[from] HostError),
     /// The task that computes the answer failed.
-    #[error("the agent failed while it answered this request: {0}")]
+    #[error("the agent could not answer, because its task for this request stopped unexpectedly ({0})")]
     Task(#[from] TaskFailed),
 }
 
@@ -85,15 +85,16 @@ impl Questions {
         let node = &place.node;
         let asked = match question.asked.and_then(|asked| asked.kind) {
             None => Err(NoReply::Refused(format!(
-                "the agent on {node} {UNKNOWN_QUESTION}: install the same version of Liftlock on this \
-                 node and on the coordinator"
+                "the agent on {node} {UNKNOWN_QUESTION}. Install the same version of Liftlock on this node \
+                 and on the coordinator"
             ))),
             // The limit `MAX_CONCURRENT_QUESTIONS` does not apply to a request for join
             // credentials. A joining machine must not have to wait until the agent has answered
             // operators' questions.
             Some(kind) if self.0.len() >= MAX_CONCURRENT_QUESTIONS && !matches!(kind, Kind::Invite(_)) => {
                 Err(NoReply::Refused(format!(
-                    "the agent on {node} is already answering {MAX_CONCURRENT_QUESTIONS} other requests: try again later"
+                    "the agent on {node} is already answering {MAX_CONCURRENT_QUESTIONS} other requests. Try \
+                     again later"
                 )))
             }
             Some(kind) => Ok((needs_idleness(&kind).then(idle), kind)),
@@ -206,12 +207,12 @@ async fn commands(
         let all = outputs::list(host.files.as_ref(), &host.layout, "").await?;
         let steps: BTreeSet<String> = all.into_iter().map(|command| command.step).collect();
         let others = match steps.len() {
-            0 => "no other step has output either".to_owned(),
-            _ => format!("these steps have output: {}", Vec::from_iter(steps).join(", ")),
+            0 => "The node has no output for any other step".to_owned(),
+            _ => format!("These steps have output: {}", Vec::from_iter(steps).join(", ")),
         };
         return Err(NoReply::Refused(format!(
-            "{node} has no output for the step {step}. Either the step never ran a command on this node, \
-             or the output was removed to make room for newer output; {others}"
+            "{node} has no output for the step {step}. Either the step never ran a command on this node, or \
+             the output was removed to make room for newer output. {others}"
         )));
     }
     let commands = commands.into_iter().map(Into::into).collect();
@@ -223,7 +224,8 @@ async fn output(host: &Host, node: &NodeName, wanted: &v1::ReadOutput) -> Result
     let page = outputs::page(host.files.as_ref(), &host.layout, wanted).await?;
     page.map(ReplyKind::Output).ok_or_else(|| {
         NoReply::Refused(format!(
-            "{node} no longer has the output of {}: `liftlock logs {node}` lists the output that it still has",
+            "{node} no longer has the output of {}. To list the output that the node still has, run \
+             `liftlock logs {node}`",
             wanted.command
         ))
     })
@@ -288,7 +290,7 @@ async fn named(host: &Host, node: &NodeName, name: &str) -> Result<Vec<Stored>, 
         backups.retain(|backup| backup.name.to_string() == name);
         if backups.is_empty() {
             return Err(NoReply::Refused(format!(
-                "there is no backup {name} on {node}: see `liftlock backups list {node}`"
+                "there is no backup {name} on {node}. See `liftlock backups list {node}`"
             )));
         }
     }
