@@ -161,8 +161,8 @@ impl State {
                 refusals.push(of(
                     "hooks-without-pools",
                     format!(
-                        "spec.hooks.{field} needs pools, but this plan has none, because spec.workers is not set: use beforeNode or \
-                         afterNode, or set spec.workers (docs/workers.md)"
+                        "spec.hooks.{field} needs pools, but this plan has none, because spec.workers is not \
+                         set. Use beforeNode or afterNode, or set spec.workers (docs/workers.md)"
                     ),
                 ));
             }
@@ -170,7 +170,8 @@ impl State {
                 let name = match &hook.target {
                     Target::Name(name) => name,
                     Target::Url(url) => {
-                        let refused = |why| of("hook-url", format!("spec.hooks.{field}[{index}].url: {why}"));
+                        let refused = |why| of("hook-url", format!("spec.hooks.{field}[{index}].url is \
+                            invalid: {why}"));
                         refusals.extend(self.hook_urls.check(url).err().map(refused));
                         continue;
                     }
@@ -186,9 +187,9 @@ impl State {
                     refusals.push(of(
                         "unknown-hook",
                         format!(
-                            "spec.hooks.{field}[{index}].name: \"{name}\" is not a hook in this \
-                             coordinator's configuration: {allowed}; add a section [hooks.{name}] with the \
-                             hook's command to /etc/liftlock/coordinator.toml and restart liftlock"
+                            "spec.hooks.{field}[{index}].name is \"{name}\", but this coordinator has no \
+                             hook with that name ({allowed}). Add a section [hooks.{name}] with the hook's \
+                             command to /etc/liftlock/coordinator.toml and restart liftlock"
                         ),
                     ));
                 }

@@ -39,12 +39,13 @@ impl State {
     ) -> Result<(), String> {
         let role = self.joins_as(node, token).ok_or_else(|| {
             format!(
-                "{node} cannot join the cluster: it does not hold lease {token}, or this lease is for other work"
+                "{node} cannot join the cluster, because it does not hold lease {token} or because this \
+                 lease is for other work"
             )
         })?;
         let host = self.choose_credential_issuer(node).ok_or(
             "no control plane can create the credentials to join the cluster. This needs a control plane \
-             that stays in the cluster, has a connected agent, and has an API server that answers; see \
+             that stays in the cluster, has a connected agent, and has an API server that answers. See \
              `liftlock nodes`",
         )?;
         let invite = v1::Invite {
@@ -109,8 +110,8 @@ impl State {
                 Joined::Invitation(invitation)
             }
             Outcome::Reply(_) => Joined::Failure(format!(
-                "the coordinator does not know the kind of answer that the agent on {host} sent: install the same version of \
-                 Liftlock on {host} and on the coordinator"
+                "the coordinator does not know the kind of answer that the agent on {host} sent. Install the \
+                 same version of Liftlock on {host} and on the coordinator"
             )),
             Outcome::Refusal(why) | Outcome::Failure(why) => {
                 Joined::Failure(format!("{host}: {}", clipped(&why)))

@@ -196,8 +196,8 @@ impl State {
         let left = rollout.is_final() && may_be_there && self.choose_taint_updater(now_ms).is_none();
         left.then(|| {
             format!(
-                "nodes that were not upgraded may still have the taint {}: Liftlock removes the taint as soon as the \
-                 agent of a control plane connects",
+                "nodes that were not upgraded may still have the taint {}. Liftlock removes the taint as \
+                 soon as the agent of a control plane connects",
                 not_raised::KEY
             )
         })

@@ -171,9 +171,9 @@ impl Keeper {
         }
         let target = reached.path.onward.last().unwrap_or(next).to_version;
         let why = format!(
-            "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start: {against}. \
-             To try again, run `liftlock resume`. Alternatively, plan the rest of the upgrade again with \
-             `liftlock plan {target}`, then start it with `liftlock apply {target}`",
+            "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start. Reason: \
+             {against}. To try again, run `liftlock resume`. Alternatively, plan the rest of the upgrade \
+             again with `liftlock plan {target}`, then start it with `liftlock apply {target}`",
             reached.path.stop,
             reached.path.stops(),
             reached.plan.to_version,

@@ -28,7 +28,7 @@ use crate::messages::{self, Live};
 /// A warning that a node's facts may be outdated. [`Keeper::nodes`] adds it if the agent has sent
 /// no facts since the node's last lease ended.
 const OUTDATED: &str =
-    "these facts can be outdated: the agent has sent no new facts since the node's last lease ended";
+    "these facts can be outdated, because the agent has sent no new facts since the node's last lease ended";
 
 impl Keeper {
     /// The newest rollout of `plan`. If `plan` is `None`, the newest rollout of any plan.
@@ -143,7 +143,7 @@ impl Keeper {
         let (_, rollout) = state.require_rollout()?;
         if rollout.is_final() {
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended: to see the forecast for a new rollout, run `liftlock \
+                "the rollout of plan {} has ended. To see the forecast for a new rollout, run `liftlock \
                  plan VERSION`",
                 rollout.plan.id
             )));
@@ -203,14 +203,16 @@ impl State {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {
             Phase::Paused => {
-                "is paused: continue it with `liftlock resume` or end it with `liftlock abort`, and plan again when it \
-                 has ended"
+                "is paused. Continue it with `liftlock resume` or end it with `liftlock abort`. Plan again \
+                 when the rollout has ended"
             }
             Phase::Halted { .. } => {
-                "is halted: `liftlock status` shows how to continue or end it; plan again when it has ended"
+                "is halted. `liftlock status` shows how to continue or end it. Plan again when the rollout \
+                 has ended"
             }
             _ => {
-                "is still changing the cluster: follow it with `liftlock status --watch`, and plan again when it has ended"
+                "is still changing the cluster. Follow the rollout with `liftlock status --watch`, and plan \
+                 again when it has ended"
             }
         };
         Some(format!("the rollout of plan {} {now}", rollout.plan.id))
@@ -318,7 +320,7 @@ impl State {
         let unknown_lease = || {
             self.holder_of_unknown_lease().map(|node| {
                 let left = self.last_output.get(&node).filter(|line| line.contains(LEFT_RUNNING));
-                let left = left.map(|line| format!("; on {node}, {line}")).unwrap_or_default();
+                let left = left.map(|line| format!(". On {node}, {line}")).unwrap_or_default();
                 format!(
                     "{node} holds a lease that this coordinator never granted. This means that the \
                      coordinator's database was restored from an old backup. No other node is upgraded \

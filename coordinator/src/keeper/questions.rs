@@ -45,13 +45,13 @@ impl Keeper {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_ended)) => {
                 return Err(KeeperError::Unanswered(format!(
-                    "{node}'s agent disconnected before it answered: see `liftlock nodes`, then try again"
+                    "{node}'s agent disconnected before it answered. See `liftlock nodes`, then try again"
                 )));
             }
             Err(_elapsed) => {
                 return Err(KeeperError::Unanswered(format!(
-                    "{node}'s agent is connected but did not answer within {} s: check `journalctl -u liftlock-agent` \
-                     there",
+                    "{node}'s agent is connected but did not answer within {} s. Check `journalctl -u \
+                     liftlock-agent` on {node}",
                     limit.as_secs()
                 )));
             }
@@ -110,7 +110,8 @@ impl State {
             return Ok(());
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to remove backups, because a rollback could still need them: {why}; see `liftlock status`"
+            "refusing to remove backups, because a rollback could still need them: {why}. See `liftlock \
+             status`"
         )))
     }
 

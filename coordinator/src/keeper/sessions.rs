@@ -96,8 +96,8 @@ impl Keeper {
         if hello.step_list_version != STEP_LIST_VERSION {
             return Err(KeeperError::NotNow(format!(
                 "the agent on {node} (version {}, step list {}) and the coordinator (version {}, step list \
-                 {STEP_LIST_VERSION}) support different sets of steps: install the same version of Liftlock on both \
-                 machines",
+                 {STEP_LIST_VERSION}) support different sets of steps. Install the same version of Liftlock \
+                 on both machines",
                 clipped(&hello.agent_version),
                 hello.step_list_version,
                 liftlock_proto::VERSION,
@@ -106,7 +106,7 @@ impl Keeper {
         let mut state = self.lock();
         if state.stopping {
             return Err(KeeperError::NotNow(
-                "the coordinator is stopping: connect again after it has restarted".to_owned(),
+                "the coordinator is stopping. Connect again after it has restarted".to_owned(),
             ));
         }
         let held = hello.held.as_ref().map_or(0, |held| held.fencing_token);
@@ -133,7 +133,7 @@ impl Keeper {
         if let Some(earlier) = state.sessions.insert(node.clone(), session) {
             earlier.end(Status::aborted(format!(
                 "a newer connection from {node} has replaced this one. If this happens repeatedly, a second \
-                 machine uses the certificate of {node}: stop the agent on that machine"
+                 machine uses the certificate of {node}. In that case, stop the agent on that machine"
             )));
         }
         let (version, lease) = (clipped(&hello.agent_version), (held != 0).then_some(held));
@@ -166,7 +166,8 @@ impl Keeper {
         state.seen(node, self.clock.unix_ms());
         let heard = match message {
             FromAgent::Hello(_) => Err(KeeperError::Invalid(format!(
-                "the agent on {node} sent the message Hello twice: only the first message of a connection may be Hello"
+                "the agent on {node} sent the message Hello twice. Only the first message of a connection \
+                 may be Hello"
             ))),
             FromAgent::Facts(facts) => {
                 state.report_facts(node, *facts, self.clock.unix_ms());
@@ -255,7 +256,7 @@ impl Keeper {
         if reported.0.saturating_sub(known.0) > MAX_FENCING_TOKEN_GAP {
             return Err(KeeperError::Invalid(format!(
                 "the agent on {node} reports fencing token {reported}, which is far above the \
-                 coordinator's highest token ({known}). The agent's state folder is damaged: move the \
+                 coordinator's highest token ({known}). The agent's state folder is damaged. Move the \
                  folder away and enrol the agent again"
             )));
         }
@@ -357,7 +358,7 @@ impl Keeper {
             v1::StepState::Undone => (HistoryKind::StepUndone, format!("{node} undid {step}")),
             v1::StepState::Unspecified => {
                 return Err(KeeperError::Invalid(format!(
-                    "{node} reports an unknown state for the step {step}: install the same version of \
+                    "{node} reports an unknown state for the step {step}. Install the same version of \
                      Liftlock on {node} and on the coordinator"
                 )));
             }

@@ -65,7 +65,7 @@ impl Keeper {
     /// epoch.
     fn expiry_ms(&self, ttl_seconds: u32) -> Result<u64> {
         if ttl_seconds == 0 || ttl_seconds > MAX_TTL_SECONDS {
-            let why = "the lifetime of a join token must be between 1 s and 7 days: set another --ttl";
+            let why = "the lifetime of a join token must be between 1 s and 7 days. Set another --ttl";
             return Err(KeeperError::Invalid(why.to_owned()));
         }
         Ok(self.clock.unix_ms().saturating_add(u64::from(ttl_seconds) * 1000))
@@ -88,7 +88,7 @@ impl Keeper {
             }
             _ => {
                 return Err(KeeperError::Invalid(format!(
-                    "the token for {subject} cannot have the scope {scope}: only a node's token can have a \
+                    "the token for {subject} cannot have the scope {scope}. Only a node's token can have a \
                      node role, and only an operator's token can have rights"
                 )));
             }
@@ -280,8 +280,8 @@ impl State {
         };
         if self.awaits_first_connection(node) && self.awaits_agents(now_ms) {
             return Err(KeeperError::NotNow(format!(
-                "cannot revoke the join token yet: {node} {holds}. The coordinator has just started and \
-                 is waiting for {node}'s agent to reconnect: try again when the coordinator has run for \
+                "cannot revoke the join token yet, because {node} {holds}. The coordinator has just started \
+                 and is waiting for {node}'s agent to reconnect. Try again when the coordinator has run for \
                  {MAX_RECONNECT_S} s"
             )));
         }
@@ -293,12 +293,12 @@ impl State {
             None => "its agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token: {node} {holds}, and {heard}. Revoking the token would end \
-             the lease, so the next node's upgrade could start while kubeadm still runs on {node}. If the \
-             machine is healthy, run `liftlock pause` and wait until the lease has ended. Otherwise \
+            "refusing to revoke the join token, because {node} {holds}, and {heard}. Revoking the token \
+             would end the lease, so the next node's upgrade could start while kubeadm still runs on {node}. \
+             If the machine is healthy, run `liftlock pause` and wait until the lease has ended. Otherwise \
              switch the machine off or isolate it from the cluster, and confirm this with `liftlock token \
-             revoke {id} --fenced`. The node then counts as failed, and the rollout halts until you \
-             decide how to continue"
+             revoke {id} --fenced`. The node then counts as failed, and the rollout halts until you decide \
+             how to continue"
         )))
     }
 }

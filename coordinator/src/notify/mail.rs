@@ -70,7 +70,7 @@ impl Mail {
     ) -> Result<Self, String> {
         let refused = || {
             format!(
-                "smtp = \"{smtp}\" is not valid: use smtps://HOST. You can also use smtp://HOST if the \
+                "smtp = \"{smtp}\" is not valid. Use smtps://HOST. You can also use smtp://HOST if the \
                  server encrypts with STARTTLS or runs on this machine. Add :PORT if the port is not the \
                  usual one"
             )
@@ -78,7 +78,8 @@ impl Mail {
         // Do not quote the value of `smtp` in this error, because it may contain a password.
         if smtp.contains('@') {
             return Err(
-                "the URL in `smtp` has a user name: remove the user name, and set `user` and `password-file` instead"
+                "the URL in `smtp` has a user name. Remove the user name, and set `user` and `password-file` \
+                 instead"
                     .to_owned(),
             );
         }
@@ -97,7 +98,7 @@ impl Mail {
         }
         let to: Vec<Address> = to.iter().map(|to| address("to", to)).collect::<Result<_, _>>()?;
         if to.is_empty() {
-            return Err("the list `to` is empty: add the address that gets the mails".to_owned());
+            return Err("the list `to` is empty. Add the address that gets the mails".to_owned());
         }
         let port = url.port_u16().unwrap_or(usual_port);
         Ok(Self { host, port, encryption, from: address("from", from)?, to, login, ca_file })
@@ -183,7 +184,8 @@ impl Mail {
 fn address(setting: &str, text: &str) -> Result<Address, String> {
     let refused = |why: &str| {
         format!(
-            "`{setting}` has the invalid address \"{text}\": {why}; use an address such as oncall@example.com"
+            "`{setting}` has the invalid address \"{text}\" ({why}). Use an address such as \
+             oncall@example.com"
         )
     };
     let address = text.parse::<Address>().map_err(|error| refused(&error.to_string()))?;

@@ -77,10 +77,10 @@ pub(crate) fn checked(tables: Vec<Table>) -> Result<Vec<Destination>, String> {
     let mut names = BTreeSet::new();
     let check = |table: Table| {
         let name = table.name.clone();
-        let failed = |why: String| format!("[[notify]] with the name \"{name}\": {why}");
+        let failed = |why: String| format!("in the [[notify]] section \"{name}\", {why}");
         if !names.insert(name.clone()) {
             return Err(failed(
-                "another destination has this name: give each destination a unique name".to_owned(),
+                "another destination has this name. Give each destination a unique name".to_owned(),
             ));
         }
         table.check().map_err(failed)
@@ -91,11 +91,11 @@ pub(crate) fn checked(tables: Vec<Table>) -> Result<Vec<Destination>, String> {
 impl Table {
     fn check(self) -> Result<Destination, String> {
         if check_name(&self.name).is_err() {
-            return Err("use a name of up to 63 lower-case letters, digits and dashes".to_owned());
+            return Err("the name must consist of up to 63 lower-case letters, digits and dashes".to_owned());
         }
         let topics = self.events.clone().unwrap_or_else(|| Topic::ALL.to_vec());
         if topics.is_empty() {
-            return Err("the list `events` is empty: add an event, or remove this setting to get all events"
+            return Err("the list `events` is empty. Add an event, or remove this setting to get all events"
                 .to_owned());
         }
         let minutes = self.blocked_minutes.map_or(BLOCKED_MINUTES, |minutes| minutes.get().into());
@@ -103,7 +103,8 @@ impl Table {
         let via = match self.kind {
             Kind::Webhook => Via::Webhook(self.webhook(Format::Json)?),
             Kind::Slack if self.secret_file.is_some() => {
-                return Err("secret-file works only with the type webhook: Slack does not check signatures"
+                return Err("secret-file works only with the type webhook, because Slack does not check \
+                    signatures"
                     .to_owned());
             }
             Kind::Slack => Via::Webhook(self.webhook(Format::Slack)?),
@@ -122,7 +123,7 @@ impl Table {
         }
         let place = match (url, url_file) {
             (Some(url), None) => {
-                address(&url).map_err(|why| format!("url: {why}"))?;
+                address(&url).map_err(|why| format!("`url` is invalid. Details: {why}"))?;
                 Place::Url(url)
             }
             (None, Some(file)) => Place::File(file),
@@ -144,7 +145,7 @@ impl Table {
         let login = match (user, password_file) {
             (None, None) => None,
             (Some(user), Some(file)) => Some((user, file)),
-            _ => return Err("set both user and password-file, or neither".to_owned()),
+            _ => return Err("you must set both user and password-file, or neither".to_owned()),
         };
         Mail::new(&smtp, &from, &to, login, ca_file)
     }
@@ -205,7 +206,7 @@ mod tests {
             (format!("{SLACK}blocked-minutes = 0\n"), ["nonzero", "line 5"]),
             (format!("{MAIL}user = 'x'\n"), ["\"mail\"", "set both user and password-file"]),
             (format!("{MAIL}url-file = '/x'\n"), ["\"mail\"", "do not work with the type email"]),
-            (MAIL.replace("smtps://", ""), ["\"mail\"", "use smtps://"]),
+            (MAIL.replace("smtps://", ""), ["\"mail\"", "Use smtps://"]),
             (MAIL.replace("['oncall@example.com']", "['oncall']"), ["\"mail\"", "\"oncall\""]),
         ] {
             let why = read(&text).unwrap_err();

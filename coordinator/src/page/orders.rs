@@ -104,7 +104,8 @@ pub(super) struct Confirmed {
 fn order_of(visitor: &Visitor, name: &str, node: &str) -> Result<Order, Failure> {
     if !visitor.may_order() {
         let why = format!(
-            "{} may only view the rollout: ask an operator for a token with the role operator, and run `liftlock login`.",
+            "{} may only view the rollout. Ask an operator for a token with the role operator, and run \
+             `liftlock login`.",
             visitor.peer.subject
         );
         return Err(Failure::new(StatusCode::FORBIDDEN, why));
@@ -158,7 +159,7 @@ pub(super) async fn give(
 ) -> Result<Redirect, Failure> {
     let order = order_of(&visitor, &name, &node)?;
     if !same(&token, &visitor.form_token) {
-        let why = "This form was opened before your latest sign-in, so nothing was changed: go back to the \
+        let why = "This form was opened before your latest sign-in, so nothing was changed. Go back to the \
              upgrade's page, and try again.";
         return Err(Failure::new(StatusCode::FORBIDDEN, why));
     }

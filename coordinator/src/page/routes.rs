@@ -88,8 +88,8 @@ async fn guard(State(site): State<Arc<Site>>, mut request: Request, next: Next) 
             Failure::new(StatusCode::GATEWAY_TIMEOUT, why).into_response()
         }
     } else {
-        let why = "The form does not come from a page of this coordinator, so nothing was changed: open the page with \
-                   `liftlock page`, and try again.";
+        let why = "The form does not come from a page of this coordinator, so nothing was changed. Open the \
+            page with `liftlock page`, and try again.";
         Failure::new(StatusCode::FORBIDDEN, why).into_response()
     };
     for (name, value) in HEADERS {

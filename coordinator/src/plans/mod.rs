@@ -78,8 +78,7 @@ impl Follower {
             let edited = attempt::edit(&self.keeper, &followed, document, hash).await;
             return edited.map_err(|why| {
                 format!(
-                    "{file} is not applied until the rollout of plan {plan} has ended: \
-                     {why}"
+                    "{file} is not applied until the rollout of plan {plan} has ended. Reason: {why}"
                 )
             });
         }

@@ -30,7 +30,7 @@ pub(super) fn only_one(folder: &Path, found: &[Found]) -> Result<Wanted, String>
                 folder.display()
             ),
             names => format!(
-                "{} has several documents ({}): keep exactly one and remove the others",
+                "{} has several documents ({}). Keep exactly one and remove the others",
                 folder.display(),
                 names.join(", ")
             ),

@@ -17,7 +17,8 @@ pub(crate) fn authenticated<T>(keeper: &Keeper, request: &Request<T>) -> Result<
     let certificates = request.peer_certs().unwrap_or_default();
     let Some(certificate) = certificates.first() else {
         return Err(Status::unauthenticated(
-            "this call needs a client certificate: an agent gets one with `liftlock-agent join`, an operator with `liftlock login`",
+            "this call needs a client certificate. An agent gets one with `liftlock-agent join`, and an \
+             operator gets one with `liftlock login`",
         ));
     };
     let peer =
@@ -35,7 +36,8 @@ pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -
     }
     let allowed: Vec<&str> = roles.iter().map(|role| role.name()).collect();
     Err(Status::permission_denied(format!(
-        "{} may not do this, because this action requires the role {}: ask an operator for a token with that role",
+        "{} may not do this, because this action requires the role {}. Ask an operator for a token with that \
+         role",
         peer.subject,
         allowed.join(" or "),
     )))

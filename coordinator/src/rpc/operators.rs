@@ -448,7 +448,7 @@ impl OperatorService for Operators {
             // coordinator may request them, on behalf of a machine that holds a lease.
             Kind::Invite(_) => {
                 return Err(Status::permission_denied(
-                    "request refused: only the coordinator itself may ask for the \
+                    "only the coordinator itself may ask for the \
                     credentials with which a node joins the cluster",
                 ));
             }
@@ -506,16 +506,16 @@ impl OperatorService for Operators {
         let peer = caller(&self.keeper, &request, READERS)?;
         let page = self.page.as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "this coordinator serves no web page: set page-listen in its /etc/liftlock/coordinator.toml, and run \
-                 `systemctl restart liftlock` there",
+                "this coordinator serves no web page. Set page-listen in its /etc/liftlock/coordinator.toml, \
+                 and run `systemctl restart liftlock` there",
             )
         })?;
         let opened = page.open(peer, &request.get_ref().host);
         let opened = opened.map_err(|error| status(&KeeperError::from(error)))?;
         opened.map(Response::new).ok_or_else(|| {
             Status::failed_precondition(
-                "the coordinator could not start its web page yet, and keeps trying: `journalctl -u liftlock` on its \
-                 machine shows what is wrong",
+                "the coordinator could not start its web page yet, and keeps trying. To see what is wrong, \
+                 run `journalctl -u liftlock` on the coordinator's machine",
             )
         })
     }

@@ -40,7 +40,7 @@ enum AskError {
     #[error(transparent)]
     Https(#[from] HttpsError),
     #[error(
-        "the server answered {0} instead of 200: check the settings url and bearer-token-file in [alerts] \
+        "the server answered {0} instead of 200. Check the settings url and bearer-token-file in [alerts] \
          of the coordinator's configuration"
     )]
     Status(StatusCode),
@@ -54,14 +54,15 @@ impl Prometheus {
     pub(super) fn checked(self) -> Result<Self, String> {
         if self.url.contains('@') {
             return Err(
-                "the url in [alerts] has a user name: remove the user name, and use bearer-token-file"
+                "the url in [alerts] has a user name. Remove the user name, and use bearer-token-file"
                     .to_owned(),
             );
         }
-        let url = self.address().map_err(|why| format!("[alerts] url = \"{}\": {why}", self.url))?;
+        let url = self.address().map_err(|why| format!("[alerts] url = \"{}\" is invalid. {why}", self.url))?;
         if self.bearer_token_file.is_some() && url.scheme() != Some(&Scheme::HTTPS) {
             return Err(format!(
-                "[alerts] url = \"{}\" would send the token unencrypted: start the URL with https://, or remove bearer-token-file",
+                "[alerts] url = \"{}\" would send the token unencrypted. Start the URL with https://, or \
+                 remove bearer-token-file",
                 self.url
             ));
         }
@@ -69,16 +70,17 @@ impl Prometheus {
     }
 
     fn address(&self) -> Result<Uri, String> {
-        let allowed = "use a URL such as https://prometheus.example:9090";
-        let base = self.url.parse::<Uri>().map_err(|error| format!("{error}; {allowed}"))?;
+        let allowed = "Use a URL such as https://prometheus.example:9090";
+        let base = self.url.parse::<Uri>().map_err(|error| format!("The URL cannot be parsed ({error}). \
+            {allowed}"))?;
         let known = base.scheme().is_some_and(|scheme| *scheme == Scheme::HTTPS || *scheme == Scheme::HTTP);
         if !known || base.query().is_some() {
             return Err(format!(
-                "the URL must start with http:// or https:// and must not have a query; {allowed}"
+                "The URL must start with http:// or https:// and must not have a query. {allowed}"
             ));
         }
         let whole = format!("{}/api/v1/alerts", self.url.trim_end_matches('/'));
-        whole.parse::<Uri>().map_err(|error| format!("{error}; {allowed}"))
+        whole.parse::<Uri>().map_err(|error| format!("The URL cannot be parsed ({error}). {allowed}"))
     }
 
     async fn ask(&self) -> Result<Vec<Alert>, AskError> {

@@ -100,7 +100,8 @@ struct HookTarget {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HookError {
     #[error(
-        "the coordinator's configuration no longer has [hooks.{0}]: add it again, and run `systemctl restart liftlock`"
+        "the coordinator's configuration no longer has [hooks.{0}]. Add this section again, and run \
+         `systemctl restart liftlock`"
     )]
     Unknown(String),
     #[error("{0}")]
@@ -140,11 +141,11 @@ impl HookTargets {
         if !self.0.is_empty()
             && let Some(why) = files::untrusted_reason(file).map_err(|error| error.to_string())?
         {
-            return Err(format!("refusing to use the [hooks] in this file: {why}"));
+            return Err(format!("refusing to use the [hooks] in this file, because {why}"));
         }
         for (name, target) in &self.0 {
             check_name(name).map_err(|why| why.to_string())?;
-            target.check().map_err(|why| format!("[hooks.{name}] {why}"))?;
+            target.check().map_err(|why| format!("in [hooks.{name}], {why}"))?;
         }
         Ok(self)
     }
@@ -197,24 +198,24 @@ impl HookTarget {
                 if self.bearer_token_file.is_some() || self.ca_file.is_some() {
                     return Err(
                         "the settings `bearer-token-file` and `ca-file` work only with `url`, not with \
-                         `command`: remove these settings"
+                         `command`. Remove these settings"
                             .to_owned(),
                     );
                 }
                 let program = argv.first().map(String::as_str).unwrap_or_default();
                 if !Path::new(program).is_absolute() {
                     return Err(format!(
-                        "command = {argv:?}: the first item must be the absolute path of a program, as in \
-                         [\"/usr/local/sbin/x\", \"--y\"]; no shell runs the command"
+                        "the first item of command = {argv:?} must be the absolute path of a program, as in \
+                         [\"/usr/local/sbin/x\", \"--y\"]. No shell runs the command"
                     ));
                 }
                 Ok(())
             }
             (None, Some(url)) => {
-                let uri = address(url).map_err(|why| format!("url: {why}"))?;
+                let uri = address(url).map_err(|why| format!("`url` is invalid. Details: {why}"))?;
                 if self.bearer_token_file.is_some() && uri.scheme() != Some(&Scheme::HTTPS) {
                     return Err(
-                        "the token would be sent unencrypted: start the URL with https://, or remove \
+                        "the token would be sent unencrypted. Start the URL with https://, or remove \
                          bearer-token-file"
                             .to_owned(),
                     );

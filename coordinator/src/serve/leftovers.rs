@@ -35,11 +35,12 @@ pub(super) enum LeftoverError {
     #[error("cannot check whether an earlier call of this hook has left processes running: {0}")]
     Unseen(#[from] FileError),
     #[error(
-        "cannot call this hook again: process {pid} from an earlier call still runs, and the coordinator could not \
-         kill it ({why}); end this process"
+        "cannot call this hook again, because process {pid} from an earlier call still runs. The coordinator \
+         could not kill it: {why}. End this process"
     )]
     Runs { pid: i32, why: io::Error },
-    #[error("cannot call this hook again: an earlier call keeps starting new processes; end these processes")]
+    #[error("cannot call this hook again, because an earlier call keeps starting new processes. End these \
+        processes")]
     Multiplies,
 }
 

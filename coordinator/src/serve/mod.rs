@@ -93,14 +93,14 @@ pub enum ServeError {
     },
     /// The setting `catalogue-sha256` is set, but `catalogue` is not.
     #[error(
-        "catalogue-sha256 is set, but catalogue is not set: set catalogue to an https URL, or remove \
+        "catalogue-sha256 is set, but catalogue is not set. Set catalogue to an https URL, or remove \
          catalogue-sha256"
     )]
     NoCatalogue,
     /// Both a folder and a cluster are set as the source of `UpgradePlan`s.
     #[error(
         "the settings `plans` (the folder {}) and `plans-kubeconfig` (the file {}) are both set, but \
-         UpgradePlans can come from only one place: remove one of the settings",
+         UpgradePlans can come from only one place. Remove one of the settings",
         folder.display(),
         kubeconfig.display()
     )]
@@ -120,7 +120,7 @@ pub enum ServeError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The coordinator cannot listen on its address, for example because another process uses it.
-    #[error("cannot listen on {address}: {source}; {}", listen_hint(source))]
+    #[error("cannot listen on {address}: {source}. To fix this, {}", listen_hint(source))]
     Listen {
         /// The address on which the coordinator cannot listen.
         address: SocketAddr,
@@ -134,7 +134,7 @@ pub enum ServeError {
     #[error("the gRPC server failed: {0}")]
     Server(#[from] tonic::transport::Error),
     /// gRPC reflection cannot be set up, because the descriptors of the services are invalid.
-    #[error("cannot set up gRPC reflection because of an internal error: {0}; please report this")]
+    #[error("cannot set up gRPC reflection because of an internal error: {0}. Please report this error")]
     Reflection(#[from] tonic_reflection::server::Error),
     /// A background task of the coordinator has panicked. The coordinator stops, because a rollout
     /// might make no progress without this task.
@@ -149,7 +149,7 @@ fn listen_hint(source: &io::Error) -> &'static str {
     match source.kind() {
         io::ErrorKind::AddrInUse => "stop the other process that uses this port, or set another --listen",
         io::ErrorKind::AddrNotAvailable => "set --listen to an address of this machine",
-        io::ErrorKind::PermissionDenied => "ports below 1024 need privileges: set another --listen",
+        io::ErrorKind::PermissionDenied => "set another --listen, because ports below 1024 need privileges",
         _ => "set another --listen",
     }
 }

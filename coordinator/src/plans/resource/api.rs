@@ -59,7 +59,7 @@ pub(super) enum ApiError {
         retry_after: Option<Duration>,
     },
     /// The API server's answer is missing or incomplete.
-    #[error("no valid answer from the API server {server}: {why}")]
+    #[error("got no valid answer from the API server {server}: {why}")]
     Unreachable { server: String, why: String },
 }
 
@@ -199,7 +199,7 @@ impl Api {
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
         let text = self.call(Method::GET, path, String::new()).await?;
         serde_json::from_str(&text).map_err(|error| {
-            let why = format!("the answer is not a list of objects: {error}");
+            let why = format!("the answer is not a list of objects ({error})");
             ApiError::Unreachable { server: self.server.clone(), why }
         })
     }

@@ -19,10 +19,10 @@ use crate::identity::files::{self, FileError};
 pub(super) enum KubeconfigError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{} does not exist; docs/objects.md says how to create it", .0.display())]
+    #[error("{} does not exist. See docs/objects.md for how to create it", .0.display())]
     Missing(PathBuf),
     #[error(
-        "{} contains credentials, but users other than its owner can read it: run `chown liftlock: {}` \
+        "{} contains credentials, but users other than its owner can read it. Run `chown liftlock: {}` \
          and `chmod 0600 {}`",
         .0.display(), .0.display(), .0.display()
     )]
@@ -141,7 +141,7 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
     };
     if !cluster.server.starts_with("https://") {
         return Err(format!(
-            "the server {} in `clusters` is not allowed: use https://HOST:PORT",
+            "the server {} in `clusters` is not allowed. Use https://HOST:PORT",
             cluster.server
         ));
     }
@@ -171,14 +171,14 @@ fn redacted_parse_error(error: &Error) -> String {
     let error = error.without_snippet();
     match error {
         Error::SerdeUnknownField { field, expected, .. } => {
-            format!("the field {field} is not supported; the allowed fields are {}", expected.join(", "))
+            format!("the field {field} is not supported. The allowed fields are {}", expected.join(", "))
         }
         Error::SerdeMissingField { field, .. } => format!("the field {field} is missing"),
         error => match error.location() {
             Some(place) => {
-                format!("line {}, column {}: not a valid kubeconfig", place.line(), place.column())
+                format!("the file is not a valid kubeconfig at line {}, column {}", place.line(), place.column())
             }
-            None => "not a valid kubeconfig".to_owned(),
+            None => "the file is not a valid kubeconfig".to_owned(),
         },
     }
 }
@@ -238,15 +238,15 @@ users:
             ("token: s3cret", "client-certificate: /etc/shadow", "client-certificate"),
             ("token: s3cret", "", "must have either a token"),
             ("token: s3cret", "token: s3cret, client-key-data: Qw==", "must have either a token"),
-            ("token: s3cret", "token: [s3cret]", "not a valid kubeconfig"),
-            ("user: {token: s3cret}", "user: s3cret", "not a valid kubeconfig"),
+            ("token: s3cret", "token: [s3cret]", "the file is not a valid kubeconfig"),
+            ("user: {token: s3cret}", "user: s3cret", "the file is not a valid kubeconfig"),
             (
                 "certificate-authority-data: QQ==",
                 "insecure-skip-tls-verify: true",
                 "insecure-skip-tls-verify",
             ),
             ("QQ==", "Q-Q", "is not base64"),
-            ("https://", "http://", "use https://"),
+            ("https://", "http://", "Use https://"),
             ("current-context: plans", "current-context: other", "the current context is other"),
             ("user: liftlock-plans", "user: nobody", "uses the user nobody"),
         ] {

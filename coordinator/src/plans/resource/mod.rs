@@ -176,8 +176,8 @@ impl ResourceFollower {
             return self.messages.clone();
         }
         vec![format!(
-            "cannot list the UpgradePlan objects in the cluster: {error}. docs/objects.md describes the kubeconfig {} and its \
-             permissions",
+            "cannot list the UpgradePlan objects in the cluster. Reason: {error}. See docs/objects.md for \
+             the kubeconfig {} and its permissions",
             self.kubeconfig.display()
         )]
     }
@@ -207,7 +207,8 @@ impl ResourceFollower {
             if self.keeper.rollout_of(&object.uid).is_some_and(|rollout| rollout.ended_at_ms == 0) {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Started,
-                    Err(why) => Acceptance::Waiting(format!("{waits}: {why}")),
+                    Err(why) => Acceptance::Waiting(format!("{waits}. The new spec cannot be applied to this \
+                        rollout: {why}")),
                 };
             }
             // Another rollout is active, so do not check this object until that rollout ends.
@@ -261,9 +262,10 @@ impl ResourceFollower {
         // the status only once in this case, to avoid overwriting the other coordinator's updates.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
-                "another program keeps changing the status of upgradeplan {}: make sure that only one coordinator \
-                 follows the UpgradePlans of this cluster. Also make sure that the CustomResourceDefinition is from \
-                 the coordinator's version of Liftlock (`liftlock schema --crd` prints it)",
+                "another program keeps changing the status of upgradeplan {}. Make sure that only one \
+                 coordinator follows the UpgradePlans of this cluster. Also make sure that the \
+                 CustomResourceDefinition is from the coordinator's version of Liftlock (`liftlock schema \
+                 --crd` prints it)",
                 object.name
             ));
         }
@@ -283,7 +285,8 @@ impl ResourceFollower {
             }
             Err(error) => {
                 let message = format!(
-                    "the status of upgradeplan {} cannot be written, but its upgrade continues: {error}",
+                    "the status of upgradeplan {} cannot be written, but its upgrade continues. Reason: \
+                     {error}",
                     object.name
                 );
                 self.unwritten = Some((Instant::now(), message));

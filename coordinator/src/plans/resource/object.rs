@@ -42,7 +42,7 @@ impl Object {
         let name = ObjectName::try_from(text("name")?).map_err(|error| error.to_string())?;
         let uid = text("uid")?;
         if uid.len() > LONGEST_UID || !uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-            return Err(format!("\"{uid}\" is not a valid uid: only letters, digits and dashes are allowed"));
+            return Err(format!("\"{uid}\" is not a valid uid. Only letters, digits and dashes are allowed"));
         }
         let generation = listed.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or_default();
         Ok(Self {
