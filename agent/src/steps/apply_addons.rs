@@ -123,8 +123,8 @@ impl ApplyAddons {
             Some(Ok(set)) => changed_since(&set, &self.digest),
             Some(Err(why)) => why,
             None => format!(
-                "the plan needs add-ons for {}, but there are none in {}: restore the add-on files, or \
-                 make a new plan",
+                "the plan needs add-ons for {}, but there are none in {}. Restore the add-on files, or make \
+                 a new plan",
                 self.version, self.addons.directory
             ),
         };
@@ -175,8 +175,8 @@ async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, S
             }
             None => {
                 return Err(StepFailure::Refused(format!(
-                    "{file}: the API server does not know the kind {} in apiVersion {}: correct the apiVersion or \
-                     remove the object, then make a new plan",
+                    "cannot apply {file}: the API server does not know the kind {} in apiVersion {}. Correct \
+                     the apiVersion or remove the object, then make a new plan",
                     name.kind, name.api_version
                 )));
             }
@@ -192,16 +192,16 @@ async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, S
         Applied::Refused { code, why } => (code, why),
     };
     let what_to_do = if code == 409 {
-        "remove the conflicting fields from the manifest, or let Liftlock take over these fields by setting \
+        "Remove the conflicting fields from the manifest. Or, to let Liftlock take over these fields, set \
          take-over = true under [addons] in agent.toml on every control plane. Then make a new plan"
             .to_owned()
     } else {
         format!(
-            "fix the cause and run `liftlock retry {}`, or correct the manifest and make a new plan",
+            "Fix the cause and run `liftlock retry {}`, or correct the manifest and make a new plan",
             cx.node
         )
     };
-    let why = format!("{file}: the API server refused the {name}: {why}; {what_to_do}");
+    let why = format!("the API server refused the {name} from {file}: {why}. {what_to_do}");
     Err(StepFailure::Refused(why))
 }
 
@@ -234,7 +234,7 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
             };
             if cx.host.clock.monotonic() >= started + ROLLOUT {
                 return Err(StepFailure::Unproven(format!(
-                    "the {name} was applied but was not ready within {} min: {missing}; check this object \
+                    "the {name} was applied but was not ready within {} min: {missing}. Check this object \
                      and its pods, then run `liftlock retry {}`",
                     ROLLOUT.as_secs() / 60,
                     cx.node
@@ -258,8 +258,8 @@ async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), S
     };
     if is_never_deleted(&name.kind) {
         let line = format!(
-            "kept the {name}, because deleting it could also delete objects that Liftlock did not create; if nobody \
-             needs the {name}, delete it yourself"
+            "kept the {name}, because deleting it could also delete objects that Liftlock did not create. If \
+             nobody needs the {name}, delete it yourself"
         );
         cx.reporter.line(cx.step, &line);
         return Ok(());
@@ -282,8 +282,8 @@ async fn restore(cx: &Context, name: &ObjectName, object: &Value) -> Result<(), 
     match send(cx, &resource, name, object, true).await? {
         Applied::Is(_) => Ok(()),
         Applied::Refused { why, .. } => Err(StepFailure::Unproven(format!(
-            "cannot restore the {name}: {why}; apply this object yourself from addons.json in this node's backup, then \
-             run `liftlock retry {}`",
+            "cannot restore the {name}: {why}. Apply this object yourself from addons.json in this node's \
+             backup. Then run `liftlock retry {}`",
             cx.node
         ))),
     }

@@ -89,7 +89,8 @@ async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
             if unready.is_empty() {
                 return Ok(());
             }
-            let seen = format!("not Ready: {}", unready.join(", "));
+            let verb = if unready.len() == 1 { "is" } else { "are" };
+            let seen = format!("{} {verb} not Ready", unready.join(", "));
             if clock.monotonic() >= deadline {
                 let what = "every control plane to be Ready".to_owned();
                 return Err(HostError::Timeout { what, limit: READY_WITHIN, seen });

@@ -105,7 +105,7 @@ pub(super) async fn wait_until_services_follow(cx: &Context, going: &[PodState])
         if !cx.timed(TimeSpent::Wait, there).await? {
             cx.reporter.line(
                 cx.step,
-                "the new kube-proxy is not yet running on every node; the agent evicts this node's pods \
+                "the new kube-proxy is not yet running on every node. The agent evicts this node's pods \
                  anyway",
             );
         }

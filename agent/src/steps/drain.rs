@@ -67,12 +67,12 @@ impl Drain {
             Fate::Evicted
         } else if pod.controller.is_none() && !self.delete_unmanaged_pods {
             Fate::Refused(
-                "this pod has no controller that would recreate it (to evict it anyway, use \
+                "has no controller that would recreate it (to evict the pod anyway, use \
                  --delete-unmanaged-pods)",
             )
         } else if pod.empty_dir && !self.delete_empty_dir_data {
             Fate::Refused(
-                "this pod would lose the data in its emptyDir volume (to evict the pod anyway, use \
+                "would lose the data in its emptyDir volume (to evict the pod anyway, use \
                  --delete-empty-dir-data)",
             )
         } else {
@@ -89,15 +89,15 @@ impl Drain {
             match self.fate(&pod) {
                 Fate::Left => {}
                 Fate::Evicted => evicted.push(pod),
-                Fate::Refused(why) => refused.push(format!("{}: {why}", name(&pod))),
+                Fate::Refused(why) => refused.push(format!("{} {why}", name(&pod))),
             }
         }
         if refused.is_empty() {
             return Ok(evicted);
         }
         Err(StepFailure::Refused(format!(
-            "{0} was not drained, and no pod was evicted. These pods block the drain: {1}. Move or delete \
-             them and run `liftlock retry {0}`, or run `liftlock abort` and apply a plan that allows \
+            "{0} was not drained, and no pod was evicted. Some pods block the drain: {1}. Move or delete \
+             these pods and run `liftlock retry {0}`. Or run `liftlock abort` and apply a plan that allows \
              their eviction",
             cx.node,
             some_of(&refused)
@@ -177,7 +177,7 @@ impl Drain {
         let refused: Vec<&Blocked> = blocked.iter().filter(|blocked| blocked.refused).collect();
         let seen: Vec<&str> = refused.iter().map(|blocked| blocked.why.as_str()).collect();
         let text = format!(
-            "deleting {} pods on {}, because their evictions were refused for {} s (onBlocked: force): {}",
+            "deleting {} pods on {}, because their evictions were refused for {} s (onBlocked: force). {}",
             refused.len(),
             cx.node,
             self.timeout.as_secs(),
@@ -205,13 +205,13 @@ impl Drain {
             blocked.iter().map(|blocked| blocked.why.clone()).chain(terminating).collect();
         let refused = blocked.iter().any(|blocked| blocked.refused);
         let follows = if refused && self.on_blocked == OnBlocked::Skip {
-            "the node is uncordoned and skipped"
+            "The node is uncordoned and skipped"
         } else {
-            "the node stays cordoned"
+            "The node stays cordoned"
         };
         let what = format!("the pods of {} to terminate", cx.node);
         let seen = format!(
-            "{}; {follows}: fix what blocks the pods, then run `liftlock retry {}`",
+            "{}. {follows}. Fix what blocks the pods, then run `liftlock retry {}`",
             some_of(&seen),
             cx.node
         );

@@ -90,8 +90,9 @@ impl EtcdQuorumGate {
         for member in members {
             if let Err(why) = healthy(member) {
                 return Err(StepFailure::Unproven(format!(
-                    "etcd member {} is not healthy: {why}; repair this member (the log of its pod is in \
-                     /var/log/pods/kube-system_etcd-… on its node), then run `liftlock retry` for the failed node",
+                    "etcd member {} is not healthy: {why}. The log of its pod is in \
+                     /var/log/pods/kube-system_etcd-… on its node. Repair this member, then run `liftlock \
+                     retry` for the failed node",
                     name(member)
                 )));
             }
@@ -103,7 +104,7 @@ impl EtcdQuorumGate {
         }
         Err(StepFailure::Refused(match members.len() {
             0 => format!(
-                "etcd reports no members, so the agent cannot check the quorum: see `{etcdctl} member list`"
+                "etcd reports no members, so the agent cannot check the quorum. See `{etcdctl} member list`"
             ),
             n => format!(
                 "etcd has {n} member{}, so it would lose its quorum of {quorum} while this node's member \

@@ -93,7 +93,7 @@ impl StepRunner for InstallPackages {
         let (names, packages) = (self.present(&before), &cx.host.packages);
         if names.is_empty() {
             return Err(StepFailure::Refused(format!(
-                "on {}, the package {} is not installed, so the package manager cannot upgrade it: install \
+                "on {}, the package {} is not installed, so the package manager cannot upgrade it. Install \
                  the package, then make a new plan",
                 cx.node,
                 self.names.join(" or ")

@@ -126,7 +126,7 @@ async fn diagnosis(cx: &Context) -> String {
     let kube = &cx.host.kube;
     let mut waits = Vec::new();
     match kube.nodes().await {
-        Err(error) => waits.push(format!("the API ({error})")),
+        Err(error) => waits.push(format!("the API, because a request failed: {error}")),
         Ok(nodes) => {
             let unready = nodes.iter().filter(|node| node.control_plane && !node.ready);
             waits.extend(unready.map(|node| format!("the control plane {} to be Ready", node.name)));
@@ -137,15 +137,17 @@ async fn diagnosis(cx: &Context) -> String {
     }
     let expected = static_pods::expected(cx, None).await.unwrap_or_default();
     match static_pods::unlike_manifests(cx, &expected, None, OldContainers::MayLinger).await {
-        Ok(findings) => waits.extend(findings.into_iter().map(|finding| format!("a static pod ({finding})"))),
-        Err(error) => waits.push(format!("the container runtime ({error})")),
+        Ok(findings) => {
+            waits.extend(findings.into_iter().map(|finding| format!("a static pod, because {finding}")));
+        }
+        Err(error) => waits.push(format!("the container runtime, because a request failed: {error}")),
     }
     if waits.is_empty() {
         return "The API, CoreDNS, the control planes and the static pods are healthy, so it is unknown \
                 what kubeadm was waiting for"
             .to_owned();
     }
-    format!("kubeadm was probably waiting for: {}", waits.join("; "))
+    format!("kubeadm was probably waiting for {}", waits.join(". kubeadm may also have waited for "))
 }
 
 /// Refuses to run kubeadm if there is no space for kubeadm's copy of etcd's data. kubeadm makes a

@@ -162,7 +162,7 @@ impl StepRunner for KubeadmJoin {
             return Err(StepFailure::Refused(format!(
                 "{0} cannot join: it already belongs to a cluster, or has a cluster's files in \
                  /etc/kubernetes. Check what this machine is used for. If that cluster no longer needs the \
-                 machine, remove the machine from it: run `{1}` on {0}. Then run `liftlock retry {0}`",
+                 machine, run `{1}` on {0} to remove it. Then run `liftlock retry {0}`",
                 cx.node,
                 argv::kubeadm_reset(role).join(" ")
             )));
@@ -205,8 +205,8 @@ impl StepRunner for KubeadmJoin {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "{} has joined the cluster, and a join cannot be rolled back: continue with `liftlock retry {}`, or end the \
-             rollout with `liftlock abort` and remove the node from the cluster yourself",
+            "{} has joined the cluster, and a join cannot be rolled back. Continue with `liftlock retry {}`. \
+             Or end the rollout with `liftlock abort` and remove the node from the cluster yourself",
             cx.node, cx.node
         )))
     }

@@ -49,8 +49,8 @@ pub(super) async fn reset(cx: &Context, role: Role) -> Result<(), StepFailure> {
         let folders =
             if role.is_control_plane() { "/etc/kubernetes or /var/lib/etcd" } else { "/etc/kubernetes" };
         return Err(StepFailure::Unproven(format!(
-            "`kubeadm reset` succeeded, but {0} still has cluster files in {folders}: see kubeadm's \
-             output with `liftlock logs {0}`",
+            "`kubeadm reset` succeeded, but {0} still has cluster files in {folders}. See kubeadm's output \
+             with `liftlock logs {0}`",
             cx.node
         )));
     }

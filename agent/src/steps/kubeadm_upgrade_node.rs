@@ -126,7 +126,7 @@ impl Worker {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "kubeadm succeeded, but {path} contains no KubeletConfiguration: see kubeadm's output with \
+            "kubeadm succeeded, but {path} contains no KubeletConfiguration. See kubeadm's output with \
              `liftlock logs {0}`, then run `liftlock retry {0}`",
             cx.node
         )))

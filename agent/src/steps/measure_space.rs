@@ -170,9 +170,9 @@ impl Preparation for MeasureSpace {
             let (backups, manifests) = (cx.host.layout.backups(), cx.host.layout.manifests());
             if cx.host.files.space(&backups).await?.device != cx.host.files.space(&manifests).await?.device {
                 return Err(StepFailure::Refused(format!(
-                    "{backups} and {manifests} are on different file systems, and kubeadm cannot rename manifests \
-                     between them (EXDEV, kubernetes/kubeadm issue 3023): move both to one file system, then run \
-                     `liftlock retry {}`",
+                    "{backups} and {manifests} are on different file systems, and kubeadm cannot rename \
+                     manifests between them (EXDEV, kubernetes/kubeadm issue 3023). Move both folders to one \
+                     file system, then run `liftlock retry {}`",
                     cx.node
                 )));
             }

@@ -37,7 +37,8 @@ pub(super) async fn restore(cx: &Context, backup: Option<&Backup>) -> Result<boo
     for (component, from) in missing.iter().zip(&copies) {
         let to = cx.host.layout.at(&path_of(component));
         cx.host.files.restore_file(&cx.permit()?, from, &to).await?;
-        cx.reporter.line(cx.step, &format!("{to} is missing or invalid: restored it from {from}"));
+        cx.reporter
+            .line(cx.step, &format!("{to} was missing or invalid, so the agent restored it from {from}"));
     }
     Ok(!missing.is_empty())
 }
@@ -117,8 +118,8 @@ async fn replacement(
         return Ok(backup.folder.copy_of(&path_of(component)));
     }
     Err(StepFailure::Refused(format!(
-        "{0} has no valid manifest for {component} in {1} or in {backups}: restore this manifest \
-         yourself, then run `liftlock retry {0}`",
+        "{0} has no valid manifest for {component} in {1} or in {backups}. Restore this manifest yourself, \
+         then run `liftlock retry {0}`",
         cx.node,
         cx.host.layout.manifests()
     )))

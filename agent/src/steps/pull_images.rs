@@ -87,10 +87,10 @@ async fn import(
     }
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
-        "{0} does not have these images: {1}. No image archive for {version} contains them (SHA256SUMS \
-         lists: {2}). Put an archive with these images into the package folder (see [packages] in \
-         /etc/liftlock/agent.toml). The archive's name must end in {version}.tar. Add its checksum to \
-         that folder's SHA256SUMS. Then run `liftlock retry {0}`",
+        "{0} does not have these images: {1}. No image archive for {version} contains them. The archives \
+         listed in SHA256SUMS are: {2}. Put an archive with these images into the package folder (see \
+         [packages] in /etc/liftlock/agent.toml). The archive's name must end in {version}.tar. Add its \
+         checksum to that folder's SHA256SUMS. Then run `liftlock retry {0}`",
         cx.node,
         missing.join(", "),
         if archives.is_empty() { "none".to_owned() } else { archives.join(", ") }
@@ -119,8 +119,7 @@ async fn has_room_to_pull(cx: &PrepareContext, images: &[String]) -> Result<(), 
     };
     let bytes = images.iter().map(of_before).fold(0, u64::saturating_add).saturating_mul(UNPACKED);
     let path = folder.unwrap_or_else(|| cx.host.layout.at(CONTAINERD));
-    let action =
-        format!("pull {} (the size is estimated from the images already on the node)", images.join(", "));
+    let action = format!("pull {}, judging by the size of the images already on the node", images.join(", "));
     require_space(cx, vec![Need { path, bytes }], &action).await
 }
 
@@ -161,7 +160,8 @@ pub(super) async fn fetch_missing(
     let mut failures: Vec<String> = stream::iter(images)
         .map(|image| async move {
             cx.reporter.line(cx.step, &format!("pulling the image {image}"));
-            cx.host.runtime.pull(&image).await.err().map(|error| format!("{image}: {error}"))
+            let error = cx.host.runtime.pull(&image).await.err();
+            error.map(|error| format!("The pull of {image} failed: {error}"))
         })
         .buffer_unordered(MAX_CONCURRENT_PULLS)
         .filter_map(std::future::ready)
@@ -172,10 +172,10 @@ pub(super) async fn fetch_missing(
     }
     failures.sort();
     Err(StepFailure::Unproven(format!(
-        "{0} could not pull all images of {version}, so the upgrade would fail later: {1}; make the registry \
+        "{0} could not pull all images of {version}, so the upgrade would fail later. {1}. Make the registry \
          reachable or import the images, then run `liftlock retry {0}`",
         cx.node,
-        failures.join("; ")
+        failures.join(". ")
     )))
 }
 

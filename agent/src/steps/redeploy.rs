@@ -128,15 +128,15 @@ impl Redeploy {
         };
         let Some(replacement) = &self.replacement else {
             return refused(
-                "/etc/liftlock/agent.toml no longer has the section [redeploy]: add it again with `command` and \
-                 `store`, and restart liftlock-agent"
+                "/etc/liftlock/agent.toml no longer has the section [redeploy]. Add this section again with \
+                 `command` and `store`, and restart liftlock-agent"
                     .to_owned(),
             );
         };
         if replacement.command != self.command {
             return refused(format!(
-                "the agent's configuration has the command `{}`, but the plan was made with `{}`: restore the configuration \
-                 and restart liftlock-agent, or run `liftlock abort` and make a new plan",
+                "the agent's configuration has the command `{}`, but the plan was made with `{}`. Restore \
+                 the configuration and restart liftlock-agent. Or run `liftlock abort` and make a new plan",
                 replacement.command.join(" "),
                 self.command.join(" ")
             ));
@@ -219,8 +219,8 @@ impl Redeploy {
 
     fn not_replaced_error(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
-            "`{1}` was started on {0} ({since}), but the old operating system is still running. The agent \
-             still has a complete copy of the host's files. Check what the command did. Then run \
+            "`{1}` was started on {0}. Although {since}, the old operating system is still running. The \
+             agent still has a complete copy of the host's files. Check what the command did. Then run \
              `liftlock retry {0}` to save the files again and rerun the command",
             cx.node,
             self.command.join(" ")

@@ -48,8 +48,9 @@ impl RemoveEtcdMember {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "cannot remove the etcd member {}, because etcd has no quorum (healthy voting members: {well} of {}, needed: \
-             {quorum}): repair the other members, then run `liftlock retry` for the failed node",
+            "cannot remove the etcd member {}, because etcd has no quorum. A quorum needs {quorum} healthy \
+             voting members, but etcd has only {well} of {}. Repair the other members, then run `liftlock \
+             retry` for the failed node",
             self.member,
             voters.len()
         )))
@@ -118,7 +119,7 @@ mod tests {
         }
         let step = RemoveEtcdMember { member: "cp3".parse().unwrap() };
         let why = step.judge(&members, &members[2]).unwrap_err().to_string();
-        assert!(why.contains("healthy voting members: 1 of 3, needed: 2"), "{why}");
+        assert!(why.contains("needs 2 healthy voting members, but etcd has only 1 of 3"), "{why}");
     }
 
     // Invariant: ETCD-5

@@ -41,7 +41,7 @@ pub(super) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
         }
         let line = format!(
             "waiting {} s for this cluster's kube-proxy replacement to reconnect to the restarted API \
-             server; until it has reconnected, the kube-proxy replacement could send traffic to evicted pods",
+             server. Until then, the kube-proxy replacement could send traffic to evicted pods",
             left.as_millis().div_ceil(1000)
         );
         cx.reporter.line(cx.step, &line);

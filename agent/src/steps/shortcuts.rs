@@ -34,7 +34,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = useless_api_server::stop_when_useless(cx, backup).await
         {
             let text = format!(
-                "cannot stop this node's old API server early (harmless, but kubeadm will take longer): {error}"
+                "cannot stop this node's old API server early: {error}. This failure is harmless, but \
+                 kubeadm will take longer"
             );
             cx.reporter.line(cx.step, &text);
         }
@@ -44,8 +45,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = outdated_mirror_pods::delete_each(cx).await
         {
             let text = format!(
-                "cannot delete an outdated mirror pod (harmless, but kubeadm will take longer): \
-                     {error}"
+                "cannot delete an outdated mirror pod: {error}. This failure is harmless, but kubeadm will \
+                 take longer"
             );
             cx.reporter.line(cx.step, &text);
         }
@@ -55,8 +56,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = pending_mirror_pods::report_each(cx).await
         {
             let text = format!(
-                "cannot set the phase of a mirror pod to Running (harmless, but kubeadm will take \
-                 longer): {error}"
+                "cannot set the phase of a mirror pod to Running: {error}. This failure is harmless, but \
+                 kubeadm will take longer"
             );
             cx.reporter.line(cx.step, &text);
         }

@@ -272,7 +272,7 @@ async fn about_to_end(cx: &Context, running: &[RunningContainer], expected: &[&s
         // The request to the kubelet goes through an API server. The request may have failed
         // because the kubelet or the API server is still starting.
         Err(error) => {
-            return vec![format!("the kubelet has not listed its static pods ({error})")];
+            return vec![format!("the kubelet has not listed its static pods. The request failed: {error}")];
         }
     };
     let unread = expected.iter().filter(|component| {

@@ -112,8 +112,8 @@ impl StepRunner for UpgradeEtcd {
         }
         let manifest = Manifest::read(cx, "etcd").await?;
         Err(StepFailure::Unproven(format!(
-            "kubeadm succeeded, but the image in etcd's manifest on {0} is {1} instead of {2}: see \
-             kubeadm's output with `liftlock logs {0}`",
+            "kubeadm succeeded, but the image in etcd's manifest on {0} is {1} instead of {2}. See kubeadm's \
+             output with `liftlock logs {0}`",
             cx.node,
             manifest.map_or_else(|| "missing".to_owned(), |manifest| manifest.image),
             self.release

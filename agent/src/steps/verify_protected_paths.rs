@@ -20,8 +20,8 @@ impl StepRunner for VerifyProtectedPaths {
         let backup = Backup::require(cx).await?;
         let Some(manifest) = Manifest::of(&cx.host, &backup).await? else {
             return Err(StepFailure::Refused(format!(
-                "the backup {} has no record of the protected paths, because the step seal-protected-paths has not \
-                 run: use `liftlock retry {}` to run this step",
+                "the backup {} has no record of the protected paths, because the step seal-protected-paths \
+                 has not run. To run this step, use `liftlock retry {}`",
                 backup.folder.path(),
                 cx.node
             )));

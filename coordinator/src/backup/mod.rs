@@ -34,12 +34,12 @@ pub enum BackupError {
         why: String,
     },
     /// The file's checksum is wrong or missing.
-    #[error("the checksum of the backup {} is wrong, so the file is incomplete or damaged: use another backup", .0.display())]
+    #[error("the checksum of the backup {} is wrong, so the file is incomplete or damaged. Use another backup", .0.display())]
     Damaged(PathBuf),
     /// The backup has an unknown format, because it was made by a newer version of Liftlock.
     #[error(
-        "the backup {} was made by Liftlock {version}, and this older Liftlock cannot read it: install {version} or a \
-         newer version",
+        "the backup {} was made by Liftlock {version}, and this older Liftlock cannot read it. Install \
+         Liftlock {version} or a newer version",
         file.display()
     )]
     Newer {
@@ -68,8 +68,8 @@ pub enum BackupError {
     NotOwner(PathBuf),
     /// A running coordinator uses the state folder.
     #[error(
-        "a coordinator is running with the state folder {}, so nothing was changed: stop the coordinator with \
-         `systemctl stop liftlock`, then restore the backup",
+        "a coordinator is running with the state folder {}, so nothing was changed. Stop the coordinator \
+         with `systemctl stop liftlock`, then restore the backup",
         .0.display()
     )]
     Running(PathBuf),
@@ -82,7 +82,7 @@ pub enum BackupError {
     Occupied(PathBuf),
     /// The file system of the state folder is full. The existing store is unchanged.
     #[error(
-        "there is no space for the restored state in {}, so nothing was changed: free some space on that \
+        "there is no space for the restored state in {}, so nothing was changed. Free some space on that \
          file system, then restore the backup again",
         .0.display()
     )]

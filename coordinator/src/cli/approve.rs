@@ -104,8 +104,8 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
         args.digests.set_terms(&mut proposal)?;
     } else if args.digests.read()?.is_some_and(|digests| digests != proposal.terms.package_digests) {
         return Err(CliError::Refused(
-            "the plan was already signed with different package digests: leave out --package-digests, or \
-             run `liftlock abort` and apply the plan again"
+            "the plan was already signed with different package digests. Leave out --package-digests, or run \
+             `liftlock abort` and apply the plan again"
                 .to_owned(),
         ));
     }
@@ -174,7 +174,7 @@ fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
     let digests = checksums::digests(&text).map_err(unusable)?;
     if !(1..=MAX_DIGESTS).contains(&digests.len()) {
         return Err(unusable(format!(
-            "this file lists {} digests, but must list between 1 and {MAX_DIGESTS}",
+            "the file lists {} digests, but must list between 1 and {MAX_DIGESTS}",
             digests.len()
         )));
     }
@@ -189,8 +189,8 @@ impl Signer {
             return self.key.check(desk.ssh_agent.as_deref()).await;
         }
         Err(CliError::Refused(format!(
-            "no connected agent accepts signatures made with your key {}: add the public key to `keys` \
-             under [signing] in /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
+            "no connected agent accepts signatures made with your key {}. Add the public key to `keys` under \
+             [signing] in /etc/liftlock/agent.toml on the nodes. Then restart liftlock-agent",
             self.key.fingerprint
         )))
     }
@@ -231,7 +231,7 @@ impl Signer {
 pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
     let is_early = proposal.terms.is_from_the_future(SystemClock.unix_ms());
     let early =
-        is_early.then(|| "the plan's first signature is dated in the future; check the clocks".to_owned());
+        is_early.then(|| "the plan's first signature is dated in the future. Check the clocks".to_owned());
     match proposal.flaw().or(early) {
         None => Ok(()),
         Some(why) => Err(CliError::Refused(format!("this plan cannot be signed: {why}"))),

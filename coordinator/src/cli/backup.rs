@@ -43,8 +43,8 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
         output::check_file(&path)?;
     } else if stdout().is_terminal() {
         return Err(CliError::Usage(
-            "refusing to print the backup on a terminal, because the backup contains the key of the CA: redirect the \
-             output to a file or a program, or name a file with --output FILE"
+            "refusing to print the backup on a terminal, because the backup contains the key of the CA. \
+             Redirect the output to a file or a program, or name a file with --output FILE"
                 .to_owned(),
         ));
     }
@@ -66,7 +66,8 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
     } else {
         bytes = encrypt(&encrypt_to, &bytes)
             .map_err(|error| CliError::Usage(format!("cannot encrypt the backup: {error}")))?;
-        "The backup is encrypted: to restore it, give the private key to `liftlock restore` with --decrypt-with."
+        "The backup is encrypted. To restore it, give the private key to `liftlock restore` with \
+         --decrypt-with."
     };
     if to_stdout {
         output::write_bytes(&bytes)?;

@@ -54,8 +54,9 @@ fn rotate(state_dir: &Path) -> Result<(), CliError> {
     rotation::start(&state_dir.join("ca"), &SystemClock)
         .map_err(|error| CliError::Failed(error.to_string()))?;
     output::note(
-        "The next CA is ready. Run `systemctl restart liftlock`, so that the coordinator uses this CA. Then make a \
-         new backup with `liftlock backup`: older backups lack this CA. `liftlock doctor` shows who still needs the old CA. When nobody does, run `liftlock ca finish`.",
+        "The next CA is ready. Run `systemctl restart liftlock`, so that the coordinator uses this CA. Then \
+         make a new backup with `liftlock backup`, because older backups lack this CA. `liftlock doctor` \
+         shows who still needs the old CA. When nobody does, run `liftlock ca finish`.",
     );
     Ok(())
 }
@@ -80,8 +81,8 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
         .behind;
     if !behind.is_empty() && !force {
         return Err(CliError::Refused(format!(
-            "cannot finish the rotation: these agents and users would lose their access: {}. They have no \
-             certificate from the next CA yet. Agents get this certificate automatically if they are \
+            "cannot finish the rotation, because these agents and users would lose their access: {}. They \
+             have no certificate from the next CA yet. Agents get this certificate automatically if they are \
              connected and up to date. Users get it with `liftlock login`. To finish anyway, add --force",
             behind.join(", ")
         )));
@@ -91,8 +92,9 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
         output::note(&format!("These agents and users will lose their access: {}.", behind.join(", ")));
     }
     output::note(
-        "Run `systemctl restart liftlock`, so that the coordinator stops trusting the old CA. Unused join tokens no longer \
-         work after that. Then make a new backup with `liftlock backup`: older backups still have the old CA.",
+        "Run `systemctl restart liftlock`, so that the coordinator stops trusting the old CA. Unused join \
+         tokens no longer work after that. Then make a new backup with `liftlock backup`, because older \
+         backups still have the old CA.",
     );
     Ok(())
 }

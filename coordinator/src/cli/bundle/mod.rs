@@ -81,10 +81,10 @@ pub(crate) async fn run(desk: &CliContext, args: BundleArgs) -> Result<Exit, Cli
 /// `liftlock bundle`.
 fn why_no_log(is_root: bool) -> &'static str {
     if is_root {
-        "the systemd journal of this machine has no log of the service liftlock: if the coordinator runs on another \
-         machine, run `liftlock bundle` there as root"
+        "the systemd journal of this machine has no log of the service liftlock. If the coordinator runs on \
+         another machine, run `liftlock bundle` there as root"
     } else {
-        "this user cannot read the coordinator's log on this machine: run `liftlock bundle` as root on the \
+        "this user cannot read the coordinator's log on this machine. Run `liftlock bundle` as root on the \
          coordinator's machine"
     }
 }
@@ -160,6 +160,6 @@ mod tests {
     #[test]
     fn hint_to_run_as_root_is_shown_only_to_non_root_users() {
         assert!(why_no_log(false).contains("as root on the coordinator's machine"));
-        assert!(why_no_log(true).contains("if the coordinator runs on another machine"));
+        assert!(why_no_log(true).contains("If the coordinator runs on another machine"));
     }
 }

@@ -64,8 +64,8 @@ pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<
         Check::failed(
             AGENT,
             format!("the agent is connected, but the cluster has no Node {name}"),
-            "enrol the agent with the name that `kubectl get nodes` shows; if the node was removed from the cluster, run \
-             `liftlock token revoke ID` with the ID from `liftlock token list`",
+            "enrol the agent with the name that `kubectl get nodes` shows. If the node was removed from the \
+             cluster, run `liftlock token revoke ID` with the ID from `liftlock token list`",
         )
     };
     let found = facts.map_or("", |facts| facts.agent_version.as_str());
@@ -76,8 +76,8 @@ pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<
             "version",
             format!("the agent has version {found}, but the coordinator has {version}"),
             format!(
-                "install the same version of Liftlock on both machines; `liftlock upgrade-agents {name}` upgrades an \
-                 older agent"
+                "install the same version of Liftlock on both machines. To upgrade an older agent, run \
+                 `liftlock upgrade-agents {name}`"
             ),
         )
     };
