@@ -62,15 +62,18 @@ fn main() -> Result<()> {
     }
 
     let ratio = |one: Duration, other: Duration| one.as_secs_f64() / other.as_secs_f64();
-    println!("{files} files, {mebibytes} MiB, all in the page cache; each time is the best of several runs");
+    println!("The benchmark uses {files} files ({mebibytes} MiB), all in the page cache. Each result is the \
+        best of several runs.");
     println!(
-        "first manifest   {:>8.1?}   best parallel BLAKE3 {:>8.1?}   ratio {:.2} (at most 1.3)",
+        "The first scan of the files took {:.1?}. Only hashing them with BLAKE3 in parallel took {:.1?}. The \
+         ratio is {:.2} (target: at most 1.3).",
         first,
         hashed,
         ratio(first, hashed)
     );
     println!(
-        "unchanged check  {:>8.1?}   bare stat walk       {:>8.1?}   ratio {:.2} (at most 2)",
+        "A later scan of the unchanged files took {:.1?}. Only calling stat on each file took {:.1?}. The \
+         ratio is {:.2} (target: at most 2).",
         unchanged,
         walked,
         ratio(unchanged, walked)

@@ -281,8 +281,8 @@ impl IdentityStore {
     fn token(&self, path: &Utf8Path, node: &NodeName) -> Result<JoinToken, IdentityError> {
         let bytes = self.disk.read(path).map_err(io_error("read", path))?.ok_or_else(|| {
             IdentityError::Files(format!(
-                "there is no join token at {path}: create one with `liftlock token create --node {node}` on the \
-                 coordinator's machine, and write it to this file"
+                "there is no join token at {path}. Create one with `liftlock token create --node {node}` on \
+                 the coordinator's machine. Then write the token to this file"
             ))
         })?;
         let token = text_file::decode(&bytes).map_err(|_| JoinTokenError).and_then(|text| text.parse());
@@ -303,8 +303,9 @@ impl IdentityStore {
 
     fn unusable(&self, why: impl fmt::Display) -> IdentityError {
         IdentityError::Files(format!(
-            "the agent cannot use its certificate and key in {}: {why}. Enrol this node again: run `liftlock token \
-             create --nodes NAME` on the coordinator's machine, then run the printed command here",
+            "the agent cannot use its certificate and key in {}: {why}. Enrol this node again. To do so, run \
+             `liftlock token create --nodes NAME` on the coordinator's machine. Then run the printed command \
+             on this node",
             self.folder
         ))
     }
@@ -316,9 +317,9 @@ fn io_error(doing: &str, path: &Utf8Path) -> impl FnOnce(io::Error) -> IdentityE
 
 /// Reads the certificate and checks that it belongs to the key.
 fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled, String> {
-    let unread = |error: &dyn fmt::Display| format!("the certificate cannot be parsed: {error}");
-    let key =
-        KeyPair::from_pem(&identity.key_pem).map_err(|error| format!("the key cannot be parsed: {error}"))?;
+    let unread = |error: &dyn fmt::Display| format!("the certificate cannot be parsed. Error: {error}");
+    let key = KeyPair::from_pem(&identity.key_pem)
+        .map_err(|error| format!("the key cannot be parsed. Error: {error}"))?;
     let der = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes())
         .map_err(|error| unread(&error))?;
     let (_, certificate) = X509Certificate::from_der(&der).map_err(|error| unread(&error))?;
@@ -328,7 +329,7 @@ fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled,
     let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
     let node = name.unwrap_or_default().parse();
     let node =
-        node.map_err(|error: NameError| format!("the certificate contains no valid node name: {error}"))?;
+        node.map_err(|error: NameError| format!("the certificate contains no valid node name. {error}"))?;
     let ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
     let begins_at_ms = ms(certificate.validity().not_before.timestamp());
     let ends_at_ms = ms(certificate.validity().not_after.timestamp());

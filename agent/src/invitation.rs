@@ -253,7 +253,7 @@ async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<
     let etcdctl = etcdctl::command(host, &host.kube.node().await?.name).await;
     Ok(Some(format!(
         "the new machine cannot join: etcd already has a member {node}, left over from an earlier machine or an \
-         interrupted join; remove this member with `{etcdctl} member remove {:x}`",
+         interrupted join. Remove this member with `{etcdctl} member remove {:x}`",
         member.id
     )))
 }

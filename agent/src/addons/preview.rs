@@ -38,7 +38,7 @@ pub async fn preview(
         Some(Err(why)) => return Ok(Err(why)),
         None => {
             return Ok(Err(format!(
-                "the files of the add-ons for {version} no longer exist; restore them, or make a new plan"
+                "the files of the add-ons for {version} no longer exist. Restore them, or make a new plan"
             )));
         }
     };
@@ -60,8 +60,8 @@ pub async fn preview(
 /// is the digest that the plan records for this set.
 pub fn changed_since(set: &Set, digest: &str) -> String {
     format!(
-        "the add-ons in the folder {} have changed since the plan was made (SHA-256 {} instead of {digest}); \
-         restore the earlier files, or make a new plan",
+        "the add-ons in the folder {} have changed since the plan was made (SHA-256 {} instead of {digest}). \
+         Restore the earlier files, or make a new plan",
         set.name, set.digest
     )
 }
@@ -92,8 +92,8 @@ async fn preview_object(
         } else {
             let ObjectName { kind, api_version, .. } = name;
             let why = format!(
-                "the API server does not serve the kind {kind} ({api_version}) yet; Liftlock can apply the object \
-                 only if the API server serves this kind after the upgrade to {version}"
+                "the API server does not serve the kind {kind} ({api_version}) yet. Liftlock can apply the \
+                 object only if the API server serves this kind after the upgrade to {version}"
             );
             (AddonChangeKind::Unknown, why)
         };

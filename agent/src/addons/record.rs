@@ -54,8 +54,8 @@ impl Record {
         record.map(Some).map_err(|error| HostError::Malformed {
             what: format!("the ConfigMap {NAMESPACE}/{NAME} contains no valid list of applied add-ons"),
             why: format!(
-                "{error}; restore or delete this ConfigMap. If you delete it, Liftlock forgets which objects it has \
-                 applied so far, and never deletes these objects"
+                "{error}. Restore or delete this ConfigMap. If you delete it, Liftlock forgets which objects \
+                 it has applied so far, and never deletes these objects"
             ),
         })
     }
@@ -64,7 +64,10 @@ impl Record {
     pub async fn write(&self, cx: &Context) -> HostResult<()> {
         let (name, resource) = (name(), Resource::config_maps());
         let json = serde_json::to_string(self)
-            .map_err(|error| HostError::Malformed { what: format!("the {name}"), why: error.to_string() })?;
+            .map_err(|error| HostError::Malformed {
+                what: format!("cannot write the {name}"),
+                why: error.to_string(),
+            })?;
         let map = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",

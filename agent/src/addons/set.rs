@@ -95,7 +95,7 @@ impl Set {
         for manifest in &manifests {
             if let Some(earlier) = seen.insert(&manifest.name, &manifest.file) {
                 return Err(format!(
-                    "{folder}/{}: the {} is defined both in this file and in {earlier}; remove one of the \
+                    "{folder}/{}: the {} is defined both in this file and in {earlier}. Remove one of the \
                      two definitions",
                     manifest.file, manifest.name
                 ));
@@ -110,7 +110,8 @@ impl Set {
         }
         if manifests.len() > MAX_OBJECTS {
             return Err(format!(
-                "the folder {folder} contains {} objects, but only {MAX_OBJECTS} are allowed; remove some of them",
+                "the folder {folder} contains {} objects, but only {MAX_OBJECTS} are allowed. Remove some of \
+                 them",
                 manifests.len()
             ));
         }
@@ -162,11 +163,11 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
         return Ok(Err(why));
     }
     let Some(entry) = host.trees.survey(Survey::at(path)).await?.root else {
-        return Ok(Err(format!("{path} no longer exists; restore it, or make a new plan without it")));
+        return Ok(Err(format!("{path} no longer exists. Restore it, or make a new plan without it")));
     };
     if !matches!(entry.kind, Kind::File { .. }) {
         return Ok(Err(format!(
-            "{path} has the extension of a manifest but is not a file; rename it or move it away"
+            "{path} has the extension of a manifest but is not a file. Rename it or move it away"
         )));
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
@@ -177,7 +178,7 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     };
     *room = left;
     let bytes = host.files.read(path).await?.unwrap_or_default();
-    Ok(String::from_utf8(bytes).map_err(|_| format!("{path} is not UTF-8 text; save it as UTF-8")))
+    Ok(String::from_utf8(bytes).map_err(|_| format!("{path} is not UTF-8 text. Save it as UTF-8")))
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub struct Contents {
 
 /// Reads the whole etcd database, and returns its revision and number of keys. If the database is
 /// invalid or incomplete, the error says why. The error does not include the file's name. It has a
-/// form such as "it has no bucket …" or "page 7: …".
+/// form such as "it has no bucket …" or "page 7 is invalid, …".
 pub fn contents(file: &mut dyn RandomAccess) -> Result<Contents, String> {
     let mut store = Store::default();
     let mut database = Database::open(file)?;
@@ -85,7 +85,7 @@ impl Store {
         let deleted = match key.get(17..) {
             Some([]) => false,
             Some([b't']) => true,
-            _ => return Err("it contains a revision in an unknown format".to_owned()),
+            _ => return Err("the database contains a revision in an unknown format".to_owned()),
         };
         let main = u64::from_be_bytes(array(key, 0)?);
         // `snapshot restore --bump-revision` writes an entry that changes no key. etcd continues
@@ -94,8 +94,8 @@ impl Store {
             self.last = self.last.max(main);
             return Ok(());
         }
-        let change =
-            KeyValue::decode(value).map_err(|error| format!("revision {main} cannot be parsed: {error}"))?;
+        let change = KeyValue::decode(value)
+            .map_err(|error| format!("revision {main} cannot be parsed. Error: {error}"))?;
         if !deleted && u64::try_from(change.mod_revision) != Ok(main) {
             return Err(format!(
                 "an entry has revision {main} in its key, but revision {} in its value",
@@ -169,7 +169,7 @@ impl<'a> Database<'a> {
         let (size, needed) = (file.size(), meta.end.saturating_mul(meta.page_size));
         if size < needed {
             return Err(format!(
-                "the file is truncated: it has {size} bytes, but the database needs \
+                "the file is truncated. It has {size} bytes, but the database needs \
                 {needed} bytes"
             ));
         }
@@ -228,7 +228,7 @@ impl<'a> Database<'a> {
 
     /// Reads a page with its overflow pages.
     fn page(&mut self, id: u64) -> Result<Vec<u8>, String> {
-        let flaw = |why: &str| format!("page {id}: {why}");
+        let flaw = |why: &str| format!("page {id} is invalid, because {why}");
         if id < 2 || id >= self.end {
             return Err(flaw(&format!(
                 "this number does not refer to a data page (the database has {} pages)",
@@ -240,8 +240,8 @@ impl<'a> Database<'a> {
         }
         let offset = id.saturating_mul(self.page_size);
         let read = |file: &mut dyn RandomAccess, length: u64| {
-            let mut bytes = vec![0; usize::try_from(length).map_err(|error| flaw(&error.to_string()))?];
-            file.read_at(offset, &mut bytes).map_err(|error| flaw(&error.to_string()))?;
+            let mut bytes = vec![0; usize::try_from(length).map_err(|error| flaw(&unreadable(&error)))?];
+            file.read_at(offset, &mut bytes).map_err(|error| flaw(&unreadable(&error)))?;
             Ok::<_, String>(bytes)
         };
         let first = read(self.file, self.page_size)?;
@@ -311,7 +311,7 @@ impl<'a> Page<'a> {
 
     fn number(&self, at: usize) -> Result<usize, String> {
         usize::try_from(u32::from_le_bytes(array(self.bytes, at)?))
-            .map_err(|error| self.flaw(&error.to_string()))
+            .map_err(|error| self.flaw(&unreadable(&error)))
     }
 
     /// Returns a key or a value. `position` is relative to the start of `element`.
@@ -322,8 +322,13 @@ impl<'a> Page<'a> {
     }
 
     fn flaw(&self, why: &str) -> String {
-        format!("page {}: {why}", self.id)
+        format!("page {} is invalid, because {why}", self.id)
     }
+}
+
+/// Describes an error that occurred while a page was read.
+fn unreadable(error: &dyn std::fmt::Display) -> String {
+    format!("it cannot be read. Error: {error}")
 }
 
 struct Meta {

@@ -106,7 +106,7 @@ impl SnapshotVerifier {
         let Self { size, body, tail } = self;
         if size <= TRAILER as u64 || size % SECTOR != TRAILER as u64 {
             return Err(format!(
-                "the file has an invalid size of {size} bytes: a complete snapshot consists of \
+                "it has an invalid size of {size} bytes. A complete snapshot consists of \
                  {SECTOR}-byte blocks and a final 32-byte checksum"
             ));
         }
@@ -144,7 +144,7 @@ impl SnapshotWriter {
     /// returns an error and leaves no file behind.
     pub async fn finish(self) -> HostResult<FileDigest> {
         let digest = self.proof.finish().map_err(|why| HostError::Malformed {
-            what: "the snapshot that etcd sent".to_owned(),
+            what: "the snapshot that etcd sent is damaged".to_owned(),
             why: format!(
                 "{why}. The agent did not keep this snapshot. To take another one, run `liftlock retry` for this node"
             ),

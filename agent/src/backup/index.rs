@@ -134,12 +134,12 @@ impl Index {
 
 fn malformed(folder: &Folder, why: &str) -> HostError {
     HostError::Malformed {
-        what: format!("the index of the backup {}", folder.path()),
+        what: format!("cannot use the index of the backup {}", folder.path()),
         why: format!(
-            "{why}. Restore this folder from a copy. Without a copy, the node can no longer be rolled back, \
-             but you can still upgrade it. To do so, move this folder away. Then run `liftlock retry` for \
-             this node. If a rollback of the node has already started, run `liftlock abort` and `liftlock \
-             apply VERSION` instead. The agent then makes a new backup"
+            "{why}. Restore the backup's folder from a copy. Without a copy, the node can no longer be \
+             rolled back, but you can still upgrade it. To do so, move the backup's folder away. Then run \
+             `liftlock retry` for this node. If a rollback of the node has already started, run `liftlock \
+             abort` and `liftlock apply VERSION` instead. The agent then makes a new backup"
         ),
     }
 }

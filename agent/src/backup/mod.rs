@@ -132,7 +132,7 @@ impl Folder {
             Ok(Self { path: cx.host.layout.backups().join(name) })
         } else {
             Err(HostError::Malformed {
-                what: format!("the backup folder \"{name}\""),
+                what: format!("cannot use the backup folder \"{name}\""),
                 why: format!("the name is not a valid backup name for node {} and plan {}", cx.node, cx.plan),
             })
         }
@@ -235,7 +235,7 @@ impl Backup {
             StepFailure::Refused(format!(
                 "{0} has no complete backup from before the upgrade, so the agent cannot restore the earlier \
                  state. If you have a copy of the folder {1}/liftlock-{2}-{0}-TIME, restore this folder and run \
-                 `liftlock retry {0}`. Otherwise repair {0} by hand, move the journals \
+                 `liftlock retry {0}`. Otherwise repair {0} by hand. Then move the journals \
                  /var/lib/liftlock/journal/{2}-* away, and run `liftlock abort`",
                 cx.node,
                 cx.host.layout.backups(),
@@ -295,7 +295,7 @@ impl Backup {
         let copy = self.folder.path.join(&entry.path);
         if FileDigest::of_file(&cx.host, &copy).await?.as_ref() != Some(&entry.digest) {
             return Err(StepFailure::Unproven(format!(
-                "cannot restore {target}, because its copy {copy} in the backup is damaged: restore {target} \
+                "cannot restore {target}, because its copy {copy} in the backup is damaged. Restore {target} \
                  by hand"
             )));
         }
@@ -305,7 +305,7 @@ impl Backup {
 }
 
 fn malformed(path: &Utf8Path, why: String) -> HostError {
-    HostError::Malformed { what: format!("the backup {path}"), why }
+    HostError::Malformed { what: format!("cannot use the backup file {path}"), why }
 }
 
 /// Whether the backup folder with this name belongs to this node and this plan.

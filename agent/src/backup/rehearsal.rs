@@ -110,13 +110,13 @@ pub async fn tool(host: &Host, etcd: Option<&str>) -> Option<String> {
 async fn read(host: &Host, path: &Utf8Path) -> HostResult<Contents> {
     match inspected(host.files.as_ref(), path, bolt::contents).await? {
         None => Err(malformed(path, "it is missing")),
-        Some(Err(why)) => Err(malformed(path, &format!("the snapshot cannot be restored: {why}"))),
+        Some(Err(why)) => Err(malformed(path, &why)),
         Some(Ok(contents)) => Ok(contents),
     }
 }
 
 fn malformed(path: &Utf8Path, why: &str) -> HostError {
-    HostError::Malformed { what: format!("the etcd snapshot {path}"), why: why.to_owned() }
+    HostError::Malformed { what: format!("the etcd snapshot {path} cannot be restored"), why: why.to_owned() }
 }
 
 /// An etcd tool (etcdutl or etcdctl) that can restore snapshots.

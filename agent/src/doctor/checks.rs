@@ -121,7 +121,7 @@ async fn disk(host: &Host, is_control_plane: bool, node: &NodeName) -> Check {
                  between upgrades"
             ),
         ),
-        Err(error) => Check::failed(NAME, format!("the free space is unknown: {error}"), ""),
+        Err(error) => Check::failed(NAME, format!("the free space is unknown. Error: {error}"), ""),
     }
 }
 
@@ -156,7 +156,7 @@ async fn runtime(host: &Host, node: &NodeName) -> Check {
         Ok(url) => Check::passed(NAME, format!("the container runtime at {url} answers")),
         Err(error) => Check::failed(
             NAME,
-            format!("the container runtime does not answer: {error}"),
+            format!("the container runtime does not answer. Error: {error}"),
             format!("check the runtime's service on {node}, for example with `systemctl status containerd`"),
         ),
     }

@@ -70,10 +70,10 @@ pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Dif
 async fn missing_cri_socket_error(host: &Host) -> HostResult<HostError> {
     let (node, runtime) = (host.kube.node().await?.name, host.runtime.endpoint().await?.url);
     Ok(HostError::Malformed {
-        what: format!("the Node {node}"),
+        what: format!("kubeadm cannot use the Node {node}"),
         why: format!(
-            "it has no annotation with the socket of the container runtime, but the installed kubeadm needs \
-             this annotation; run `kubectl annotate node {node} {CRI_SOCKET}={runtime}`"
+            "the Node has no annotation with the socket of the container runtime. The installed kubeadm \
+             needs this annotation. To add it, run `kubectl annotate node {node} {CRI_SOCKET}={runtime}`"
         ),
     })
 }

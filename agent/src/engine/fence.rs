@@ -32,7 +32,7 @@ pub enum FenceError {
         highest: FencingToken,
     },
     /// The token is 0, which is not the number of any lease.
-    #[error("the coordinator sent a lease with the number 0, which is invalid: the agent started nothing")]
+    #[error("the coordinator sent a lease with the number 0, which is invalid. The agent started nothing")]
     NoToken,
     /// The file with the highest fencing token is damaged. The node also has no journal from which
     /// the agent could recover that token.
@@ -47,8 +47,8 @@ pub enum FenceError {
     Damaged(Utf8PathBuf),
     /// Reading or writing the file failed.
     #[error(
-        "cannot {doing} the file {path}, which stores the number of this node's newest lease: {source}; nothing was \
-         started"
+        "cannot {doing} the file {path}, which stores the number of this node's newest lease: {source}. \
+         Nothing was started"
     )]
     Io {
         /// What failed: `read` or `write`.

@@ -199,8 +199,8 @@ impl Journals {
         if !header.same_lease(granted) {
             return Err(self.foreign(
                 entry,
-                "the coordinator has already sent this lease with different steps. To get a new lease, \
-                 run `liftlock retry` for this node",
+                "the journal lists different steps for this lease than the coordinator has now sent. To get \
+                 a new lease, run `liftlock retry` for this node",
             ));
         }
         match (state.end(), entry.open) {
@@ -208,8 +208,8 @@ impl Journals {
             (None, true) => self.open(entry).map(Box::new).map(LeaseAction::Run),
             (None, false) => Err(self.foreign(
                 entry,
-                "the coordinator revoked this lease before the agent had finished its steps. To get a new \
-                 lease, run `liftlock retry` for this node",
+                "the journal belongs to a lease that the coordinator revoked before all steps were done. To \
+                 get a new lease, run `liftlock retry` for this node",
             )),
         }
     }
@@ -229,7 +229,7 @@ impl Journals {
     fn check_ownership(&self, entry: &Entry, header: &Header) -> Result<(), JournalError> {
         if header.node != self.node {
             let why = format!(
-                "the journal was written on node {0}, but this is node {1}: move the journals of {0} to \
+                "the journal was written on node {0}, but this is node {1}. Move the journals of {0} to \
                  another folder and restart liftlock-agent",
                 header.node, self.node
             );
@@ -238,7 +238,7 @@ impl Journals {
         if (&header.plan, header.token) != (&entry.plan, entry.token) {
             return Err(self.foreign(
                 entry,
-                "the journal's file name does not match the lease in the journal: give the file its \
+                "the journal's file name does not match the lease in the journal. Give the file its \
                  original name and restart liftlock-agent",
             ));
         }

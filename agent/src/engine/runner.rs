@@ -183,8 +183,8 @@ impl Engine {
         let cut_off = started.saturating_sub(failed);
         if cut_off >= MAX_INTERRUPTIONS {
             let why = format!(
-                "the step was interrupted {cut_off} times, because the agent or the machine stopped: find \
-                 out why, then run `liftlock retry {}`",
+                "the step was interrupted {cut_off} times, because the agent or the machine stopped. Find \
+                 out why it stopped, then run `liftlock retry {}`",
                 cx.node
             );
             return Err(StepFailure::Unproven(why).into());

@@ -46,9 +46,9 @@ pub async fn describe(host: &Host) -> EtcdDescription {
 async fn required(host: &Host, pod: &str) -> HostResult<StaticPod> {
     let found = StaticPod::read(host.files.as_ref(), &host.layout, pod).await?;
     found.ok_or_else(|| HostError::Malformed {
-        what: host.layout.manifests().join(format!("{pod}.yaml")).to_string(),
+        what: format!("cannot read {}", host.layout.manifests().join(format!("{pod}.yaml"))),
         why: format!(
-            "the file is missing, so the agent cannot find out how this node starts {pod}; restore this \
+            "the file is missing, so the agent cannot find out how this node starts {pod}. Restore this \
              file first"
         ),
     })
@@ -141,7 +141,7 @@ mod tests {
         };
         let manifest = "/etc/kubernetes/manifests/etcd.yaml";
         twin.world().change("cp1", |machine| machine.disk.remove_tree(manifest.into()));
-        assert!(why().contains("restore this file first"), "{}", why());
+        assert!(why().contains("Restore this file first"), "{}", why());
         twin.world().run_etcd_elsewhere();
         assert!(why().contains("uses an external etcd") && !why().contains(manifest), "{}", why());
     }

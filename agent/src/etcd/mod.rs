@@ -81,19 +81,19 @@ impl RealEtcd {
             let path = folder.join(name);
             self.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
                 what: format!("the agent cannot connect to etcd without {path}"),
-                why: format!("this file is missing; {cure}"),
+                why: format!("this file is missing. {cure}"),
             })
         };
         // If the CA is missing, the error tells the operator to copy the file. kubeadm cannot
         // recreate it: kubeadm would generate a different CA, and all etcd members must use the
         // same one.
-        let ca = "copy it from another control plane, or from a backup in /etc/kubernetes/tmp";
+        let ca = "Copy it from another control plane, or from a backup in /etc/kubernetes/tmp";
         let ca = read("ca.crt", ca).await?;
         // The suggested fix first removes the certificate and its key, because kubeadm creates a
         // new certificate only if both files are missing.
         let client = format!(
-            "to create a new client certificate, run `rm -f {folder}/healthcheck-client.*` and then `kubeadm init phase \
-             certs etcd-healthcheck-client --cert-dir={certificates}`"
+            "To create a new client certificate, run `rm -f {folder}/healthcheck-client.*` and then `kubeadm \
+             init phase certs etcd-healthcheck-client --cert-dir={certificates}`"
         );
         let certificate = read("healthcheck-client.crt", client.as_str()).await?;
         let key = read("healthcheck-client.key", client.as_str()).await?;
@@ -126,9 +126,9 @@ impl RealEtcd {
             return Ok(());
         }
         Err(HostError::Malformed {
-            what: format!("etcd at {servers} (address from {path})"),
-            why: "this is an external etcd (it does not run on this control plane), so Liftlock does not check \
-                 it or back it up. Take a snapshot of this etcd yourself"
+            what: format!("the API server uses the etcd at {servers}, according to {path}"),
+            why: "this is an external etcd, which does not run on this control plane. Liftlock does not \
+                check it or back it up. Take a snapshot of this etcd yourself"
                 .to_owned(),
         })
     }
@@ -338,7 +338,7 @@ mod tests {
         let folder = NodeFolder::new();
         let etcd = RealEtcd::new(folder.layout.clone(), folder.files.clone(), None);
         for (missing, cure) in [
-            ("ca.crt", "copy it from another control plane"),
+            ("ca.crt", "Copy it from another control plane"),
             ("healthcheck-client.crt", "`kubeadm init phase certs etcd-healthcheck-client --cert-dir="),
             ("healthcheck-client.key", "`kubeadm init phase certs etcd-healthcheck-client --cert-dir="),
         ] {

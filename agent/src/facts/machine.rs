@@ -35,7 +35,7 @@ async fn swap_areas(host: &Host) -> HostResult<Vec<String>> {
     let path = host.layout.at(SWAPS);
     let Some(list) = host.files.read(&path).await? else {
         return Err(HostError::Malformed {
-            what: format!("the kernel's list of swap areas {path}"),
+            what: format!("cannot read the kernel's list of swap areas {path}"),
             why: "it is missing".to_owned(),
         });
     };
@@ -63,7 +63,7 @@ async fn read_kernel_number(host: &Host, path: &str, read: fn(&str) -> Option<u6
     let text = host.files.read(&path).await?;
     let text = text.as_deref().map(String::from_utf8_lossy);
     text.as_deref().and_then(read).ok_or_else(|| HostError::Malformed {
-        what: format!("the kernel's file {path}"),
+        what: format!("cannot use the kernel's file {path}"),
         why: if text.is_some() { "it contains no valid number" } else { "it is missing" }.to_owned(),
     })
 }

@@ -70,8 +70,8 @@ async fn stray_manifests(files: &dyn Files, folder: &Utf8Path) -> HostResult<Vec
             obstacles.push(Obstacle {
                 kind: ObstacleKind::StrayManifest.into(),
                 message: format!(
-                    "{path} is a second manifest of {pod}: the kubelet reads this file in addition to {pod}.yaml, \
-                     but kubeadm upgrades only {pod}.yaml. Move the extra file out of {folder}"
+                    "{path} is a second manifest of {pod}. The kubelet reads this file in addition to \
+                     {pod}.yaml, but kubeadm upgrades only {pod}.yaml. Move the extra file out of {folder}"
                 ),
             });
         }
@@ -92,13 +92,13 @@ async fn expired_certificates(host: &Host) -> HostResult<Vec<Obstacle>> {
     let (kubeadms, others): (Vec<_>, Vec<_>) = expired.partition(|leaf| leaf.missing_key.is_none());
     let kubeadms = (
         kubeadms,
-        "renew them with `kubeadm certs renew all` (`kubeadm alpha certs renew all` before 1.20)".to_owned(),
+        "Renew them with `kubeadm certs renew all` (`kubeadm alpha certs renew all` before 1.20)".to_owned(),
     );
     let keys: BTreeSet<&str> =
         others.iter().filter_map(|leaf| leaf.missing_key.as_deref()).map(Utf8Path::as_str).collect();
     let cure = format!(
-        "the key of their CA ({}) is not on this node, so kubeadm cannot renew them. Create signing requests with \
-         `kubeadm certs generate-csr`, and sign the requests on the machine that has the key",
+        "The key of their CA ({}) is not on this node, so kubeadm cannot renew them. Create signing requests \
+         with `kubeadm certs generate-csr`, and sign the requests on the machine that has the key",
         keys.into_iter().collect::<Vec<_>>().join(", ")
     );
     let found = [kubeadms, (others, cure)].into_iter().filter(|(expired, _)| !expired.is_empty());
@@ -109,9 +109,9 @@ async fn expired_certificates(host: &Host) -> HostResult<Vec<Obstacle>> {
             Obstacle {
                 kind: ObstacleKind::CertificateExpired.into(),
                 message: format!(
-                    "certificates have expired, so neither kubeadm nor the control plane can use them: {}; {cure}. \
-                     Then restart the static pods: move their manifests out of /etc/kubernetes/manifests, wait 20 s, \
-                     and move them back",
+                    "certificates have expired, so neither kubeadm nor the control plane can use them: {}. \
+                     {cure}. Then restart the static pods. To do so, move their manifests out of \
+                     /etc/kubernetes/manifests, wait 20 s, and move them back",
                     named.join(", ")
                 ),
             }

@@ -30,7 +30,7 @@ pub enum HostError {
     Command {
         /// The program and its arguments.
         argv: Argv,
-        /// Why the command failed, for example `exit status 1` or `it was not started: …`.
+        /// Why the command failed, for example `exit status 1` or `it was not started. …`.
         status: String,
         /// The last lines that the command printed; empty if it printed nothing.
         output: String,
@@ -72,7 +72,7 @@ pub enum HostError {
         transient: bool,
     },
     /// The agent timed out while waiting for a condition.
-    #[error("timed out after {limit:?} while waiting for {what}; last state: {seen}")]
+    #[error("timed out after {limit:?} while waiting for {what}. Last state: {seen}")]
     Timeout {
         /// What the agent waited for.
         what: String,

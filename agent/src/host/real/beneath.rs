@@ -85,8 +85,8 @@ pub(super) fn folder_above<'a>(top: &Utf8Path, path: &'a Utf8Path) -> HostResult
         Ok(folder) => Ok(Some((folder, name))),
         Err(Errno::NOENT) => Ok(None),
         Err(Errno::LOOP | Errno::NOTDIR) => Err(HostError::Malformed {
-            what: format!("the path {path}"),
-            why: "a component of this path is a symbolic link or is not a folder; use the real path"
+            what: format!("cannot use the path {path}"),
+            why: "a component of this path is a symbolic link or is not a folder. Use the real path"
                 .to_owned(),
         }),
         Err(error) => Err(failed("cannot open the folder of", path)(error)),

@@ -118,7 +118,7 @@ impl Commands for RealCommands {
         let output = self.programs.output(&argv, UPLOAD_CERTS_TIMEOUT).await.map_err(without_keys)?;
         let key = output.lines().map(str::trim).find(|line| is_key(line));
         key.map(Into::into).ok_or_else(|| HostError::Malformed {
-            what: format!("the output of `{}`", argv.join(" ")),
+            what: format!("cannot use the output of `{}`", argv.join(" ")),
             why: "it contains no certificate key".to_owned(),
         })
     }

@@ -39,8 +39,8 @@ impl RealFiles {
     fn admit(&self, path: &Utf8Path) -> HostResult<Utf8PathBuf> {
         if path.components().any(|part| part == Utf8Component::ParentDir) {
             return Err(HostError::Malformed {
-                what: format!("the path {path}"),
-                why: "it contains `..`, which is not allowed; nothing was changed".to_owned(),
+                what: format!("the agent refuses to use the path {path}"),
+                why: "it contains `..`, which is not allowed. Nothing was changed".to_owned(),
             });
         }
         if !path.starts_with(&self.layout.root) && !path.starts_with(&self.layout.state_dir) {
@@ -72,8 +72,8 @@ impl RealFiles {
 /// The error for a path that is not below `folder`.
 pub(super) fn outside(path: &Utf8Path, folder: &Utf8Path) -> HostError {
     HostError::Malformed {
-        what: format!("the path {path}"),
-        why: format!("it is not below {folder}, so the agent refuses to use it; nothing was changed"),
+        what: format!("the agent refuses to use the path {path}"),
+        why: format!("it is not below {folder}. Nothing was changed"),
     }
 }
 
@@ -371,8 +371,8 @@ fn take(from: &Utf8Path, to: &Utf8Path) -> HostResult<Option<CopiedFile>> {
     let status = fs::fstat(&input).map_err(failed("cannot stat", from))?;
     if FileType::from_raw_mode(status.st_mode) != FileType::RegularFile {
         return Err(HostError::Malformed {
-            what: format!("the file {from}"),
-            why: "it is not a regular file; replace it with a regular file".to_owned(),
+            what: format!("cannot copy {from}"),
+            why: "it is not a regular file. Replace it with a regular file".to_owned(),
         });
     }
     if let Some(folder) = to.parent() {
@@ -390,8 +390,8 @@ fn restore(from: &Utf8Path, to: &Utf8Path) -> HostResult<()> {
     let kind = FileType::from_raw_mode(source.status()?.st_mode);
     if !matches!(kind, FileType::RegularFile | FileType::Symlink) {
         return Err(HostError::Malformed {
-            what: format!("the backup {from}"),
-            why: "it is neither a file nor a symbolic link, so it cannot be restored".to_owned(),
+            what: format!("cannot restore the backup {from}"),
+            why: "it is neither a file nor a symbolic link".to_owned(),
         });
     }
     let mut part = Part::new(to, 0o600)?;

@@ -58,7 +58,8 @@ impl Programs {
         };
         found.ok_or_else(|| {
             let folders: Vec<&str> = self.path.iter().map(|folder| folder.as_str()).collect();
-            not_started(argv, &format!("there is no program {name:?} in {}; install it", folders.join(", ")))
+            let why = format!("there is no program {name:?} in {}. Install this program", folders.join(", "));
+            not_started(argv, &why)
         })
     }
 
@@ -114,7 +115,7 @@ fn executable(path: &Utf8Path) -> bool {
 fn not_started(argv: &Argv, why: &str) -> HostError {
     HostError::Command {
         argv: argv.clone(),
-        status: format!("it was not started: {why}"),
+        status: format!("it was not started. Reason: {why}"),
         output: String::new(),
     }
 }

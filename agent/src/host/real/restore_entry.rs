@@ -131,11 +131,9 @@ fn move_over(
         }
         _ => {
             return Err(HostError::Malformed {
-                what: format!("the folder or device {from}"),
-                why: format!(
-                    "Liftlock cannot move it to {to}, because the destination is on another file system; move it by \
-                     hand"
-                ),
+                what: format!("cannot move the folder or device {from} to {to}"),
+                why: "the destination is on another file system. Move the folder or device by hand"
+                    .to_owned(),
             });
         }
     }

@@ -154,10 +154,8 @@ fn empty_out(path: &Utf8Path) -> HostResult<()> {
 
 fn mounted(path: &Utf8Path) -> HostError {
     HostError::Malformed {
-        what: format!("the folder {path}"),
-        why: format!(
-            "something is mounted there, so Liftlock cannot remove this folder; run `umount {path}` first"
-        ),
+        what: format!("cannot remove the folder {path}"),
+        why: format!("something is mounted there. Run `umount {path}` first"),
     }
 }
 
@@ -352,7 +350,7 @@ pub(super) fn keep_attributes(file: impl AsFd, status: &Stat) -> rustix::io::Res
 pub(super) fn folder_of(path: &Utf8Path) -> HostResult<(OwnedFd, &str)> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(HostError::Malformed {
-            what: format!("the path {path}"),
+            what: format!("cannot use the path {path}"),
             why: "this path must consist of a folder and a file name".to_owned(),
         });
     };
@@ -393,8 +391,8 @@ pub(super) fn names(folder: impl AsFd, path: &Utf8Path) -> HostResult<Vec<String
 
 fn non_utf8_name_error(folder: &Utf8Path, name: &CStr) -> HostError {
     HostError::Malformed {
-        what: format!("the name {name:?} in {folder}"),
-        why: "this name is not valid UTF-8; rename the file or move it away".to_owned(),
+        what: format!("cannot use the name {name:?} in {folder}"),
+        why: "this name is not valid UTF-8. Rename the file or move it away".to_owned(),
     }
 }
 

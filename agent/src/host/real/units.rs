@@ -215,11 +215,10 @@ impl Units {
             );
         } else {
             return Err(HostError::Malformed {
-                what: format!("the unit {unit}"),
+                what: format!("cannot start a command in the unit {unit}"),
                 why: format!(
-                    "this unit already runs another command ({}), so the agent cannot start its own \
-                     command. `systemctl status {unit}` shows the other command. If nobody needs that \
-                     command, run `systemctl stop {unit}`",
+                    "this unit already runs another command ({}). `systemctl status {unit}` shows the other \
+                     command. If nobody needs that command, run `systemctl stop {unit}`",
                     there.description
                 ),
             });
@@ -465,7 +464,7 @@ impl std::fmt::Display for End {
         match self {
             Self::Well => f.write_str("exit status 0"),
             Self::Badly(how) | Self::Killed(how) => f.write_str(how),
-            Self::Forgotten => f.write_str("unknown result: the unit was stopped"),
+            Self::Forgotten => f.write_str("the result is unknown, because the unit was stopped"),
         }
     }
 }
@@ -572,8 +571,8 @@ fn admit_name(name: &str) -> HostResult<()> {
         Ok(())
     } else {
         Err(HostError::Malformed {
-            what: format!("the unit name {name:?}"),
-            why: "a unit name must have 1 to 200 characters and must not start with '.'; it may only \
+            what: format!("cannot use the unit name {name:?}"),
+            why: "a unit name must have 1 to 200 characters and must not start with '.'. It may only \
                  contain letters, digits, '-', '_', '.' and '+'"
                 .to_owned(),
         })
