@@ -62,8 +62,10 @@ fn main() -> Result<()> {
     }
 
     let ratio = |one: Duration, other: Duration| one.as_secs_f64() / other.as_secs_f64();
-    println!("The benchmark uses {files} files ({mebibytes} MiB), all in the page cache. Each result is the \
-        best of several runs.");
+    println!(
+        "The benchmark uses {files} files ({mebibytes} MiB), all in the page cache. Each result is the \
+        best of several runs."
+    );
     println!(
         "The first scan of the files took {:.1?}. Only hashing them with BLAKE3 in parallel took {:.1?}. The \
          ratio is {:.2} (target: at most 1.3).",

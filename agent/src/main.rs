@@ -262,7 +262,9 @@ async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
         })?,
         None => io::stdin().as_fd().try_clone_to_owned()?.into(),
     };
-    listener.local_addr().context("--listen SOCKET is required, because standard input is not a Unix socket")?;
+    listener
+        .local_addr()
+        .context("--listen SOCKET is required, because standard input is not a Unix socket")?;
     listener.set_nonblocking(true)?;
     half::serve(listener.try_into()?).await.context("cannot accept connections from the agent's root half")
 }

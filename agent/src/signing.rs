@@ -47,7 +47,8 @@ impl TryFrom<RawSettings> for Signing {
                 "it is not an SSH public key. Copy the content of a file such as ~/.ssh/id_ed25519.pub"
                     .to_owned()
             });
-            key.and_then(|key| fingerprint(&key)).map_err(|why| format!("cannot use key {number} in `keys`: {why}"))
+            key.and_then(|key| fingerprint(&key))
+                .map_err(|why| format!("cannot use key {number} in `keys`: {why}"))
         };
         let keys: BTreeSet<String> = (1..).zip(&keys).map(read).collect::<Result<_, _>>()?;
         let required = required.unwrap_or(1);

@@ -63,11 +63,10 @@ impl Record {
     /// Writes this record of the applied add-ons to its `ConfigMap`.
     pub async fn write(&self, cx: &Context) -> HostResult<()> {
         let (name, resource) = (name(), Resource::config_maps());
-        let json = serde_json::to_string(self)
-            .map_err(|error| HostError::Malformed {
-                what: format!("cannot write the {name}"),
-                why: error.to_string(),
-            })?;
+        let json = serde_json::to_string(self).map_err(|error| HostError::Malformed {
+            what: format!("cannot write the {name}"),
+            why: error.to_string(),
+        })?;
         let map = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",

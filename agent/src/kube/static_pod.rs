@@ -55,11 +55,10 @@ impl StaticPod {
         let path = path(name);
         let manifest: Manifest = yaml::parse(&path, manifest)?;
         let container = manifest.spec.containers.into_iter().find(|container| container.name == name);
-        let container = container
-            .ok_or_else(|| HostError::Malformed {
-                what: format!("cannot use {path}"),
-                why: format!("it has no container {name}"),
-            })?;
+        let container = container.ok_or_else(|| HostError::Malformed {
+            what: format!("cannot use {path}"),
+            why: format!("it has no container {name}"),
+        })?;
         let command = container.command.into_iter().chain(container.args).collect();
         Ok(Self { name: name.to_owned(), image: container.image, command })
     }

@@ -187,7 +187,8 @@ impl Manager for Apt {
         // repository, which stays where it is.
         let archives = self.machine.layout.at("/var/cache/apt/archives");
         let path = package.local.unwrap_or_else(|| archives.join(&package.name));
-        let malformed = |why: String| HostError::Malformed { what: format!("cannot use the package {path}"), why };
+        let malformed =
+            |why: String| HostError::Malformed { what: format!("cannot use the package {path}"), why };
         let expected = package.checksum;
         match expected.of_same_kind(self.machine.files.as_ref(), &path).await? {
             Some(found) if found == expected => Ok(path),

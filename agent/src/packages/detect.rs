@@ -237,8 +237,7 @@ impl Packages for NodePackages {
             Some(directory) => directory.take_file(archive).await,
             None => Err(HostError::Malformed {
                 what: format!("cannot use the archive {archive}"),
-                why: "this node gets its images from registries and not from archives"
-                    .to_owned(),
+                why: "this node gets its images from registries and not from archives".to_owned(),
             }),
         }
     }

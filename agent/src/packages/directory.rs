@@ -119,7 +119,8 @@ impl Directory {
 
     /// Reads a `SHA256SUMS` file, and returns the SHA-256 of each file that it lists.
     async fn read(&self, list: &Utf8Path) -> HostResult<BTreeMap<String, String>> {
-        let malformed = |why: String| HostError::Malformed { what: format!("cannot use the list {list}"), why };
+        let malformed =
+            |why: String| HostError::Malformed { what: format!("cannot use the list {list}"), why };
         let Some(text) = self.files.read(list).await? else { return Err(no_list(list)) };
         parse(&String::from_utf8_lossy(&text)).map_err(malformed)
     }
@@ -307,8 +308,7 @@ impl Directory {
 fn no_list(list: &Utf8Path) -> HostError {
     HostError::Malformed {
         what: format!("the list of checksums {list} is missing"),
-        why: "put packages and images into its folder, then create the list with `sha256sum`"
-            .to_owned(),
+        why: "put packages and images into its folder, then create the list with `sha256sum`".to_owned(),
     }
 }
 

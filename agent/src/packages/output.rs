@@ -154,10 +154,9 @@ pub(super) fn package_file(text: &str) -> HostResult<PackageFile> {
         let plain = !name.is_empty() && !name.contains('/');
         plain.then(|| (local, name.to_owned(), sum.to_owned()))
     };
-    let (local, name, sum) = text
-        .lines()
-        .find_map(read)
-        .ok_or_else(|| malformed(format!("it contains no package with a checksum. The output was {text:?}")))?;
+    let (local, name, sum) = text.lines().find_map(read).ok_or_else(|| {
+        malformed(format!("it contains no package with a checksum. The output was {text:?}"))
+    })?;
     let checksum = Checksum::from_apt(&sum).ok_or_else(|| {
         malformed(format!(
             "the repository's only checksum for {name} is {sum}, and apt does not trust this kind of \

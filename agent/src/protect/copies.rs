@@ -85,8 +85,10 @@ impl Contents {
         let path = backup.folder.path().join(NAME);
         let bytes = cx.host.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
             what: "cannot restore the protected files".to_owned(),
-            why: format!("the file {path}, which holds their copies, is missing. Restore the changed files \
-                          by hand"),
+            why: format!(
+                "the file {path}, which holds their copies, is missing. Restore the changed files \
+                          by hand"
+            ),
         })?;
         Ok(Self(bytes))
     }

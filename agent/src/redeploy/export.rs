@@ -81,9 +81,10 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     }
     pack.finish().await?;
     let path = key::path(&export.folder, index::NAME, key.is_some());
-    let mut json = index
-        .sealed()
-        .map_err(|error| HostError::Malformed { what: format!("cannot write {path}"), why: error.to_string() })?;
+    let mut json = index.sealed().map_err(|error| HostError::Malformed {
+        what: format!("cannot write {path}"),
+        why: error.to_string(),
+    })?;
     if let Some(key) = &key {
         json = key::encrypt_index(key, &json).map_err(key::failed(&path))?;
     }

@@ -188,9 +188,11 @@ pub async fn import(
              Replace the folder with an intact copy",
             index.token, index.node
         );
-        return Err(
-            HostError::Malformed { what: format!("cannot use the saved files in {}", export.folder), why }.into()
-        );
+        return Err(HostError::Malformed {
+            what: format!("cannot use the saved files in {}", export.folder),
+            why,
+        }
+        .into());
     }
     for path in &index.kept {
         if !surviving_paths::is_there(host, path).await? {
@@ -319,8 +321,10 @@ impl Import<'_> {
         let paths = self.index.trees.iter().map(|exported| exported.path.clone()).collect();
         let record = Record { plan: self.index.plan.clone(), token: self.index.token, paths };
         let root = Record::path(&self.host.layout);
-        let json = serde_json::to_vec(&record)
-            .map_err(|error| HostError::Malformed { what: format!("cannot write {root}"), why: error.to_string() })?;
+        let json = serde_json::to_vec(&record).map_err(|error| HostError::Malformed {
+            what: format!("cannot write {root}"),
+            why: error.to_string(),
+        })?;
         // Give the file the same owner as its parent, the agent's state folder.
         let folders = self.index.trees.iter().filter_map(|exported| {
             let below = root.parent()?.strip_prefix(self.host.layout.at(exported.path.as_str())).ok()?;

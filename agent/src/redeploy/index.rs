@@ -98,7 +98,8 @@ impl Index {
     /// `key` is given, the index must also be encrypted and authenticated with that key.
     pub async fn read(host: &Host, folder: &Utf8Path, key: Option<&SecretKey>) -> HostResult<Self> {
         let path = key::path(folder, NAME, key.is_some());
-        let malformed = |why: String| HostError::Malformed { what: format!("cannot use the index {path}"), why };
+        let malformed =
+            |why: String| HostError::Malformed { what: format!("cannot use the index {path}"), why };
         let missing = match key {
             Some(_) => {
                 "it is missing. `key-file` is set, so the agent looks only for an encrypted index. The \

@@ -29,7 +29,9 @@ pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> 
     let unusable =
         |why: String| HostError::Malformed { what: format!("cannot use the encryption key {path}"), why };
     let missing = || {
-        unusable("the file is missing. The old and the new operating system must both have this key".to_owned())
+        unusable(
+            "the file is missing. The old and the new operating system must both have this key".to_owned(),
+        )
     };
     let bytes = host.files.read(&path).await?.ok_or_else(missing)?;
     if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, &path).await? {

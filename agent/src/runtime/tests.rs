@@ -228,7 +228,7 @@ async fn error_for_an_unavailable_runtime_names_the_socket() {
 async fn agent_uses_the_same_container_runtime_socket_as_the_kubelet() {
     let folder = NodeFolder::new();
     let found = async || socket::find(&folder.layout, &*folder.files, None).await;
-    assert!(found().await.unwrap_err().to_string().contains("set `runtime-endpoint`"));
+    assert!(found().await.unwrap_err().to_string().contains("Set `runtime-endpoint`"));
     folder.put("run/containerd/containerd.sock", "", 0o600);
     assert_eq!(found().await.unwrap(), folder.at("run/containerd/containerd.sock"));
     folder.put("var/lib/kubelet/config.yaml", "containerRuntimeEndpoint: unix:///run/crio.sock\n", 0o600);

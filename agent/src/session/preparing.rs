@@ -74,8 +74,11 @@ async fn prepare(
     let digests = admitted.map_err(|refused| refused.to_string())?;
     for step in &steps {
         let preparation = (place.preparations)(step).ok_or_else(|| {
-            format!("the step {} needs a lease, but the plan lists it as a preparation, which runs without a \
-                lease", step.name())
+            format!(
+                "the step {} needs a lease, but the plan lists it as a preparation, which runs without a \
+                lease",
+                step.name()
+            )
         })?;
         let cx = PrepareContext {
             host: place.host.clone(),

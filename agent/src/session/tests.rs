@@ -826,7 +826,7 @@ async fn backups_can_be_listed_but_not_pruned_during_a_lease() {
 async fn agent_refuses_an_unknown_question_from_the_coordinator_and_stays_connected() {
     let (_bench, agent, mut stream) = connected().await;
     for id in [1, 2] {
-        stream.is_refused(id, None, "install the same version").await;
+        stream.is_refused(id, None, "Install the same version").await;
     }
     agent.stop().await;
 }

@@ -107,8 +107,10 @@ impl State {
     /// - An upgraded agent has not reconnected yet.
     fn may_upgrade_agent(&self, node: &NodeName) -> Result<()> {
         let other = self.sessions.keys().find(|node| self.upgrades_agent(node)).map(|node| {
-            format!("the agent on {node} is being upgraded. Try again when `liftlock nodes` shows that this \
-                agent is connected")
+            format!(
+                "the agent on {node} is being upgraded. Try again when `liftlock nodes` shows that this \
+                agent is connected"
+            )
         });
         let why = other.or_else(|| self.lost_agent()).or_else(|| obstacle(self.rollout()?, node));
         why.map_or(Ok(()), |why| Err(KeeperError::NotNow(why)))

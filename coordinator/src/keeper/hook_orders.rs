@@ -170,8 +170,15 @@ impl State {
                 let name = match &hook.target {
                     Target::Name(name) => name,
                     Target::Url(url) => {
-                        let refused = |why| of("hook-url", format!("spec.hooks.{field}[{index}].url is \
-                            invalid: {why}"));
+                        let refused = |why| {
+                            of(
+                                "hook-url",
+                                format!(
+                                    "spec.hooks.{field}[{index}].url is \
+                            invalid: {why}"
+                                ),
+                            )
+                        };
                         refusals.extend(self.hook_urls.check(url).err().map(refused));
                         continue;
                     }

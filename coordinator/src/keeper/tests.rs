@@ -452,7 +452,7 @@ fn no_lease_is_granted_while_the_coordinators_disk_is_full() {
     assert!(agents.iter_mut().all(|agent| agent.grants().is_empty()));
     assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Pending);
     assert_eq!(coordinator.keeper.lock().saved.rollouts, before.rollouts);
-    assert_has(&coordinator.reason(), &["make room"]);
+    assert_has(&coordinator.reason(), &["Make room"]);
 
     let coordinator = coordinator.restarted();
     let mut agents = coordinator.connect_all();
@@ -661,7 +661,7 @@ fn planning_error_says_how_long_to_wait_for_a_disconnected_agent() {
     assert_eq!(refusals[0].rule, "node-without-agent");
     assert_has(
         &refusals[0].message,
-        &["w1's agent has not connected", "agents normally reconnect within 60 s"],
+        &["w1's agent has not connected", "Agents normally reconnect within 60 s"],
     );
 }
 
@@ -1017,7 +1017,7 @@ fn agent_with_a_different_step_list_version_is_refused() {
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION + 1, ..v1::Hello::default() };
     let error =
         Coordinator::new().keeper.open_session(&"cp1".parse().unwrap(), None, hello, outbox).unwrap_err();
-    let newer = matches!(&error, KeeperError::NotNow(why) if why.contains("install the same version"));
+    let newer = matches!(&error, KeeperError::NotNow(why) if why.contains("Install the same version"));
     assert!(newer, "{error}");
 }
 

@@ -58,7 +58,8 @@ impl Prometheus {
                     .to_owned(),
             );
         }
-        let url = self.address().map_err(|why| format!("[alerts] url = \"{}\" is invalid. {why}", self.url))?;
+        let url =
+            self.address().map_err(|why| format!("[alerts] url = \"{}\" is invalid. {why}", self.url))?;
         if self.bearer_token_file.is_some() && url.scheme() != Some(&Scheme::HTTPS) {
             return Err(format!(
                 "[alerts] url = \"{}\" would send the token unencrypted. Start the URL with https://, or \
@@ -71,8 +72,12 @@ impl Prometheus {
 
     fn address(&self) -> Result<Uri, String> {
         let allowed = "Use a URL such as https://prometheus.example:9090";
-        let base = self.url.parse::<Uri>().map_err(|error| format!("The URL cannot be parsed ({error}). \
-            {allowed}"))?;
+        let base = self.url.parse::<Uri>().map_err(|error| {
+            format!(
+                "The URL cannot be parsed ({error}). \
+            {allowed}"
+            )
+        })?;
         let known = base.scheme().is_some_and(|scheme| *scheme == Scheme::HTTPS || *scheme == Scheme::HTTP);
         if !known || base.query().is_some() {
             return Err(format!(

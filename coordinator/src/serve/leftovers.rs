@@ -39,8 +39,10 @@ pub(super) enum LeftoverError {
          could not kill it: {why}. End this process"
     )]
     Runs { pid: i32, why: io::Error },
-    #[error("cannot call this hook again, because an earlier call keeps starting new processes. End these \
-        processes")]
+    #[error(
+        "cannot call this hook again, because an earlier call keeps starting new processes. End these \
+        processes"
+    )]
     Multiplies,
 }
 

@@ -198,8 +198,7 @@ fn plan_summary_describes_pools() {
     larger_pool.nodes[4].place = Some(place("gpu", Some("a")));
     larger_pool.pools.pop();
     let summary = PlanView::from(larger_pool).summary(Paint::OFF);
-    let expected = "Pool gpu: w1, w2 (zone a); up to 3 at a time, within one zone; canary nodes: 1, upgraded \
-                    first and observed for 10 min;";
+    let expected = "Pool gpu: w1, w2 (zone a). Up to 3 nodes of the same zone are upgraded at a time. 1 canary node is upgraded first and observed for 10 min.";
     assert!(summary.contains(expected), "{summary}");
     let plan = PlanView::from(plan);
     assert_snapshot!(plan.summary(Paint::OFF));
@@ -354,7 +353,7 @@ fn plan_shows_which_custom_node_settings_the_upgrade_keeps() {
     assert_snapshot!(serde_json::to_string_pretty(&answer.edits[..2]).unwrap());
     answer.onward[0].nodes[1].steps[0].step = "kubeadm-join";
     let table = answer.table(Paint::OFF);
-    assert!(table.contains("Machines that join (w1): they do not get the edits"), "{table}");
+    assert!(table.contains("Machines that join (w1) do not get the edits"), "{table}");
 }
 
 #[test]
@@ -434,7 +433,7 @@ fn forecast_summary_says_how_a_blocked_drain_is_handled() {
             |action: &v1::OnBlocked| v1::ForecastFinding { on_blocked: (*action).into(), ..blocked.clone() };
         let forecast = v1::Forecast { findings: actions.iter().map(of).collect(), ..v1::Forecast::default() };
         let table = ForecastView::from(forecast).table(Paint::OFF);
-        table.split([':', ';']).nth(1).unwrap().trim().to_owned()
+        table.split([':', '.']).nth(1).unwrap().trim().to_owned()
     };
     let (pause, skip, force) = (v1::OnBlocked::Pause, v1::OnBlocked::Skip, v1::OnBlocked::Force);
     assert_eq!(verdict(&[skip]), "the rollout will skip w2");
@@ -705,7 +704,7 @@ fn plan_shows_whether_the_upgrade_fits_into_the_maintenance_windows() {
         text.contains("\nUpgrades of nodes start only in this window: sat, sun 22:00–04:00 Europe/Berlin\n"),
         "{text}"
     );
-    assert!(text.contains(&format!("\n  Windows: {windows}\n")), "{text}");
+    assert!(text.contains(&format!("\n  Maintenance windows: {windows}\n")), "{text}");
 }
 
 #[test]

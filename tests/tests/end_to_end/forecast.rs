@@ -131,7 +131,7 @@ async fn forecast_includes_the_capacity_of_new_machines() {
     message.must_contain(&[
         "1 pod of Deployment default/shop will have no other node to run on once w2 is drained",
         "no other suitable node has more than 1.5 CPU",
-        "the drained node leaves the cluster",
+        "The drained node leaves the cluster",
     ]);
     let halted_at_n2 = forecast(&fleet, &["replace", "w2", "--with", "n2", "--dry-run"]).await;
     assert_eq!(kinds_and_nodes(&halted_at_n2)[0], ("blocked", "w2"));

@@ -43,7 +43,7 @@ async fn rollout_still_waits_for_its_maintenance_window_after_a_coordinator_rest
     let document = document(&format!("  windows:\n  - {{{window}}}\n"));
     run_with(&fleet, &["plan", "-f", "-"], &document).await.must_contain(&[
         "Upgrades of nodes start only in this window: mon, tue",
-        "Windows: the upgrade of the first node starts on",
+        "Maintenance windows: the upgrade of the first node starts on",
         "fit into one window",
     ]);
     apply_document(&fleet, &document).await;

@@ -148,7 +148,7 @@ async fn failed_hook_blocks_the_rollout_until_the_hook_is_removed() {
     let unknown = with_hooks("    beforeNode: [{name: note}]\n");
     fails_with(&fleet, 3, &["plan", "-f", "-"], &unknown).await.must_contain(&[
         "unknown-hook",
-        "spec.hooks.beforeNode[0].name: \"note\"",
+        "spec.hooks.beforeNode[0].name is \"note\"",
         "/etc/liftlock/coordinator.toml",
     ]);
     let webhook = Webhook::start().unwrap();
@@ -176,13 +176,13 @@ async fn node_hook_keeps_running_when_the_agent_restarts() {
     fails_with(&fleet, 3, &["plan", "-f", "-"], &text).await.must_contain(&[
         "hook-refused",
         "the hook note cannot be run on cp1: its program",
-        "is missing: install it",
+        "is missing. Install the program",
     ]);
     write_on_nodes(&fleet, &note(&fleet));
     let unknown = with_hooks("    beforeNode: [{name: other, on: node}]\n");
     fails_with(&fleet, 3, &["plan", "-f", "-"], &unknown).await.must_contain(&[
         "unknown-hook",
-        "\"other\" is not a hook in the configuration of cp1: that node's hooks are note",
+        "\"other\", which is not a hook in the configuration of cp1. That node's hooks are note",
         "agent.toml",
     ]);
     let hold = fleet.folder().join("hold");

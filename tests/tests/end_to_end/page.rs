@@ -37,7 +37,7 @@ async fn web_page_lets_only_operators_pause_an_upgrade() {
 
     let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
     page(&operator, "/").await.must_contain(&["0 of 3 nodes upgraded", "kubeadm-upgrade-apply", "leased"]);
-    page(&operator, "/forecast").await.must_contain(&["remaining nodes", "the duration is unknown"]);
+    page(&operator, "/forecast").await.must_contain(&["remaining nodes", "The duration is unknown"]);
     let question = page(&operator, "/orders/pause").await;
     question.must_contain(&["Pause the rollout?", "Liftlock first finishes its work on cp1"]);
     let form = hidden_fields(&question);

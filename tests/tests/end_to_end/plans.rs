@@ -61,9 +61,9 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     let nodes = fleet.nodes();
     fleet.operator().await.unwrap().wait_for_facts(&nodes, LIMIT).await.unwrap();
     mount(&fleet, "5", &[("plan.yaml", &accepting), ("other.yaml", &accepting)]);
-    until_status(&fleet, "keep exactly one and remove the others", true).await;
+    until_status(&fleet, "Keep exactly one and remove the others", true).await;
     mount(&fleet, "6", &[("plan.yaml", &accepting)]);
-    until_status(&fleet, "keep exactly one", false).await;
+    until_status(&fleet, "Keep exactly one", false).await;
     assert_eq!(appliers(&fleet).await.len(), 1);
 
     mount(&fleet, "7", &[("plan.yaml", &accepting.replace("autumn", "autumn-once-more"))]);

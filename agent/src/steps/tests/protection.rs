@@ -176,9 +176,9 @@ fn invalid_protection_rule_stops_the_upgrade_before_any_change() {
     let mut leased = worker();
     put(&leased, RULES, "# ours\nsrv/shop\n", 0o644);
     let why = leased.prepare(&Step::MeasureSpace { role: Role::Worker }).unwrap_err().to_string();
-    assert_contains_all(&why, &[&format!("{RULES}:2: \"srv/shop\" is not an absolute path")]);
+    assert_contains_all(&why, &[&format!("at {RULES}:2, \"srv/shop\" is not an absolute path")]);
     leased.carry_until("seal-protected-paths");
-    assert_contains_all(&leased.fail("seal-protected-paths"), &[&format!("{RULES}:2: ")]);
+    assert_contains_all(&leased.fail("seal-protected-paths"), &[&format!("at {RULES}:2, ")]);
 }
 
 #[test]

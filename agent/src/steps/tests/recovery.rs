@@ -71,7 +71,7 @@ fn unready_control_plane_blocks_the_kubeadm_upgrade() {
     leased.carry_until("kubeadm-upgrade-apply");
     leased.twin.world().cluster.nodes.get_mut("cp3").unwrap().ready = false;
     let why = leased.fail("kubeadm-upgrade-apply");
-    assert_contains_all(&why, &["every control plane to be Ready", "not Ready: cp3"]);
+    assert_contains_all(&why, &["every control plane to be Ready", "cp3 is not Ready"]);
     assert_eq!(leased.count("kubeadm upgrade apply"), 0);
 }
 
@@ -233,7 +233,7 @@ fn missing_manifest_is_not_restored_while_kubeadm_runs() {
     leased.lease_again(8);
     leased.run(&gate).done().unwrap().unwrap();
     let lines = leased.log.lines();
-    assert!(!lines.iter().any(|line| line.contains("is missing or invalid")), "{lines:#?}");
+    assert!(!lines.iter().any(|line| line.contains("missing or invalid")), "{lines:#?}");
     assert_eq!(leased.carry(&apply), End::Done);
 }
 

@@ -219,8 +219,11 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
             leases => format!("This time was measured in {leases} earlier upgrades of nodes with this role"),
         };
         let longest = longest.as_ref().map_or_else(
-            || "But no window in spec.windows opens in the next two weeks. Set a window that opens sooner \
-                and is long enough".to_owned(),
+            || {
+                "But no window in spec.windows opens in the next two weeks. Set a window that opens sooner \
+                and is long enough"
+                    .to_owned()
+            },
             |opening| {
                 format!(
                     "But no window in spec.windows is that long: the longest window opens {} and lasts {}. \

@@ -71,8 +71,10 @@ impl Rollout {
         }
         if let Some((holder, lease)) = self.leased().next() {
             let wait = match self.phase() {
-                Phase::RollingBack => "Wait until the current rollback has ended (`liftlock status \
-                    --watch`)",
+                Phase::RollingBack => {
+                    "Wait until the current rollback has ended (`liftlock status \
+                    --watch`)"
+                }
                 Phase::Paused | Phase::Halted { .. } => {
                     "Wait until the lease ends (`liftlock status --watch`)"
                 }

@@ -283,12 +283,12 @@ fn rollback_cannot_be_paused_or_aborted_while_it_can_make_progress() {
     for rollout in [&ordered, &leased, &half_way] {
         for event in [Event::Paused, Event::Aborted { at_ms: 9 }] {
             let refused = rollout.after(&event).unwrap_err().to_string();
-            assert!(refused.contains("must not stop halfway; `liftlock status --watch`"), "{refused}");
+            assert!(refused.contains("must not stop halfway. `liftlock status --watch`"), "{refused}");
         }
         assert_eq!(rollout.accepted_orders(), AcceptedOrders::default());
     }
     let refused = leased.after(&ROLL_BACK_ALL).unwrap_err().to_string();
-    assert!(refused.contains("holds lease 3: wait until the current rollback"), "{refused}");
+    assert!(refused.contains("holds lease 3. Wait until the current rollback"), "{refused}");
 }
 
 // Invariant: BACK-4, CRASH-8
@@ -390,7 +390,7 @@ fn invalid_rollback_is_refused_with_a_reason() {
     }
     let held = after(&ready(2), &[granted("n0", 1)]);
     let refused = held.after(&ROLL_BACK_ALL).unwrap_err().to_string();
-    assert!(refused.contains("holds lease 1: run `liftlock pause`"), "{refused}");
+    assert!(refused.contains("holds lease 1. Run `liftlock pause`"), "{refused}");
     assert!(matches!(held.after(&rollback("n7")), Err(TransitionError::UnknownNode { .. })));
 }
 
@@ -401,7 +401,7 @@ fn rollback_error_does_not_suggest_pausing_an_already_paused_rollout() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     for (event, expected) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),
-        (Event::Paused, "holds lease 1: wait until the lease ends"),
+        (Event::Paused, "holds lease 1. Wait until the lease ends"),
     ] {
         let refused = after(&held, &[event]).after(&rollback("n0")).unwrap_err().to_string();
         assert!(refused.contains(expected) && !refused.contains("liftlock pause"), "{refused}");

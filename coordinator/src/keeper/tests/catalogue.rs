@@ -50,7 +50,7 @@ fn catalogue_file_is_refused_if_it_is_too_large_or_world_writable() {
         assert!(refusal.rule == "catalogue-unread" && refusal.message.contains(why), "{refusal:?}");
     };
     std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o646)).unwrap();
-    refused_for("every user on this machine can write to the file: run `chmod o-w ");
+    refused_for("every user on this machine can write to the file. Run `chmod o-w ");
     coordinator.write_catalogue(&"#".repeat(1024 * 1024 + 1));
     refused_for("the file has more than 1048576 bytes");
     files::remove(&file).unwrap();

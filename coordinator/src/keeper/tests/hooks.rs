@@ -128,11 +128,11 @@ fn error_about_an_unknown_hook_lists_the_allowed_hooks() {
             unknown,
             [
                 "unknown-hook",
-                "spec.hooks.afterPlan[1].name: \"announce\"",
+                "spec.hooks.afterPlan[1].name is \"announce\"",
                 "the configured hooks are after, before",
             ],
         ),
-        (pool, ["hooks-without-pools", "spec.hooks.beforePool", "use beforeNode"]),
+        (pool, ["hooks-without-pools", "spec.hooks.beforePool", "Use beforeNode"]),
     ] {
         let conduct = Conduct { hooks, ..Conduct::default() };
         let refused = coordinator.keeper.plan_conducted(TARGET, &Policy::default(), &conduct).unwrap_err();

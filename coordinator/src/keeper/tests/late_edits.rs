@@ -145,7 +145,7 @@ fn node_with_an_unreadable_file_waits_until_the_file_is_repaired() {
     assert_eq!(agents[0].grants(), []);
     assert_has(
         &coordinator.reason(),
-        &["cp1 is not upgraded yet", "config.yaml: line 2", "repair these files on cp1"],
+        &["cp1 is not upgraded yet", "config.yaml: line 2", "Repair these files on cp1"],
     );
     report_file(&coordinator, &agents, &[]);
     assert_eq!(agents[0].grants().len(), 1);
@@ -172,7 +172,7 @@ fn coordinator_keeps_asking_a_worker_for_facts_while_the_worker_cannot_read_a_fi
     agents[3].reports(&coordinator, |facts| facts.obstacles = vec![broken]);
     agents[3].received();
     report(&agents[..3]);
-    assert_has(&coordinator.reason(), &["w1 is not upgraded yet", "repair these files on w1"]);
+    assert_has(&coordinator.reason(), &["w1 is not upgraded yet", "Repair these files on w1"]);
     let received = agents[3].received();
     assert!(received.iter().any(|message| matches!(message, ToAgent::FactsRequest(_))), "{received:?}");
     report(&agents);

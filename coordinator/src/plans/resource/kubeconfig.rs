@@ -176,7 +176,11 @@ fn redacted_parse_error(error: &Error) -> String {
         Error::SerdeMissingField { field, .. } => format!("the field {field} is missing"),
         error => match error.location() {
             Some(place) => {
-                format!("the file is not a valid kubeconfig at line {}, column {}", place.line(), place.column())
+                format!(
+                    "the file is not a valid kubeconfig at line {}, column {}",
+                    place.line(),
+                    place.column()
+                )
             }
             None => "the file is not a valid kubeconfig".to_owned(),
         },

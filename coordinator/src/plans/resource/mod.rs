@@ -207,8 +207,10 @@ impl ResourceFollower {
             if self.keeper.rollout_of(&object.uid).is_some_and(|rollout| rollout.ended_at_ms == 0) {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Started,
-                    Err(why) => Acceptance::Waiting(format!("{waits}. The new spec cannot be applied to this \
-                        rollout: {why}")),
+                    Err(why) => Acceptance::Waiting(format!(
+                        "{waits}. The new spec cannot be applied to this \
+                        rollout: {why}"
+                    )),
                 };
             }
             // Another rollout is active, so do not check this object until that rollout ends.

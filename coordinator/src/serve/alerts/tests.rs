@@ -48,7 +48,7 @@ fn invalid_prometheus_urls_are_refused() {
     assert!(prometheus("http://127.0.0.1:9090").checked().is_ok());
     assert!(with_token("https://prometheus.example/prefix").is_ok());
     for url in ["prometheus.example", "ftp://a", "https://a/?b", "", "https://"] {
-        assert_fails(prometheus(url).checked(), &[&format!("[alerts] url = \"{url}\""), "use a URL such as"]);
+        assert_fails(prometheus(url).checked(), &[&format!("[alerts] url = \"{url}\""), "Use a URL such as"]);
     }
     let why = prometheus("https://me:secret@a/").checked().unwrap_err();
     assert!(why.contains("has a user name") && !why.contains("secret"), "{why}");
@@ -64,5 +64,5 @@ async fn error_about_a_token_file_never_shows_the_token() {
     assert_fails(asked.ask().await, &["token does not exist"]);
     files::write(&file, "sec\nret").unwrap();
     let error = asked.ask().await.unwrap_err().to_string();
-    assert!(error.contains("is invalid: it must be one line") && !error.contains("sec"), "{error}");
+    assert!(error.contains("is invalid. It must be one line") && !error.contains("sec"), "{error}");
 }

@@ -176,7 +176,10 @@ fn invalid_hooks_in_the_coordinators_configuration_are_refused() {
     files::write(&config, "").unwrap();
     let why = |text: &str| toml::from_str::<HookTargets>(text).unwrap().checked(&config).unwrap_err();
     for (text, part) in [
-        ("[x]\ncommand = ['x']", "[hooks.x] command = [\"x\"]: the first item must be the absolute path"),
+        (
+            "[x]\ncommand = ['x']",
+            "in [hooks.x], the first item of command = [\"x\"] must be the absolute path",
+        ),
         ("[x]\ncommand = []", "must be the absolute path"),
         ("[x]\n", "either `command` or `url`"),
         ("[x]\ncommand = ['/x']\nurl = 'https://a/'", "either `command` or `url`"),

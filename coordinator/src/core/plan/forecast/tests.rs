@@ -115,13 +115,13 @@ fn forecast_shows_what_happens_after_a_blocked_drain() {
         (
             OnBlocked::Pause,
             "2 are healthy, 2 must stay healthy, and 0 can be evicted). This budget blocks the eviction of \
-             1 pod of Deployment default/shop: scale the workload up",
+             1 pod of Deployment default/shop. To unblock the drain, scale the workload up",
         ),
         (
             OnBlocked::Skip,
             "After the time limit, w1 is rolled back and skipped. The rollout upgrades the other nodes and then halts",
         ),
-        (OnBlocked::Force, "After the time limit, it is deleted despite the budget"),
+        (OnBlocked::Force, "After the time limit, the pod is deleted despite the budget"),
     ] {
         let message = met(on_blocked)[0].to_string();
         assert!(message.contains(part), "{message}");
@@ -240,7 +240,7 @@ fn pod_with_a_local_volume_stays_pending_until_its_node_is_back() {
     let message = forecast(&path, &workloads).findings[0].to_string();
     assert!(message.contains("a local volume"), "{message}");
     assert!(
-        message.ends_with("the pods stay pending until the drained node accepts pods again"),
+        message.ends_with("The pods stay pending until the drained node accepts pods again"),
         "{message}"
     );
 }

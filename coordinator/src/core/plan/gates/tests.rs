@@ -188,10 +188,9 @@ fn error_that_affects_several_gates_is_reported_once() {
     let mut report = cluster_at(30);
     let findings = &mut report.agent_mut("w1").findings;
     (findings.kubelet, findings.edits) = (Err(WHY.to_owned()), Some(Err(WHY.to_owned())));
-    let see = "this gate cannot be checked on w1: for the reason, see the gate removed-kubelet-flag; to accept this, \
-               use --accept";
+    let see = "this gate cannot be checked on w1. For the reason, see the gate removed-kubelet-flag. To continue anyway, use --accept";
     let expected = [
-        format!("removed-kubelet-flag: it is unknown which flags the kubelet uses on w1: {WHY}; "),
+        format!("removed-kubelet-flag: it is unknown which flags the kubelet uses on w1. Reason: {WHY}. "),
         format!("removed-feature-gate: {see} removed-feature-gate"),
         format!("drift: {see} drift"),
     ];
@@ -201,10 +200,7 @@ fn error_that_affects_several_gates_is_reported_once() {
     // Two gates are closed because of the same error. The operator accepts the first gate, so its
     // refusal is not shown. The refusal of the second gate must then explain the error.
     let found = refusal_messages(&report, &accepting(&["removed-kubelet-flag"]));
-    assert!(
-        found[0].contains(WHY) && found[1].contains("the gate removed-feature-gate shows why"),
-        "{found:#?}"
-    );
+    assert!(found[0].contains(WHY) && found[1].contains("see the gate removed-feature-gate"), "{found:#?}");
 }
 
 // Invariant: NODE-6
@@ -218,7 +214,7 @@ fn unreadable_file_is_reported_once_and_the_refusal_cannot_be_overridden() {
     assert_refused(
         &report,
         "unreadable-file",
-        &["the agent on w1 cannot read the following file", WHY],
+        &["the agent on w1 cannot read a file that the upgrade overwrites", WHY],
         false,
     );
     assert_eq!(rules(&refused(&report, &accepting(&["drift"]))), ["unreadable-file"]);
@@ -247,8 +243,11 @@ fn invalid_manifest_is_explained_only_once_even_if_it_affects_several_gates() {
     report.agent_mut("cp2").findings.api_server = Err("kube-apiserver.yaml is no pod".to_owned());
     let found = refusal_messages(&report, &Policy::default());
     assert!(found[0].starts_with("api-server-unready: ") && found[0].contains("is no pod"), "{found:#?}");
-    let others = found[1..].iter().map(|found| found.split_once("; ").unwrap().0).collect::<Vec<_>>();
-    let see = "this gate cannot be checked on cp2: for the reason, see the gate api-server-unready";
+    let others = found[1..]
+        .iter()
+        .map(|found| found.split_once(". To continue anyway").unwrap().0)
+        .collect::<Vec<_>>();
+    let see = "this gate cannot be checked on cp2. For the reason, see the gate api-server-unready";
     assert_eq!(others, [format!("removed-api: {see}"), format!("kubelet-ahead: {see}")]);
 }
 
@@ -573,7 +572,7 @@ fn upgrade_to_1_31_is_refused_if_a_control_plane_kubelet_connects_via_a_load_bal
 
 #[test]
 fn unknown_minor_version_is_refused_unless_the_operator_accepts_it() {
-    must_be_accepted(38, "unknown-minor", &["v1.39", "choose v1.37", "install a newer version"], |report| {
+    must_be_accepted(38, "unknown-minor", &["v1.39", "Choose v1.37", "install a newer version"], |report| {
         report.run_etcd("3.7.1");
     });
     must_be_accepted(17, "unknown-minor", &["v1.18", "from 1.19", "CHANGELOG-1.18.md"], |_| {});

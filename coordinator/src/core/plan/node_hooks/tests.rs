@@ -47,9 +47,9 @@ fn hook_error_says_which_field_contains_the_hook() {
             .unwrap_err();
     let messages: Vec<String> = refused.iter().map(|one| format!("{}: {}", one.rule, one.message)).collect();
     for part in [
-        "unknown-hook: spec.hooks.beforeNode: \"out\" is not a hook in the configuration of cp1: that node's hooks \
+        "unknown-hook: spec.hooks.beforeNode names \"out\", which is not a hook in the configuration of cp1. That node's hooks \
          are in, mute",
-        "hook-refused: spec.hooks.beforeNode: the hook mute cannot be run on cp1: the program is missing; the \
+        "hook-refused: the hook mute in spec.hooks.beforeNode cannot be run on cp1: the program is missing; the \
          same on cp2, cp3, w1, w2",
     ] {
         assert!(messages.iter().any(|message| message.contains(part)), "{part}: {messages:?}");

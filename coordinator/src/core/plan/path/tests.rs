@@ -96,12 +96,11 @@ fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
     for (target, expected) in [
         (
             minor(99, 0),
-            "v1.99 removes: this version of Liftlock supports Kubernetes versions up to v1.37; \
-             choose v1.37",
+            "v1.99 removes. Reason: this version of Liftlock supports Kubernetes versions up to v1.37. Choose v1.37",
         ),
         (
             minor(38, 0),
-            "v1.38 removes: this version of Liftlock knows the changes in Kubernetes only up to v1.38.0-beta.0",
+            "v1.38 removes. Reason: this version of Liftlock knows the changes in Kubernetes only up to v1.38.0-beta.0",
         ),
     ] {
         let against = refusals(&report, target);
@@ -170,7 +169,7 @@ fn path_to_an_older_or_unavailable_version_is_refused() {
     let report = report(3, 2, minor(30, 7));
     let older = &refusals(&report, minor(29, 7))[0];
     assert_eq!(older.rule, "downgrade");
-    for part in ["use v1.30.7 or later", "liftlock rollback"] {
+    for part in ["Use v1.30.7 or later", "liftlock rollback"] {
         assert!(older.message.contains(part), "{part}: {}", older.message);
     }
     let far = refusals(&report, KubernetesVersion::new(1, u16::MAX, 0));

@@ -138,9 +138,9 @@ fn invalid_pools_are_refused() {
         ("pool-name", "\"GPU\" is not a valid name for a pool"),
         ("pool-name", "two pools are named a"),
         ("pool-name", "is reserved for the workers that no other pool selects"),
-        ("pool-selector", "pool a: \"kind=>\" is not a label selector"),
-        ("failure-budget", "set only one of the two"),
-        ("pool-empty", "pool others: the selector \"x\" selects no worker"),
+        ("pool-selector", "in pool a, \"kind=>\" is not a label selector"),
+        ("failure-budget", "Set only one of the two"),
+        ("pool-empty", "the selector \"x\" of pool others selects no worker"),
     ] {
         let found = refusals.lines().any(|line| line.starts_with(rule) && line.contains(expected));
         assert!(found, "{rule}, {expected}: {refusals}");
@@ -149,7 +149,7 @@ fn invalid_pools_are_refused() {
     let why = refused(&report(), &hidden);
     assert!(
         why.contains(
-            "pool old: the selector \"old\" selects only workers that already belong to earlier pools"
+            "the selector \"old\" of pool old selects only workers that already belong to earlier pools"
         ),
         "{why}"
     );

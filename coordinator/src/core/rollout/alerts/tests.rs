@@ -69,7 +69,12 @@ fn alert_delays_the_rollout_unless_it_is_filtered_out() {
 #[test]
 fn rollout_waits_if_alerts_cannot_be_queried() {
     let unknown = AlertFilter::default().alarm(&Err("it does not answer".to_owned())).unwrap().to_string();
-    assert!(unknown.contains("until the coordinator can check for alerts: it does not answer"), "{unknown}");
+    assert!(
+        unknown.contains(
+            "until the coordinator can check for alerts. The last check failed: it does not answer"
+        ),
+        "{unknown}"
+    );
     let all_of = |alerts: Vec<Alert>| AlertFilter::default().alarm(&Ok(alerts)).unwrap().to_string();
     let many = (0..5).map(|number| alert(&[("alertname", &format!("A{number}\n\u{1b}[31m"))])).collect();
     let message = all_of(many);

@@ -40,7 +40,7 @@ fn plan_is_refused_if_every_maintenance_window_is_too_short() {
         "first-control-plane is expected to take 45 min",
         "no node with this role was upgraded in this cluster yet",
         "opens Sat 2026-11-28 22:00 Europe/Berlin and lasts 44 min",
-        "set a longer window",
+        "Set a longer window",
     ] {
         assert!(found[0].message.contains(part), "{part}: {}", found[0].message);
     }
@@ -55,7 +55,7 @@ fn time_estimate_gives_the_number_of_maintenance_windows_and_the_end_time() {
     assert_eq!(fit(&saturdays("22:00", "22:30")), None);
     let estimate = fit(&saturdays("22:00", "00:15")).unwrap();
     let expected = "the upgrade of the first node starts on Sat 2026-11-28 22:00 Europe/Berlin or later. \
-         Together, the upgrades of all nodes fit into one window. The last upgrade would end around Sun \
+         Together, the upgrades of all nodes fit into one window. The last node would be done around Sun \
          2026-11-29 00:15 Europe/Berlin";
     assert_eq!(estimate, expected);
     let estimate = fit(&saturdays("22:00", "23:59")).unwrap();

@@ -127,7 +127,7 @@ fn forecast_reports_pods_that_do_not_fit_on_a_smaller_replacement_machine() {
     assert_eq!(met(&path, &workloads), expected);
     let message = forecast(&path, &workloads).findings[1].to_string();
     assert!(
-        message.contains("once w1 is drained") && message.contains("the drained node leaves the cluster"),
+        message.contains("once w1 is drained") && message.contains("The drained node leaves the cluster"),
         "{message}"
     );
 }

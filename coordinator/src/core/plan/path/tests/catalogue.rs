@@ -62,19 +62,19 @@ fn error_for_an_unapproved_version_lists_the_nearest_approved_versions() {
     let report = report(3, 2, minor(19, 2));
     let on_it = ["v1.19.2", "v1.19.7", "v1.20.2 bad", "v1.20.7"];
     let bad = refused(&report, minor(20, 2), &on_it);
-    let why = "the catalogue lists v1.20.2 as bad: it loses pods; the nearest approved versions are v1.19.7 \
+    let why = "the catalogue lists v1.20.2 as bad: it loses pods. The nearest approved versions are v1.19.7 \
                and v1.20.7";
     assert_eq!(bad, [("known-bad", why.to_owned())]);
     let off = refused(&report, minor(20, 7), &on_it[..3]);
-    let why = "v1.20.7 is not in the catalogue: the nearest approved version is v1.19.7";
+    let why = "v1.20.7 is not in the catalogue. The nearest approved version is v1.19.7";
     assert_eq!(off, [("off-catalogue", why.to_owned())]);
     let none = refused(&report, minor(20, 7), &["v1.19.2"]);
-    let why = "v1.20.7 is not in the catalogue: no approved version is newer than v1.19.2";
+    let why = "v1.20.7 is not in the catalogue. No approved version is newer than v1.19.2";
     assert_eq!(none, [("off-catalogue", why.to_owned())]);
     let unseen = ClusterReport::default();
     assert_eq!(
         refused(&unseen, minor(20, 7), &[])[0].1,
-        "v1.20.7 is not in the catalogue: no version is approved"
+        "v1.20.7 is not in the catalogue. No version is approved"
     );
 }
 
@@ -100,7 +100,9 @@ fn upgrade_is_refused_if_an_intermediate_minor_version_has_no_approved_release()
     }
     let another = refused(&report, minor(21, 2), &["v1.20.4", "v1.20.5", "v1.21.2"]);
     assert!(
-        another[0].1.contains("it approves only v1.20.4, v1.20.5: on every node, add a repository"),
+        another[0]
+            .1
+            .contains("The catalogue approves only v1.20.4, v1.20.5. On every node, add a repository"),
         "{another:?}"
     );
     let gates = gates_on_the_way(&report, minor(21, 2), &Policy::default(), &catalogue(&["v1.21.2"]));

@@ -238,7 +238,7 @@ fn control_plane_is_not_removed_until_all_other_api_servers_are_ready() {
     };
     for stays in ["cp1", "n1"] {
         server(&mut report, stays, "[-]etcd failed");
-        let why = format!("the API server of {stays} is not ready: [-]etcd failed");
+        let why = format!("the API server of {stays} is not ready. Reason: [-]etcd failed");
         assert_eq!(closed(&report, &plan, 1), Some(why));
         assert_eq!(closed(&report, &plan, 0), None, "a join removes no API server");
         server(&mut report, stays, "");

@@ -152,7 +152,7 @@ fn planner_explains_why_a_surge_or_blue_green_upgrade_is_impossible() {
         (report(&["n1"]), unknown, &["workers.with names w9", "Available machines: n1"]),
         (without, surge(), &["n1's package repositories do not offer"]),
         (silent, surge(), &["w2"]),
-        (lagging, surge(), &["upgrade that kubelet first"]),
+        (lagging, surge(), &["Upgrade that kubelet first"]),
     ] {
         let why = refusals(&report, workers);
         assert!(parts.iter().all(|part| why.contains(part)), "{parts:?}: {why}");
