@@ -532,7 +532,8 @@ impl Duties {
     }
 
     fn refuse(&self, plan: &PlanId, token: FencingToken, why: &str) {
-        tracing::error!(%plan, %token, why, "the agent will not run the steps of this lease, and has told the coordinator why");
+        tracing::error!(%plan, %token, why, "the agent will not run the steps of this lease, and has \
+             reported the reason to the coordinator");
         self.outbox.push(Message::LeaseEnd(lease_end(plan, token, not_run(Some(why.to_owned())))));
     }
 

@@ -83,7 +83,7 @@ impl<T> Future for Task<T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         self.result.poll_unpin(cx).map(|ended| match ended {
             Ok(result) => result.map_err(TaskFailed),
-            Err(_) => Err(TaskFailed("the work was aborted".to_owned())),
+            Err(_) => Err(TaskFailed("the task was cancelled".to_owned())),
         })
     }
 }
@@ -109,6 +109,6 @@ mod tests {
     async fn aborted_task_returns_an_error() {
         let task = Task::start(&Threads, std::future::pending::<()>());
         task.abort();
-        assert_eq!(task.await.unwrap_err().to_string(), "the work was aborted");
+        assert_eq!(task.await.unwrap_err().to_string(), "the task was cancelled");
     }
 }

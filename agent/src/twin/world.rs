@@ -428,10 +428,10 @@ impl World {
 
     /// Stops a container. A running kubelet restarts it shortly afterwards.
     ///
-    /// If the container is the API server, this function also schedules the start of etcd. This
-    /// imitates a real kubelet. Before it starts a new etcd, the kubelet waits for the API server
-    /// to delete etcd's old mirror pod. When the API server stops, this request fails, so the
-    /// kubelet stops waiting and starts etcd.
+    /// If the container is the API server, this function also schedules the start of etcd. A real
+    /// kubelet behaves in the same way. It sends a request to delete etcd's old mirror pod, and
+    /// starts the new etcd only when that request has ended. Stopping the API server ends the
+    /// request.
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);

@@ -34,7 +34,8 @@ pub enum BackupError {
         why: String,
     },
     /// The file's checksum is wrong or missing.
-    #[error("the checksum of the backup {} is wrong, so the file is incomplete or damaged. Use another backup", .0.display())]
+    #[error("the checksum of the backup {} is wrong, so the file is incomplete or damaged. Use another \
+         backup", .0.display())]
     Damaged(PathBuf),
     /// The backup has an unknown format, because it was made by a newer version of Liftlock.
     #[error(

@@ -129,7 +129,7 @@ fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
         }
         Loss::Revisions(count) => format!(
             "The restore loses everything that was written after the snapshot (revision {revision}, \
-             {taken_at}). The loss is {count} revisions."
+             {taken_at}). Revisions lost: {count}."
         ),
         Loss::AnotherHistory => format!(
             "The restore loses all data of the running etcd. The snapshot (revision {revision}, {taken_at}) has a higher \

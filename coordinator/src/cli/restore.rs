@@ -33,7 +33,7 @@ pub struct RestoreArgs {
     /// changed.
     #[arg(long, conflicts_with_all = ["replace", "print_config"])]
     write_config: bool,
-    /// File with the age private key that decrypts the backup.
+    /// File with the private key that decrypts the backup, as `age-keygen` writes it.
     #[arg(long, value_name = "FILE")]
     decrypt_with: Option<PathBuf>,
     #[command(flatten)]

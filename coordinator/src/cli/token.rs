@@ -38,8 +38,8 @@ enum TokenVerb {
     /// Revoke a token.
     ///
     /// If a node or a user has already used the token, all their certificates are revoked too. If
-    /// that user is another operator, Liftlock also revokes the unused tokens that this operator
-    /// created.
+    /// you revoke an operator's token, Liftlock also revokes the unused tokens that the operator
+    /// has created. It does not do this if you revoke your own token.
     Revoke(RevokeArgs),
 }
 

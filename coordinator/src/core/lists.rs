@@ -43,10 +43,10 @@ pub(super) struct Joined<T> {
 
 impl<T> Joined<T> {
     /// Returns a suffix that lists the other nodes to which the message applies:
-    /// `; the same on w2, w3`. The suffix is empty if there are no other nodes.
+    /// `. The same applies to w2, w3`. The suffix is empty if there are no other nodes.
     pub(super) fn others(&self) -> String {
         let others = listed_if_any(self.nodes.iter().skip(1));
-        others.map(|others| format!("; the same on {others}")).unwrap_or_default()
+        others.map(|others| format!(". The same applies to {others}")).unwrap_or_default()
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
         let messages: Vec<String> =
             merged.iter().map(|one| format!("{}{}", one.message, one.others())).collect();
         let expected = [
-            "w1 is ill, see w1: no disk; the same on w10",
+            "w1 is ill, see w1: no disk. The same applies to w10",
             "etcd is ill",
             "w2 is ill, see w2: fire",
             "etcd is ill",

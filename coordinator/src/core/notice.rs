@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn newly_added_notification_target_is_not_told_about_earlier_changes() {
+    fn newly_added_notification_target_is_not_notified_of_earlier_changes() {
         let halted = rollout(5, State::Halted);
         let mut known = NotifiedState::from_now_on(Some(&halted), PATIENCE, 6);
         assert_eq!(known.take_due_topics(&halted, PATIENCE, 7), []);

@@ -68,9 +68,9 @@ impl State {
 }
 
 impl Keeper {
-    /// Returns the hash that the document had when it was last handled. A document is handled if it
-    /// has started a rollout or needs no upgrade. The document starts no new rollout until its hash
-    /// changes.
+    /// Returns the hash that the document had when it last started a rollout, or when the
+    /// coordinator last found that it needs no upgrade. The document starts no new rollout until
+    /// its hash changes.
     pub fn acted_on(&self, followed: &Followed) -> Option<String> {
         self.lock().acted_on(followed).map(str::to_owned)
     }

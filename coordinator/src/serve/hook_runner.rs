@@ -228,7 +228,7 @@ impl HookTarget {
 }
 
 /// Returns what the plan does to the hook's node. For example, the plan may
-/// remove the node from the cluster. `None` if the call concerns no node of the plan.
+/// remove the node from the cluster. `None` if the hook does not run for a node of the plan.
 fn part(order: &HookOrder) -> Option<Part> {
     let node = order.call.moment.node()?;
     order.plan.nodes.iter().find(|planned| planned.name == *node).map(PlannedNode::part)

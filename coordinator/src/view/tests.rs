@@ -198,7 +198,8 @@ fn plan_summary_describes_pools() {
     larger_pool.nodes[4].place = Some(place("gpu", Some("a")));
     larger_pool.pools.pop();
     let summary = PlanView::from(larger_pool).summary(Paint::OFF);
-    let expected = "Pool gpu: w1, w2 (zone a). Up to 3 nodes of the same zone are upgraded at a time. 1 canary node is upgraded first and observed for 10 min.";
+    let expected = "Pool gpu: w1, w2 (zone a). Up to 3 nodes of the same zone are upgraded at a time. 1 \
+         canary node is upgraded first and observed for 10 min.";
     assert!(summary.contains(expected), "{summary}");
     let plan = PlanView::from(plan);
     assert_snapshot!(plan.summary(Paint::OFF));

@@ -158,7 +158,7 @@ async fn failed_hook_blocks_the_rollout_until_the_hook_is_removed() {
     apply_document(&fleet, &text).await;
     let fails = "after cp1 has failed: ";
     let held = until_reason(&fleet, fails).await;
-    held.reason.must_contain(&["503 Service Unavailable instead of 2xx: as it was told;"]);
+    held.reason.must_contain(&["503 Service Unavailable instead of 2xx: as it was told."]);
     assert!(!held.reason.contains("T0"), "{}", held.reason);
     assert_eq!(node(&held, "w1").phase(), NodePhase::Prepared);
     run(&fleet, &["status"]).await.must_contain(&[fails]);

@@ -41,8 +41,10 @@ async fn workers_of_the_same_zone_are_upgraded_in_parallel() {
     fleet.cluster.add_budget("shop", 2);
 
     run_with(&fleet, &["plan", "-f", "-"], &document(POOLS)).await.must_contain(&[
-        "Pool gpu: w5 (zone a). Nodes are upgraded one at a time. After this pool, the rollout pauses until you run `liftlock resume`.",
-        "Pool others (workers without a named pool): w3, w4 (zone a), then w1, w2 (zone b). Up to 2 nodes of the same zone are upgraded at a time.",
+        "Pool gpu: w5 (zone a). Nodes are upgraded one at a time. After this pool, the rollout pauses until \
+         you run `liftlock resume`.",
+        "Pool others (workers without a named pool): w3, w4 (zone a), then w1, w2 (zone b). Up to 2 nodes \
+         of the same zone are upgraded at a time.",
     ]);
     apply_document(&fleet, &document(POOLS)).await;
     let paused = until(&fleet, "the pause", |rollout| rollout.phase() == RolloutPhase::Paused).await;

@@ -266,7 +266,7 @@ mod tests {
     /// versions N-1 and N+1 both removed kubelet flags, version N probably did too. So the entry
     /// for N must either list removed kubelet flags or state that there are none.
     #[test]
-    fn version_table_lists_removals_of_a_kind_if_both_neighbouring_versions_have_such_removals() {
+    fn version_table_has_no_gaps_in_its_lists_of_removals() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {

@@ -302,7 +302,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn operator_is_told_how_to_finish_removing_a_node_after_an_abort() {
+    fn status_explains_how_to_finish_removing_a_node_after_an_abort() {
         let left = replaces_cp2(raised(), raised(), NodeState::Prepared);
         assert_one_message_with(
             &left,

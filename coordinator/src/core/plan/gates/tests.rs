@@ -188,7 +188,8 @@ fn error_that_affects_several_gates_is_reported_once() {
     let mut report = cluster_at(30);
     let findings = &mut report.agent_mut("w1").findings;
     (findings.kubelet, findings.edits) = (Err(WHY.to_owned()), Some(Err(WHY.to_owned())));
-    let see = "this gate cannot be checked on w1. For the reason, see the gate removed-kubelet-flag. To continue anyway, use --accept";
+    let see = "this gate cannot be checked on w1. For the reason, see the gate removed-kubelet-flag. To \
+         continue anyway, use --accept";
     let expected = [
         format!("removed-kubelet-flag: it is unknown which flags the kubelet uses on w1. Reason: {WHY}. "),
         format!("removed-feature-gate: {see} removed-feature-gate"),
@@ -253,11 +254,16 @@ fn invalid_manifest_is_explained_only_once_even_if_it_affects_several_gates() {
 
 #[test]
 fn nodes_that_cannot_install_the_target_version_are_listed_in_one_refusal() {
-    refuses(30, "version-not-offered", &["cp1's package", "; the same on cp2, cp3, w1, w2"], |report| {
-        for agent in report.nodes.values_mut().filter_map(|node| node.agent.as_mut()) {
-            agent.offered.truncate(1);
-        }
-    });
+    refuses(
+        30,
+        "version-not-offered",
+        &["cp1's package", ". The same applies to cp2, cp3, w1, w2"],
+        |report| {
+            for agent in report.nodes.values_mut().filter_map(|node| node.agent.as_mut()) {
+                agent.offered.truncate(1);
+            }
+        },
+    );
 }
 
 #[test]

@@ -96,11 +96,13 @@ fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
     for (target, expected) in [
         (
             minor(99, 0),
-            "v1.99 removes. Reason: this version of Liftlock supports Kubernetes versions up to v1.37. Choose v1.37",
+            "v1.99 removes. Reason: this version of Liftlock supports Kubernetes versions up to v1.37. \
+             Choose v1.37",
         ),
         (
             minor(38, 0),
-            "v1.38 removes. Reason: this version of Liftlock knows the changes in Kubernetes only up to v1.38.0-beta.0",
+            "v1.38 removes. Reason: this version of Liftlock knows the changes in Kubernetes only up to \
+             v1.38.0-beta.0",
         ),
     ] {
         let against = refusals(&report, target);

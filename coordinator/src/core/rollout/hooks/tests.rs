@@ -109,13 +109,13 @@ fn message_shows_why_and_how_often_a_hook_failed() {
     assert_eq!(call.waiting(), "waits for the hook bn before n0");
     let once = after(&rollout, &[began(&call), called(&call, Some("no"))]);
     let message = |rollout: &Rollout| rollout.hook_in_the_way(&name("n0")).unwrap().waiting();
-    assert!(message(&once).starts_with("the hook bn before n0 has failed: no;"), "{}", message(&once));
+    assert!(message(&once).starts_with("the hook bn before n0 has failed: no."), "{}", message(&once));
     let again = once.after(&began(&call)).unwrap();
     assert_eq!(message(&again), message(&once), "another call does not change the message");
     let cut_off = again.after(&began(&call)).unwrap();
     assert_eq!(message(&cut_off), message(&once), "neither does an interrupted call");
     let twice = cut_off.after(&called(&call, Some("never"))).unwrap();
-    let expected = "the hook bn before n0 has failed 2 times, most recently with this error: never;";
+    let expected = "the hook bn before n0 has failed 2 times, most recently with this error: never.";
     assert!(message(&twice).starts_with(expected), "{}", message(&twice));
 }
 

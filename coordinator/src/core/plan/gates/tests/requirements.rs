@@ -42,7 +42,7 @@ fn deprecated_containerd_version_blocks_the_upgrade_unless_the_operator_accepts_
         "RuntimeConfig",
         "2.0.0",
         "according to an announcement",
-        "the same on cp2, cp3, w1, w2",
+        "The same applies to cp2, cp3, w1, w2",
         "--accept container-runtime",
     ] {
         assert!(found[0].message.contains(part), "{part} is not in: {}", found[0].message);
