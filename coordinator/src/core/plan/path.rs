@@ -515,12 +515,12 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     let without = offers.iter().filter(|(_, offered)| offered.is_empty());
     if let Some(without) = listed_if_any(without.map(|(name, _)| name)) {
         return format!(
-            "the package repositories of {without} offer no kubeadm, kubelet and kubectl of {minor_name}. \
-             Add the repository of {minor_name} on {without}"
+            "the package repositories of {without} do not offer kubeadm, kubelet and kubectl at \
+             {minor_name}. Add the repository of {minor_name} on {without}"
         );
     }
     let each: Vec<String> =
-        offers.iter().map(|(name, offered)| format!("{name} {}", listed(offered))).collect();
+        offers.iter().map(|(name, offered)| format!("{name} has {}", listed(offered))).collect();
     format!(
         "the nodes' package repositories have no release of {minor_name} in common ({}). Add the same \
          repository on every node",

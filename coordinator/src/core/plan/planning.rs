@@ -153,10 +153,10 @@ pub fn plan_for_etcd(
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",
-            "etcd must run {release} before the upgrade to the next Kubernetes minor, but Liftlock cannot \
-             tell which etcd release is set in kubeadm-config: {why}. The agents may be too old to report \
-             this setting. On every control plane, install the same version of Liftlock as on the \
-             coordinator"
+            "etcd must run {release} before the upgrade to the next Kubernetes minor version. But Liftlock \
+             cannot tell which etcd release is set in kubeadm-config. Reason: {why}. The agents may be too \
+             old to report this setting. On every control plane, install the same version of Liftlock as on \
+             the coordinator"
         ));
     }
     if !refusals.is_empty() {

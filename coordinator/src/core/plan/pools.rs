@@ -209,7 +209,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
 /// The error message for an invalid pool name.
 pub fn bad_pool_name(name: &str) -> String {
     format!(
-        "\"{name}\" is not a valid name for a pool: use up to {LONGEST_NAME} lower-case letters, digits and \
+        "\"{name}\" is not a valid name for a pool. Use up to {LONGEST_NAME} lower-case letters, digits and \
          dashes. The name \"{OTHERS}\" is reserved for the workers that no other pool selects"
     )
 }

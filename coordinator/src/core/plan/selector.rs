@@ -37,8 +37,8 @@ enum Rule {
 /// The error for a text that is not a label selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{text}\" is not a label selector: {why}. Use requirements that are separated by commas, such as \
-     pool=gpu, tier!=db, zone in (a,b), zone notin (a,b), ssd or !ssd"
+    "\"{text}\" is not a label selector: {why}. A selector is a comma-separated list of requirements, such \
+     as `pool=gpu`, `tier!=db`, `zone in (a,b)`, `zone notin (a,b)`, `ssd` or `!ssd`"
 )]
 pub struct SelectorError {
     text: String,
@@ -107,8 +107,7 @@ fn requirement(text: &str) -> Result<Requirement, String> {
             (Some("notin"), None) => Rule::NotIn(values),
             _ => {
                 return Err(format!(
-                    "\"{text}\" is not valid. A list of values must come after a key and `in` or `notin`, as \
-                     in `zone in (a,b)`"
+                    "the list of values in \"{text}\" must follow a key and the operator `in` or `notin`"
                 ));
             }
         };
@@ -204,7 +203,7 @@ mod tests {
             ("pool in (a", "is not closed"),
             ("pool in a)", "has no opening one"),
             ("pool in ((a))", "cannot be nested"),
-            ("pool among (a)", "must come after a key and `in` or `notin`"),
+            ("pool among (a)", "must follow a key and the operator `in` or `notin`"),
             ("po ol=a", "\"po ol\" is not a valid label key"),
             ("pool=a b", "\"a b\" is not a valid label value"),
             ("Example.com/pool", "is not a valid label key"),
@@ -212,7 +211,7 @@ mod tests {
             ("pool>1", "is not a valid label key"),
         ] {
             let error = text.parse::<Selector>().unwrap_err().to_string();
-            assert!(error.contains(why) && error.contains("such as pool=gpu"), "{text}: {error}");
+            assert!(error.contains(why) && error.contains("such as `pool=gpu`"), "{text}: {error}");
         }
     }
 

@@ -46,7 +46,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let without = |field: &str, allowed: &str| {
         refusal!(
             RULE,
-            "workers.{field} has no effect, because workers.strategy is {strategy}: remove {field}, or use \
+            "workers.{field} has no effect, because workers.strategy is {strategy}. Remove {field}, or use \
              {allowed}"
         )
     };
@@ -57,7 +57,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if let Some(share) = workers.max_surge.filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
             RULE,
-            "maxSurge is {share}, so no machine can join: use 1 or more, or \"1%\" to \"100%\""
+            "maxSurge is {share}, so no machine can join. Use 1 or more, or \"1%\" to \"100%\""
         ));
     }
     if workers.soak_seconds.is_some() && strategy != Strategy::BlueGreen {
@@ -111,7 +111,7 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     match strategy {
         Strategy::InPlace if nodes.is_empty() => {}
         Strategy::InPlace => refuse(
-            "controlPlanes.nodes has no effect, because controlPlanes.strategy is in-place: remove \
+            "controlPlanes.nodes has no effect, because controlPlanes.strategy is in-place. Remove \
              controlPlanes.nodes, or use strategy surge",
         ),
         Strategy::BlueGreen => refuse(
@@ -120,7 +120,7 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
              plane after the other)",
         ),
         Strategy::Surge if nodes.is_empty() => refuse(
-            "controlPlanes.strategy is surge, but controlPlanes.nodes is empty: list every control plane \
+            "controlPlanes.strategy is surge, but controlPlanes.nodes is empty. List every control plane \
              that the cluster will have at the end. Include the control planes that stay and the new \
              machines that will join",
         ),
@@ -133,15 +133,15 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     let workers = &policy.workers;
     if let Some(both) = workers.with.iter().find(|name| named.contains(name.as_str())) {
         refuse(&format!(
-            "{both} is in controlPlanes.nodes and in workers.with: a machine can join only once, so remove \
-             it from one of them"
+            "{both} is in controlPlanes.nodes and in workers.with, but a machine can join only once. Remove \
+             {both} from one of the two lists"
         ));
     }
     // The operator must list the machines that will join as workers. Otherwise the machine of an
     // old control plane could rejoin the cluster as a worker.
     if strategy == Strategy::Surge && replaces_workers(policy) && workers.with.is_empty() {
         refuse(&format!(
-            "controlPlanes.strategy is surge and workers.strategy is {}, but workers.with is empty: list the \
+            "controlPlanes.strategy is surge and workers.strategy is {}, but workers.with is empty. List the \
              machines that join as workers",
             workers.strategy
         ));

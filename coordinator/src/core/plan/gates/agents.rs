@@ -63,7 +63,7 @@ pub(super) static NOT_CONNECTED: Gate = Gate {
         let is_silent = node.object().is_some() && node.agent().is_some_and(|agent| !agent.connected);
         is_silent.then(|| {
             Finding::closed(format!(
-                "{}'s agent is not connected: see `systemctl status liftlock-agent` there",
+                "{}'s agent is not connected. See `systemctl status liftlock-agent` on that node",
                 node.name
             ))
         })

@@ -27,7 +27,8 @@ pub(super) static EXPIRING: Gate = Gate {
     when: When::Before,
     check: GateCheck::Nodes(|_, node| {
         node.check("when the certificates expire", &node.agent()?.findings.expiring, |expiring| {
-            let certificates = expiring.iter().map(|one| format!("{} ({}: {})", one.path, one.ends, one.why));
+            let certificates =
+                expiring.iter().map(|one| format!("{} ({}, and {})", one.path, one.ends, one.why));
             let list = listed_if_any(certificates)?;
             Some(format!(
                 "certificates on {} expire within 30 days, and the upgrade does not renew them: {list}. \

@@ -129,9 +129,9 @@ pub(super) static VERSION: Gate = Gate {
                 let too_old =
                     too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
                 Finding::closed(format!(
-                    "the upgrade to Kubernetes {} installs etcd {}, but these etcd members are too old for \
-                     that etcd version: {}. Every member must first run etcd {} or later. Otherwise, {}. \
-                     `liftlock plan {target}` adds a stop that upgrades etcd to {} first",
+                    "the upgrade to Kubernetes {} installs etcd {}, but these members are too old for it: \
+                     {}. Every member must first run etcd {} or later. Otherwise, {}. Run `liftlock plan \
+                     {target}`, which adds a stop that upgrades etcd to {} first",
                     target.minor_name(),
                     minor.name(),
                     listed(too_old),
@@ -158,9 +158,9 @@ pub(super) static SPACE: Gate = Gate {
             let full = etcd.members.iter().filter(|member| etcd.quota_bytes > 0 && member.db_bytes > limit);
             let full = full.map(|member| format!("{} ({} MiB)", member.name, member.db_bytes >> 20));
             Some(format!(
-                "etcd's database uses more than {FULL_PERCENT} % of its quota ({} MiB) on these members: \
-                 {}. When the database is full, etcd accepts no more writes. To shrink the database, run \
-                 `{} {DEFRAGMENT}` (the API may answer slowly while this command runs)",
+                "etcd's database uses more than {FULL_PERCENT} % of its quota ({} MiB) on these members: {}. \
+                 When the database is full, etcd accepts no more writes. To shrink the database, run `{} \
+                 {DEFRAGMENT}`. The API may answer slowly while this command runs",
                 etcd.quota_bytes >> 20,
                 listed_if_any(full)?,
                 etcd.etcdctl()
@@ -238,8 +238,8 @@ fn too_many_versions(etcd: &Etcd) -> Option<String> {
     };
     (versions.len() > 2 || apart).then(|| {
         format!(
-            "etcd's members run {}. For an upgrade, the members may run at most two different versions, and \
-             these must be at most one minor version apart. Upgrade all members to the same version first",
+            "etcd's members run {}. An upgrade allows at most two different etcd versions, which must be at \
+             most one minor version apart. Upgrade all members to the same version first",
             listed(versions)
         )
     })

@@ -24,8 +24,8 @@ pub(super) static UNKNOWN: Gate = Gate {
         let is_unknown = node.object().is_some() && node.kubelet_version().is_none();
         is_unknown.then(|| {
             Finding::closed(format!(
-                "{} reports a kubelet version that is not a release. Upgrade that kubelet to a release by \
-                 hand first",
+                "{} reports a kubelet version that is not a Kubernetes release. First install a released \
+                 kubelet on that node by hand",
                 node.name
             ))
         })
@@ -82,7 +82,7 @@ pub(super) static KUBEADM_SKEW: Gate = Gate {
                      kubelet is more than {} behind. Upgrade that kubelet to {} first",
                     node.name,
                     target.minor_name(),
-                    if kubeadm_allows(target) == 1 { "one minor" } else { "three minors" },
+                    if kubeadm_allows(target) == 1 { "one minor version" } else { "three minor versions" },
                     present.minor_name(),
                 ))
                 .on(node.name)
@@ -121,7 +121,7 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
 /// not understand its requests.
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
-    about: "no upgraded kubelet on a control plane will use an API server that is too old for that kubelet",
+    about: "the upgraded kubelet of each control plane will use an API server that is new enough",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {

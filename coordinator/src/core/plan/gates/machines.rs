@@ -50,17 +50,15 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
             match older(version, at_least) {
                 Some(false) => None,
                 Some(true) if *announced => Some(Finding::unknown(
-                    &format!(
-                        "whether a kubelet of 1.{minor} starts on {name}, which has containerd {version}"
-                    ),
-                    &format!("according to an announcement, {why}. Upgrade containerd on that node first"),
+                    &format!("whether kubelet 1.{minor} starts on {name}, which has containerd {version}"),
+                    &format!("Kubernetes has announced that {why}. Upgrade containerd on that node first"),
                 )),
                 Some(true) => Some(Finding::closed(format!(
                     "{name} has containerd {version}, but {why}. Upgrade containerd on that node first"
                 ))),
                 None => Some(Finding::unknown(
                     &format!("whether containerd on {name} is {at_least} or later"),
-                    &format!("the Node object reports \"{version}\", which is not a release"),
+                    &format!("the Node object reports \"{version}\", which is not a version number"),
                 )),
             }
         }
@@ -135,7 +133,7 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
             let starts = findings.kubelet.as_ref().is_ok_and(|kubelet| kubelet.starts_on_cgroup_v1);
             let (mut causes, mut ways) = (Vec::new(), Vec::new());
             if enters && !starts {
-                causes.push(format!("a kubelet of 1.{target} does not start"));
+                causes.push(format!("kubelet 1.{target} would not start"));
                 ways.push(
                     "set failCgroupV1: false in /var/lib/kubelet/config.yaml and in the ConfigMap \
                      kubelet-config"
@@ -143,7 +141,7 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
                 );
             }
             if checked {
-                causes.push(format!("kubeadm 1.{target} always fails its {SYSTEM_VERIFICATION} check"));
+                causes.push(format!("kubeadm 1.{target} would fail its {SYSTEM_VERIFICATION} check"));
                 ways.push(format!(
                     "let kubeadm ignore this check (--ignore-preflight-errors {SYSTEM_VERIFICATION})"
                 ));
@@ -154,7 +152,7 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
                      (systemd.unified_cgroup_hierarchy=1). Alternatively, {}",
                     node.name,
                     causes.join(", and "),
-                    ways.join(", and ")
+                    ways.join(". Also ")
                 )
             })
         })
@@ -175,9 +173,9 @@ pub(crate) fn cannot_join_on_cgroup_v1(
         && !argv::ignores(&policy.ignore_preflight_errors, SYSTEM_VERIFICATION);
     (refuses && agent.findings.cgroup_v2 == Ok(false)).then(|| {
         format!(
-            "{name} has cgroup v1, so kubeadm {} fails its check {SYSTEM_VERIFICATION}. Boot the machine \
+            "{name} has cgroup v1, so kubeadm {} fails its {SYSTEM_VERIFICATION} check. Boot the machine \
              with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Alternatively, let kubeadm ignore this \
-             check (--ignore-preflight-errors {SYSTEM_VERIFICATION}) and set failCgroupV1: false in the \
+             check (--ignore-preflight-errors {SYSTEM_VERIFICATION}). Also set failCgroupV1: false in the \
              ConfigMap kubelet-config",
             version.minor_name()
         )

@@ -66,7 +66,7 @@ pub(super) static DRIFT: Gate = Gate {
             (_, Some(Ok(edits))) => {
                 let lost = lost(edits.iter().filter(|edit| edit.is_in_a_file()))?;
                 let found = Finding::closed(format!(
-                    "an upgrade overwrites manifests on {name}, and Liftlock cannot keep these edits: \
+                    "an upgrade overwrites manifests on {name}, and Liftlock cannot keep some of your edits. \
                      {lost}. To keep the edits, add them to kubeadm-config (extraArgs, imageRepository)"
                 ));
                 Some(found.on(name))
@@ -75,9 +75,9 @@ pub(super) static DRIFT: Gate = Gate {
                 let edited = edited.iter().map(shortened).collect::<Vec<_>>().join("; ");
                 (!edited.is_empty()).then(|| {
                     Finding::closed(format!(
-                        "the manifests on {name} differ from what kubeadm generates from kubeadm-config: \
-                         {edited}. An upgrade overwrites the manifests. To keep these changes, add them to \
-                         kubeadm-config (extraArgs, extraVolumes)"
+                        "the manifests on {name} differ from what kubeadm generates from kubeadm-config. \
+                         These lines differ: {edited}. An upgrade overwrites the manifests. To keep these \
+                         changes, add them to kubeadm-config (extraArgs, extraVolumes)"
                     ))
                     .on(name)
                 })
@@ -85,8 +85,8 @@ pub(super) static DRIFT: Gate = Gate {
         });
         let objects = lost(objects).map(|lost| {
             Finding::closed(format!(
-                "an upgrade overwrites some edited Kubernetes objects, and Liftlock cannot keep these \
-                 edits: {lost}. To keep the edits, put them into an add-on for the target version"
+                "an upgrade overwrites some edited Kubernetes objects, and Liftlock cannot keep some of your \
+                 edits. {lost}. To keep the edits, put them into an add-on for the target version"
             ))
         });
         found.chain(objects).collect()
@@ -97,10 +97,14 @@ pub(super) static DRIFT: Gate = Gate {
 /// edits. Returns `None` if there are none.
 fn lost<'a>(edits: impl IntoIterator<Item = &'a Edit>) -> Option<String> {
     let lost = edits.into_iter().filter(|edit| edit.fate == Fate::Lost).map(|edit| {
-        let instead = if edit.instead.is_empty() { "nothing".to_owned() } else { plain(&edit.instead) };
-        format!("{} in {} would become {instead}", edit.describe_current(), edit.file)
+        let fate = if edit.instead.is_empty() {
+            "be removed".to_owned()
+        } else {
+            format!("become {}", plain(&edit.instead))
+        };
+        format!("In {}, {} would {fate}", edit.file, edit.describe_current())
     });
-    Some(lost.collect::<Vec<_>>().join("; ")).filter(|lost| !lost.is_empty())
+    Some(lost.collect::<Vec<_>>().join(". ")).filter(|lost| !lost.is_empty())
 }
 
 fn shortened(Drift { path, lines }: &Drift) -> String {

@@ -29,7 +29,7 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
             Some(None) => return None,
             Some(Some(Incomplete { after, announced, .. })) => format!(
                 "this version of Liftlock knows the changes in Kubernetes only up to {after}. Read about \
-                 later changes in CHANGELOG-1.{target}.md. According to an announcement for v1.{target}, \
+                 later changes in CHANGELOG-1.{target}.md. Kubernetes has announced that in v1.{target}, \
                  {announced}"
             ),
             None => {
@@ -112,9 +112,8 @@ pub(super) static FEATURE_GATE: Gate = Gate {
         let components = Finding::of("which feature gates the control plane uses", &arguments, |arguments| {
             let gone = named_in(situation, arguments, Removed::FeatureGate, &["--feature-gates"]);
             Some(format!(
-                "the control plane would not start, because kubeadm-config or a manifest sets feature gates \
-                 that the target version does not know: {}. First remove these feature gates from each \
-                 listed place",
+                "the control plane would not start, because the target version does not know these feature \
+                 gates: {}. First remove them from kubeadm-config and the manifests",
                 joined(gone)?
             ))
         });
@@ -145,9 +144,8 @@ pub(super) static ARGUMENT: Gate = Gate {
             let groups = named_in(situation, arguments, Removed::ApiGroup, &["--runtime-config"]);
             let values = refused_values(situation, cluster, arguments);
             Some(format!(
-                "the control plane components would not start, because kubeadm-config or a manifest sets \
-                 arguments that the target version does not accept: {}. First remove these arguments from \
-                 kubeadm-config or the manifest",
+                "the control plane components would not start, because the target version does not accept \
+                 these arguments: {}. First remove them from kubeadm-config and the manifests",
                 joined(gone.chain(groups).chain(values))?
             ))
         })
@@ -167,9 +165,8 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
             let flags = ["--enable-admission-plugins", "--disable-admission-plugins"];
             let gone = named_in(situation, arguments, Removed::AdmissionPlugin, &flags);
             Some(format!(
-                "the API server of the target version would not start, because kubeadm-config or a manifest \
-                 names admission plugins that this version does not know: {}. First remove these plugins \
-                 from kubeadm-config or the manifest",
+                "the API server would not start, because the target version does not know these admission \
+                 plugins: {}. First remove them from kubeadm-config and the manifests",
                 joined(gone)?
             ))
         })
@@ -194,9 +191,10 @@ pub(super) static API: Gate = Gate {
                 (from < minor && minor <= to).then(|| format!("{api} (removed in 1.{minor})"))
             });
             Some(format!(
-                "since the API server on {} started, clients have requested API versions that the target \
-                 version does not serve: {}. Find these clients in the audit log (annotation \
-                 k8s.io/deprecated), and switch them to a later API version before the upgrade",
+                "clients have requested API versions that the target version does not serve: {1}. The API \
+                 server on {0} has received these requests since its last start. Find the clients in the \
+                 audit log (annotation k8s.io/deprecated). Then switch them to a later API version before \
+                 the upgrade",
                 node.name,
                 joined(gone)?
             ))

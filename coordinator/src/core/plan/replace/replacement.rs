@@ -136,7 +136,7 @@ pub(super) fn new_node(
             Some(agent) if !agent.connected => format!(
                 "{with}'s agent is not connected. To see why, run `journalctl -u liftlock-agent` on {with}"
             ),
-            Some(_) => format!("{with} is already in a cluster: choose another machine"),
+            Some(_) => format!("{with} is already in a cluster. Choose another machine"),
         };
         return Some(refusal!(
             "no-fresh-node",
@@ -147,9 +147,9 @@ pub(super) fn new_node(
     if report.object(with).is_some() && old != Some(with) {
         return Some(refusal!(
             "node-name-taken",
-            "{with} has not joined, but the cluster still has a Node of that name from an earlier machine. \
-             To replace the old Node with the new machine of the same name, run `liftlock replace {with} \
-             --with {with}`"
+            "the new machine {with} has not joined yet, but the cluster still has a Node named {with} from \
+             an earlier machine. To replace the old Node with the new machine of the same name, run \
+             `liftlock replace {with} --with {with}`"
         ));
     }
     if !agent.offered.contains(&version) {
@@ -195,7 +195,7 @@ pub(super) fn remaining_node_refusals(
     if present != target {
         refusals.push(refusal!(
             "version",
-            "a node can only join at the version that the cluster runs: use {present} instead of {target}"
+            "a node can only join at the version that the cluster runs. Use {present} instead of {target}"
         ));
     }
     let address = |old: &NodeName| {
@@ -211,7 +211,7 @@ pub(super) fn remaining_node_refusals(
         if let Some(version) = agent.control_plane_version.filter(|version| *version != present) {
             refusals.push(refusal!(
                 "control-plane-behind",
-                "the API server of {name} runs {version}, but kubeadm-config says {present}: first complete \
+                "the API server of {name} runs {version}, but kubeadm-config says {present}. First complete \
                  the upgrade with `liftlock apply {present}`"
             ));
         }
@@ -264,8 +264,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         refusals.push(refusal!(
             "quorum",
             "etcd's member {member} is not healthy. All remaining members must be healthy. Otherwise etcd \
-             could lose its quorum when a member joins or leaves. `{} endpoint health --cluster` shows the \
-             problem",
+             could lose its quorum when a member joins or leaves. To see the problem, run `{} endpoint \
+             health --cluster`",
             known.etcdctl()
         ));
     }
@@ -325,8 +325,8 @@ pub fn closed_before(
     let back = membership.leaves.iter().find(back).filter(|_| planned.part() == Part::End);
     back.map(|old| {
         format!(
-            "an operator confirmed that the machine of {old} is off. But its agent is connected, so the \
-             machine still runs. Switch the machine off"
+            "the machine of {old} still runs (its agent is connected), although an operator confirmed that \
+             the machine is off. Switch the machine off"
         )
     })
 }

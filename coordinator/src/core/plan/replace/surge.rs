@@ -159,7 +159,7 @@ fn machines(
         "no-fresh-node",
         "to replace {}, Liftlock needs {machines} outside of the cluster. A new machine must have kubeadm, \
          kubelet, kubectl and a connected agent. Available machines: {listed_there}. To connect an agent, \
-         run `liftlock token create --nodes NAME`, then run the printed command on that machine{fewer}",
+         run `liftlock token create --nodes NAME`. Then run the printed command on that machine{fewer}",
         listed(old)
     )])
 }
