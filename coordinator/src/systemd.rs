@@ -17,8 +17,9 @@ pub(crate) enum ServiceError {
     )]
     NoSystemd,
     #[error(
-        "`systemctl {verb} {UNIT}` failed: {why}. To see the coordinator's log, run \
-         `journalctl -u liftlock -n 30`"
+        "`systemctl {verb} {UNIT}` failed: {}. To see the coordinator's log, run \
+         `journalctl -u liftlock -n 30`",
+        why.trim_end_matches('.')
     )]
     Failed { verb: &'static str, why: String },
 }

@@ -50,7 +50,7 @@ impl Check {
             ),
             state => Self::failed(
                 &name,
-                format!("{name} does not run: its state is {state}"),
+                format!("{name} does not run (its state is {state})"),
                 format!("`journalctl -u {service}` {machine} shows why"),
             ),
         })

@@ -124,7 +124,7 @@ pub enum EnrollmentError {
     #[error("could not create a key and a certificate request: {0}")]
     Key(#[from] rcgen::Error),
     /// The coordinator does not answer, or TLS has failed.
-    #[error("could not connect to the coordinator at {coordinator}: {}", causes(source))]
+    #[error("could not connect to the coordinator at {coordinator}. Reason: {}", causes(source))]
     Connect {
         /// The coordinator's address.
         coordinator: CoordinatorUrl,
@@ -141,7 +141,10 @@ pub enum EnrollmentError {
     },
     /// The coordinator could not answer, or its answer was lost. Try again with the same token and
     /// key.
-    #[error("the coordinator at {coordinator} could not accept the token now: {}. Try again", causes(status))]
+    #[error(
+        "the coordinator at {coordinator} cannot check the token at the moment. Try again. Reason: {}",
+        causes(status)
+    )]
     NotNow {
         /// The coordinator's address.
         coordinator: CoordinatorUrl,

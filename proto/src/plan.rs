@@ -190,8 +190,8 @@ impl Role {
 }
 
 same_variants! {
-    Role { FirstControlPlane, ControlPlane, Worker }, or "the gRPC message gives a node an unknown role"
-    Purpose { Raise, RollBack }, or "the purpose of a lease in the gRPC message is unknown"
+    Role { FirstControlPlane, ControlPlane, Worker }, or "the gRPC message contains an unknown node role"
+    Purpose { Raise, RollBack }, or "the gRPC message contains a lease with an unknown purpose"
     OnFailure { Halt, RollBackNode, RollBackCluster }
 }
 

@@ -8,7 +8,7 @@ use encoding_rs::UTF_8;
 /// An error: a file contains bytes that are invalid in its encoding. Lines and columns are counted
 /// from 1.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}, column {column}: this is not {encoding} text")]
+#[error("the text at line {line}, column {column} is not valid {encoding}")]
 pub struct NotText {
     /// The line of the first invalid byte.
     pub line: u64,
@@ -59,6 +59,6 @@ mod tests {
     #[test]
     fn decoding_error_gives_the_line_the_column_and_the_encoding() {
         let why = decode(b"a = 1\nb\xff").unwrap_err().to_string();
-        assert_eq!(why, "line 2, column 2: this is not UTF-8 text");
+        assert_eq!(why, "the text at line 2, column 2 is not valid UTF-8");
     }
 }

@@ -102,20 +102,20 @@ impl PageSettings {
         let certificate = match (certificate, key) {
             (Some(certificate), Some(key)) => Some(CertificateFiles { certificate, key }),
             (None, None) => None,
-            _ => return Err("only one of page-certificate and page-key is set: set both or none".to_owned()),
+            _ => return Err("only one of page-certificate and page-key is set. Set both or none".to_owned()),
         };
         let Some(listen) = listen else {
             return match (url, certificate) {
                 (None, None) => Ok(None),
                 _ => {
-                    Err("there are settings for the web page, but page-listen is not set: set page-listen, \
+                    Err("there are settings for the web page, but page-listen is not set. Set page-listen, \
                          or remove these settings"
                         .to_owned())
                 }
             };
         };
         let invalid =
-            |url: String| format!("page-url is \"{url}\": write it as https://HOST:PORT, without a path");
+            |url: String| format!("page-url is \"{url}\". Write it as https://HOST:PORT, without a path");
         let url = url.map(|url| origin(&url).ok_or_else(|| invalid(url))).transpose()?;
         Ok(Some(Self { listen, url, certificate }))
     }

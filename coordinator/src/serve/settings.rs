@@ -148,7 +148,7 @@ struct ConfigFile {
 }
 
 fn destinations<'de, D: Deserializer<'de>>(sections: D) -> Result<Vec<notify::Table>, D::Error> {
-    list(sections, "a list of destinations: write [[notify]], with double brackets, above each destination")
+    list(sections, "a list of destinations. Write [[notify]], with double brackets, above each destination")
 }
 
 /// The source of `UpgradePlan`s.
@@ -386,7 +386,7 @@ mod tests {
             ("page-listen = \"localhost:7444\"\n", "write it as IP:PORT"),
             ("metrics-listen = \":9090\"\n", "write it as IP:PORT"),
             ("names = \"lift.example\"\n", "a list, such as [\"liftlock.example\"]"),
-            ("[notify]\nname = \"chat\"\n", "write [[notify]]"),
+            ("[notify]\nname = \"chat\"\n", "Write [[notify]]"),
         ] {
             assert_fails(settings(file, ServeOptions::default()), &["line 1", how]);
         }
@@ -403,8 +403,8 @@ mod tests {
         assert_eq!((own.url.as_deref(), own.certificate), (Some("https://upgrades.example"), None));
         for (file, why) in [
             ("page-url = \"https://upgrades.example\"\n".to_owned(), "page-listen is not set"),
-            (format!("{listen}page-key = \"/etc/key.pem\"\n"), "set both or none"),
-            (format!("{listen}page-url = \"upgrades.example\"\n"), "write it as https://HOST"),
+            (format!("{listen}page-key = \"/etc/key.pem\"\n"), "Set both or none"),
+            (format!("{listen}page-url = \"upgrades.example\"\n"), "Write it as https://HOST"),
             (format!("{listen}page-url = \"https://upgrades.example/a\"\n"), "without a path"),
         ] {
             assert_fails(page(&file), &[why]);

@@ -209,7 +209,7 @@ impl Store for SledStore {
 fn read_counter(folder: &Path, db: &sled::Db, key: &[u8]) -> Result<Option<u64>, StoreError> {
     let Some(bytes) = db.get(key).map_err(|error| store_error(folder, error))? else { return Ok(None) };
     let number = bytes.as_ref().try_into().map(u64::from_be_bytes);
-    let why = format!("the value of {} is not a number", key.escape_ascii());
+    let why = format!("the internal counter {} is not a number", key.escape_ascii());
     number.map(Some).map_err(|_| StoreError::Corrupt { path: folder.to_owned(), why })
 }
 

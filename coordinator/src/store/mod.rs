@@ -96,8 +96,8 @@ pub enum StoreError {
     #[error(
         "the coordinator's database {} is damaged: {why}. Restore a backup with `liftlock restore FILE \
          --replace`. If you have no backup, move the database's folder away and start the coordinator. The \
-         agents then reconnect, but the current upgrade and the history are lost. In both cases, revoked \
-         certificates may become valid again. Check these certificates, and revoke them again if \
+         agents then reconnect, but the current upgrade and the history are lost. With or without a backup, \
+         revoked certificates may become valid again. Check these certificates, and revoke them again if \
          necessary", path.display()
     )]
     Corrupt {
@@ -109,7 +109,7 @@ pub enum StoreError {
     /// A record cannot be parsed.
     #[error(
         "the record {key} in the coordinator's database cannot be read: {why}. Install the version of \
-         Liftlock that ran here last, or restore a backup with `liftlock restore FILE --replace`"
+         Liftlock that last used this database, or restore a backup with `liftlock restore FILE --replace`"
     )]
     Unreadable {
         /// The record's key.

@@ -100,7 +100,7 @@ impl CheckView {
     fn text(&self) -> String {
         let finding = self.finding.replace('\n', " ");
         match &self.fix {
-            Some(fix) => format!("{finding}: {fix}"),
+            Some(fix) => format!("{finding}. Next step: {fix}"),
             None => finding,
         }
     }
@@ -170,10 +170,10 @@ mod tests {
         assert_eq!(
             view.table(Paint::OFF),
             "ok       this machine: the identity is valid\n\
-             warning  w1: its clock is 20 s behind: set it\n\
-             failed   w1: the agent is not connected: start it\n\
+             warning  w1: its clock is 20 s behind. Next step: set it\n\
+             failed   w1: the agent is not connected. Next step: start it\n\
              failed   coordinator: the disk is full\n\n\
-             2 checks failed, 1 warning. Solve this first: w1: the agent is not connected: start it\n"
+             2 checks failed, 1 warning. Solve this first: w1: the agent is not connected. Next step: start it\n"
         );
     }
 

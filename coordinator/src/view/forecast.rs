@@ -212,7 +212,7 @@ impl ForecastView {
         if self.left_out > 0 {
             let _ = writeln!(
                 text,
-                "  Not listed: {} about workloads that go down, or about pods that fit on no other node",
+                "  The list omits {} about workloads that go down or pods that fit on no other node",
                 counted(self.left_out, "more finding")
             );
         }

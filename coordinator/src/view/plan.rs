@@ -745,11 +745,11 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         Step::MeasureSpace { .. } => "fails if there is not enough free space for packages and backups".to_owned(),
         Step::EtcdQuorumGate { allow_api_outage } => {
             let may_be_missed = if *allow_api_outage {
-                "the plan allows an outage of the API"
+                "The plan allows an outage of the API"
             } else {
-                "the other members must have a quorum without this node's member"
+                "The other members must have a quorum without this node's member"
             };
-            format!("checks that every etcd member is healthy and can vote, and that there is no alarm; {may_be_missed}")
+            format!("checks that every etcd member is healthy and can vote, and that there is no alarm. {may_be_missed}")
         }
         Step::EtcdSnapshot {} => {
             "saves a snapshot of etcd in this node's backup folder and verifies its SHA-256".to_owned()
@@ -770,22 +770,22 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         Step::Drain { timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, allow_only_schedulable_node, on_blocked } => {
             let mut text = format!("cordons the node and evicts its pods within {timeout_seconds} s, respecting disruption budgets");
             let also = [
-                (*delete_unmanaged_pods, "deletes pods that no controller would recreate"),
-                (*delete_empty_dir_data, "deletes pods with emptyDir data"),
-                (*allow_only_schedulable_node, "continues even if no other node accepts pods"),
-                (*on_blocked == OnBlocked::Skip, "rolls the node back and skips it if disruption budgets \
-                     still protect pods after the time limit"),
-                (*on_blocked == OnBlocked::Force, "if disruption budgets still protect pods after the \
-                    time limit, deletes these pods"),
+                (*delete_unmanaged_pods, "The drain also deletes pods that no controller would recreate"),
+                (*delete_empty_dir_data, "The drain also deletes pods with emptyDir data"),
+                (*allow_only_schedulable_node, "The drain continues even if no other node accepts pods"),
+                (*on_blocked == OnBlocked::Skip, "If these budgets still block the drain after the time \
+                    limit, the node is rolled back and skipped"),
+                (*on_blocked == OnBlocked::Force, "If these budgets still block the drain after the time \
+                    limit, the remaining pods are deleted"),
             ];
             for (_, what) in also.into_iter().filter(|(wanted, _)| *wanted) {
-                let _ = write!(text, "; {what}");
+                let _ = write!(text, ". {what}");
             }
             text
         }
         Step::Redeploy { version, .. } => format!(
-            "stops the containers, saves the protected paths and replaces the operating system; then waits \
-             until the protected paths are restored and kubeadm and kubelet {version} are installed"
+            "stops the containers, saves the protected paths and replaces the operating system. The step \
+             ends when the protected paths are restored and kubeadm and kubelet {version} are installed"
         ),
         Step::KubeadmJoin { role, .. } => {
             let also = if role.is_control_plane() { " and a key that decrypts the cluster's certificates" } else { "" };

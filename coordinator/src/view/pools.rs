@@ -72,7 +72,12 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
             let _ = write!(text, " After this pool, the rollout pauses until you run `liftlock resume`.");
         }
         if let Some(action) = pool.on_blocked {
-            let _ = write!(text, " If a drain is blocked, the action is \"{action}\".");
+            let result = match action {
+                OnBlocked::Pause => "the node counts as failed",
+                OnBlocked::Skip => "the node is rolled back and skipped",
+                OnBlocked::Force => "the remaining pods are deleted",
+            };
+            let _ = write!(text, " If a drain is blocked, {result} (onBlocked: {action}).");
         }
         text.push('\n');
     }

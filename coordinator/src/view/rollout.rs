@@ -489,12 +489,12 @@ impl RolloutView {
             let rollback = commands("rollback", rollback.iter().filter(has_started).map(String::as_str));
             ways.extend((!rollback.is_empty()).then(|| format!("undo the changes with {rollback}")));
         } else if *rollback_of_all && failed.is_empty() {
-            ways.push("roll back the other nodes, too, with `liftlock rollback --cluster`".to_owned());
+            ways.push("roll back the other nodes as well with `liftlock rollback --cluster`".to_owned());
         }
         if ways.is_empty() {
             return "`liftlock abort` ends the rollout here.".to_owned();
         }
-        sentence(&format!("{}, or end the rollout here with `liftlock abort`", ways.join(", or ")))
+        sentence(&format!("{}. Or end the rollout here with `liftlock abort`", ways.join(". Or ")))
     }
 }
 

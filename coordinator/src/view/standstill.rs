@@ -60,7 +60,11 @@ impl Standstill {
             format!("{} {why}{help}", paint.paint(Tone::Bad, &stuck))
         } else {
             let since = since.map(|since| format!(" (since {})", format_timestamp(Some(since))));
-            format!("{} {why}{}{help}", paint.paint(Tone::Notice, "On hold:"), since.unwrap_or_default())
+            // The message about a leftover command ends with advice. The time belongs before it.
+            let end = why.find(". ").filter(|_| self.cause == Cause::CommandRuns).unwrap_or(why.len());
+            let (why, advice) = why.split_at(end);
+            let since = since.unwrap_or_default();
+            format!("{} {why}{since}{advice}{help}", paint.paint(Tone::Notice, "On hold:"))
         }
     }
 }
@@ -191,7 +195,7 @@ impl RolloutNodeView {
             return Some(Standstill { stuck: lasts >= STEP_THRESHOLD, ..waits });
         }
         if step == "drain" && output.contains(NOT_EVICTED) && lasts >= BLOCKED_DRAIN_THRESHOLD {
-            let why = format!("the drain of {name} is blocked, {output}");
+            let why = format!("the drain of {name} is blocked. The agent reports \"{output}\"");
             let help = "`kubectl get pdb -A` shows which disruption budgets allow no eviction.";
             return Some(self.stuck(Cause::DrainBlocked, Some(since), why, help.to_owned()));
         }
@@ -317,9 +321,9 @@ mod tests {
         assert_eq!(drain(8, "waiting for 1 pods to terminate"), "");
         assert_eq!(
             drain(8, &blocked),
-            "STUCK for 8 min, since 2026-01-01T02:52:00Z: the drain of w1 is blocked, waiting for 1 pods; these cannot be \
-             evicted yet: web/app-1: its budget allows none. `kubectl get pdb -A` shows which disruption budgets allow no \
-             eviction."
+            "STUCK for 8 min, since 2026-01-01T02:52:00Z: the drain of w1 is blocked. The agent reports \
+             \"waiting for 1 pods; these cannot be evicted yet: web/app-1: its budget allows none\". `kubectl \
+             get pdb -A` shows which disruption budgets allow no eviction."
         );
     }
 
