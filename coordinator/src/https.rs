@@ -38,8 +38,8 @@ pub(crate) type HttpsClient = Client<HttpsConnector<HttpConnector>, String>;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpsError {
     #[error(
-        "this machine has no CA certificates that could verify the server ({0}). Install the package \
-         ca-certificates"
+        "this machine has no CA certificates that could verify the server. Install the package \
+         ca-certificates. The TLS library reported \"{0}\""
     )]
     Authorities(io::Error),
     #[error("{}", causes(.0))]
@@ -61,8 +61,8 @@ pub(crate) enum HttpsError {
 /// Parses a URL to which the coordinator will send requests. The error does not show the URL, which
 /// can contain a secret.
 pub(crate) fn address(url: &str) -> Result<Uri, String> {
-    let allowed = "use an https:// URL without a user name (http:// also works, but others on the network \
-        can read the requests)";
+    let allowed = "use an https:// URL without a user name. An http:// URL also works, but others on the \
+        network can then read the requests";
     let uri = url.parse::<Uri>().map_err(|error| format!("{error}; {allowed}"))?;
     let known = uri.scheme().is_some_and(|scheme| *scheme == Scheme::HTTPS || *scheme == Scheme::HTTP);
     if known && !url.contains('@') { Ok(uri) } else { Err(allowed.to_owned()) }

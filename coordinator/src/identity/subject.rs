@@ -161,7 +161,7 @@ impl Peer {
         }
         let noun = if missing.len() == 1 { "right" } else { "rights" };
         Err(format!(
-            "{} lacks the {noun} {}, which this action requires. Ask an operator for a token with the \
+            "{} lacks the {noun} \"{}\", which this action requires. Ask an operator for a token with the \
              missing {noun}",
             self.subject,
             Scope::Rights(missing)

@@ -63,9 +63,9 @@ pub fn refused(path: &Path, previews: &[v1::StopAddons]) -> Vec<Refusal> {
     let refusal = |stop: &v1::StopAddons, change: &v1::AddonChange| Refusal {
         rule: "addons-refused",
         message: format!(
-            "the API server refuses the {}, which is part of the add-ons for {} (file {} on {}): {}. \
-             Correct the manifest on every control plane. If another tool owns the changed fields, make \
-             that tool release them, or set take-over = true in [addons] of agent.toml",
+            "the API server refuses the {}, which is part of the add-ons for {} (file {} on {}). The API \
+             server answered: {}. Correct the manifest on every control plane. If another tool owns the \
+             changed fields, make that tool release them, or set take-over = true in [addons] of agent.toml",
             change.object, stop.to_version, change.file, stop.node, change.message
         ),
         acceptable: false,

@@ -103,8 +103,8 @@ impl Fetched {
 /// because the catalogue might list the target version as bad.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the catalogue {source_name} cannot be read: {why}. Until it can be read, every plan is refused. Fix the \
-     cause, or remove the catalogue from the coordinator's configuration"
+    "the catalogue {source_name} cannot be read: {why}. Every plan is refused until the catalogue can be \
+     read. Fix the cause, or remove the catalogue from the coordinator's configuration"
 )]
 pub(super) struct CatalogueUnread {
     source_name: String,

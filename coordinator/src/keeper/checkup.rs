@@ -59,7 +59,7 @@ impl Keeper {
         }
         checks.push(match self.catalogue() {
             Ok(_) if self.catalogue.is_none() => {
-                Check::passed("catalogue", "there is no catalogue, so every offered version is allowed")
+                Check::passed("catalogue", "there is no catalogue that restricts the target version")
             }
             Ok(_) => Check::passed("catalogue", "the catalogue can be read"),
             Err(unread) => Check::failed("catalogue", unread.to_string(), ""),

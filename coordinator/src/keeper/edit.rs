@@ -79,8 +79,10 @@ impl Keeper {
         let path = Path { first: Plan::clone(&rollout.plan), onward: Vec::new() };
         let refusals = state.conduct_refusals(&path, &conduct, self.clock.as_ref());
         if !refusals.is_empty() {
-            let why =
-                format!("the edit is refused, so the rollout continues unchanged: {}", reasons(&refusals));
+            let why = format!(
+                "the edit is refused, and the rollout continues unchanged. Reason: {}",
+                reasons(&refusals)
+            );
             return Err(KeeperError::NotNow(why));
         }
         let fields: Vec<&str> = changed.iter().map(|found| found.field.as_str()).collect();

@@ -39,14 +39,14 @@ impl State {
     ) -> Result<(), String> {
         let role = self.joins_as(node, token).ok_or_else(|| {
             format!(
-                "{node} cannot join the cluster, because it does not hold lease {token} or because this \
-                 lease is for other work"
+                "{node} cannot join the cluster, because it does not hold lease {token}, or that lease does \
+                 not allow it to join"
             )
         })?;
         let host = self.choose_credential_issuer(node).ok_or(
-            "no control plane can create the credentials to join the cluster. This needs a control plane \
-             that stays in the cluster, has a connected agent, and has an API server that answers. See \
-             `liftlock nodes`",
+            "no control plane can create the credentials to join the cluster. They must come from a control \
+             plane that stays in the cluster. Its agent must be connected, and its API server must answer. \
+             See `liftlock nodes`",
         )?;
         let invite = v1::Invite {
             node: node.to_string(),

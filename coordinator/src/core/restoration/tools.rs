@@ -105,8 +105,7 @@ impl Tools {
             return Vec::new();
         };
         let what = if etcd.is_empty() {
-            "the etcdctl that matches the version of etcd (for etcd 3.6 or later, also install etcdutl)"
-                .to_owned()
+            "etcdctl in the same version as etcd. For etcd 3.6 or later, also install etcdutl".to_owned()
         } else if self.restorer() == "etcdutl" {
             format!("etcdctl and etcdutl {etcd}")
         } else {
@@ -126,9 +125,9 @@ impl Tools {
         };
         vec![
             Instruction::Do(format!(
-                "this node's etcd image has no program that restores snapshots (the images 3.6.0 to 3.6.4 \
-                 lack etcdutl), so the commands use a newer image. If {newer} cannot be pulled, import it \
-                 with `ctr --namespace k8s.io images import`"
+                "this node's etcd image cannot restore snapshots, because the images 3.6.0 to 3.6.4 lack \
+                 etcdutl. The following commands therefore use a newer image. If {newer} cannot be pulled, \
+                 import it with `ctr --namespace k8s.io images import`"
             )),
             run(&["crictl", "pull", &newer]),
         ]

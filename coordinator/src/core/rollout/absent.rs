@@ -33,8 +33,8 @@ impl Rollout {
         if let Some((holder, lease)) = self.leased().find(|(holder, _)| absent(holder)) {
             return Some(format!(
                 "{} holds lease {} and its agent is not connected. The node keeps the lease until the agent \
-                 reports the end of its work. See `systemctl status liftlock-agent` on the node. If the \
-                 node is lost permanently, switch the machine off, find the ID of its join token with \
+                 reports the end of its work. See `systemctl status liftlock-agent` on the node. If the node \
+                 is lost permanently, first switch the machine off. Then find the ID of its join token with \
                  `liftlock token list`, and run `liftlock token revoke ID --fenced`. The upgrade of this \
                  node then counts as failed, and the rollout halts",
                 holder.name, lease.token

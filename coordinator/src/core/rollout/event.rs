@@ -208,8 +208,8 @@ pub enum TransitionError {
     },
     /// A Node that the rollout needs no longer exists.
     #[error(
-        "the rollout cannot continue, because the Node {node} was deleted while its state in the rollout was \
-         {state}. See `liftlock status`"
+        "the rollout cannot continue, because the Node {node} was deleted. Its state in the rollout was \
+         \"{state}\". See `liftlock status`"
     )]
     Needed {
         /// The node's name.

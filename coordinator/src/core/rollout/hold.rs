@@ -130,8 +130,8 @@ impl Hold {
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
-                "{node} {what}, because its agent cannot read files that kubeadm overwrites: {}. Repair \
-                 these files on {node}. The rollout then continues by itself",
+                "{node} {what}, because its agent cannot read files that kubeadm overwrites. The agent \
+                 reported \"{}\". Repair these files on {node}. The rollout then continues by itself",
                 listed(errors)
             )),
             Self::LateEdits { node, lost } => Some(format!(

@@ -68,8 +68,8 @@ impl Rollout {
             } else {
                 format!(
                     " and may already run some components of {target}. To upgrade the other components, run \
-                     `liftlock apply {target}`. Add --accept drift if a control plane already has kubeadm \
-                     {target} but still runs the old API server"
+                     `liftlock apply {target}`. If a control plane already has kubeadm {target} but still \
+                     runs the old API server, add --accept drift to that command"
                 )
             };
             let listed = listed_if_any(&names)?;

@@ -124,9 +124,9 @@ impl Rollout {
                 _ => &planned.name,
             };
             return refused(format!(
-                "{about} has left the cluster or started to leave (step {} on {}). It can only return by \
-                 joining again. Either let the rollout continue{}, or run `liftlock abort`. After an abort, \
-                 you can add the machine to the cluster again with `liftlock replace`",
+                "{about} has left the cluster or started to leave (step {} on {}). The node can only return \
+                 by joining again. Either let the rollout continue{}, or run `liftlock abort`. After an \
+                 abort, you can add the machine to the cluster again with `liftlock replace`",
                 step.name(),
                 planned.name,
                 self.with_command()

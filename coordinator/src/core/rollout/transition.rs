@@ -144,7 +144,7 @@ impl Rollout {
         if self.phase() != Phase::BetweenStops {
             return Err(TransitionError::NotNow {
                 what: "continue this rollout",
-                why: "it is not waiting to start the next stop".into(),
+                why: "it is not waiting between two stops of an upgrade path".into(),
             });
         }
         self.path.next = next;
