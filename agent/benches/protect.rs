@@ -67,15 +67,15 @@ fn main() -> Result<()> {
         best of several runs."
     );
     println!(
-        "The first scan of the files took {:.1?}. Only hashing them with BLAKE3 in parallel took {:.1?}. The \
-         ratio is {:.2} (target: at most 1.3).",
+        "The first scan of the files took {:.1?}. As a baseline, hashing them with BLAKE3 in parallel took \
+         {:.1?}. The scan took {:.2} times as long (target: at most 1.3).",
         first,
         hashed,
         ratio(first, hashed)
     );
     println!(
-        "A later scan of the unchanged files took {:.1?}. Only calling stat on each file took {:.1?}. The \
-         ratio is {:.2} (target: at most 2).",
+        "A later scan of the unchanged files took {:.1?}. As a baseline, calling stat on each file took \
+         {:.1?}. The scan took {:.2} times as long (target: at most 2).",
         unchanged,
         walked,
         ratio(unchanged, walked)

@@ -200,8 +200,8 @@ impl Config {
         }
         let invalid = |error: &dyn Display| {
             ConfigError(format!(
-                "this host's name is not a valid node name. {error}. Set the node's name with `--node NAME`, \
-                 or with `node = \"NAME\"` in /etc/liftlock/agent.toml"
+                "the agent cannot name this node after the host. {error}. Set the node's name with `--node \
+                 NAME`, or with `node = \"NAME\"` in /etc/liftlock/agent.toml"
             ))
         };
         let name = nix::unistd::gethostname().map_err(|error| invalid(&error))?;

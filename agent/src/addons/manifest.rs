@@ -25,7 +25,8 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Manifest>, String> {
         .map_err(|error| format!("{file} is not valid YAML: {}", yaml::error_text(&error)))?;
     let mut manifests = Vec::new();
     for (number, document) in (1..).zip(documents) {
-        let place = format!("{file}, document {number}");
+        // Every error message about this document starts with this sentence.
+        let place = format!("{file} has an error in document {number}");
         let kind = document.get("kind").and_then(Value::as_str).unwrap_or_default();
         let items = document.get("items").and_then(Value::as_array);
         // The document is a `List` of objects, as `kubectl get -o yaml` prints it.
@@ -44,13 +45,14 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
     let name = name(place, &object)?;
     if record::is_record(&name) {
         return Err(format!(
-            "{place}: Liftlock stores its own data in the {name}, so this object cannot be an add-on. Remove \
+            "{place}. Liftlock stores its own data in the {name}, so this object cannot be an add-on. Remove \
              the object from the file"
         ));
     }
     let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
-    let metadata = metadata
-        .ok_or_else(|| format!("{place}: metadata is not a map. Write the object's name as metadata.name"))?;
+    let metadata = metadata.ok_or_else(|| {
+        format!("{place}. The field metadata is not a map. Write the object's name as metadata.name")
+    })?;
     // Remove the fields that only the API server sets. A manifest contains these fields if it was
     // exported from a cluster.
     metadata.retain(|field, _| !SERVER_SET_FIELDS.contains(&field.as_str()));
@@ -59,8 +61,9 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
         *labels = json!({});
     }
     let labels = labels.as_object_mut();
-    let labels = labels
-        .ok_or_else(|| format!("{place}: metadata.labels is not a map. Write each label as `name: value`"))?;
+    let labels = labels.ok_or_else(|| {
+        format!("{place}. The field metadata.labels is not a map. Write each label as `name: value`")
+    })?;
     labels.insert(LABEL.to_owned(), json!("true"));
     if let Some(object) = object.as_object_mut() {
         object.remove("status");
@@ -79,7 +82,7 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
     let needed = [("apiVersion", &name.api_version), ("kind", &name.kind), ("metadata.name", &name.name)];
     for (field, value) in needed {
         if value.is_empty() {
-            return Err(format!("{place}: {field} must be set to a non-empty string"));
+            return Err(format!("{place}. The field {field} must be set to a non-empty string"));
         }
     }
     // Validate the object's API version, kind, namespace and name, because the agent uses them in
@@ -97,8 +100,8 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
         };
         if value.matches('/').count() > slashes || !value.split('/').all(is_part) {
             return Err(format!(
-                "{place}: {field} {value:?} is not a valid name. Use only letters, digits, `-`, `.`, `_` and \
-                 `:`"
+                "{place}. The value {value:?} of {field} is not a valid name. Use only letters, digits, `-`, \
+                 `.`, `_` and `:`"
             ));
         }
     }

@@ -60,8 +60,8 @@ pub async fn preview(
 /// is the digest that the plan records for this set.
 pub fn changed_since(set: &Set, digest: &str) -> String {
     format!(
-        "the add-ons in the folder {} have changed since the plan was made (SHA-256 {} instead of {digest}). \
-         Restore the earlier files, or make a new plan",
+        "the add-ons in the folder {} have changed since the plan was made. Their SHA-256 is now {} instead \
+         of {digest}. Restore the earlier files, or make a new plan",
         set.name, set.digest
     )
 }

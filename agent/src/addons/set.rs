@@ -95,9 +95,9 @@ impl Set {
         for manifest in &manifests {
             if let Some(earlier) = seen.insert(&manifest.name, &manifest.file) {
                 return Err(format!(
-                    "{folder}/{}: the {} is defined both in this file and in {earlier}. Remove one of the \
-                     two definitions",
-                    manifest.file, manifest.name
+                    "the {} is defined both in {folder}/{earlier} and in {folder}/{}. Remove one of the two \
+                     definitions",
+                    manifest.name, manifest.file
                 ));
             }
         }
@@ -172,8 +172,8 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "cannot use {path}: the add-on files for one Kubernetes version must not exceed {MAX_SET_BYTES} \
-             bytes in total"
+            "{path} exceeds the size limit. Together, the add-on files for one Kubernetes version may have \
+             at most {MAX_SET_BYTES} bytes"
         )));
     };
     *room = left;
@@ -222,7 +222,9 @@ mod tests {
     #[test]
     fn addon_folder_is_refused_if_it_has_no_objects_or_duplicate_objects() {
         let twice = set(&[("a.yaml", MAP), ("b.yaml", MAP)], false).unwrap_err();
-        assert!(twice.contains("ConfigMap x/a is defined both in this file and in a.yaml"), "{twice}");
+        let expected =
+            "ConfigMap x/a is defined both in /addons/v1.20.2/a.yaml and in /addons/v1.20.2/b.yaml";
+        assert!(twice.contains(expected), "{twice}");
         let none = set(&[("a.yaml", "# nothing\n")], false).unwrap_err();
         assert!(none.starts_with("the folder /addons/v1.20.2 contains no objects"), "{none}");
         assert!(none.contains("would delete every add-on"), "{none}");

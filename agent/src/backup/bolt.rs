@@ -231,7 +231,7 @@ impl<'a> Database<'a> {
         let flaw = |why: &str| format!("page {id} is invalid, because {why}");
         if id < 2 || id >= self.end {
             return Err(flaw(&format!(
-                "this number does not refer to a data page (the database has {} pages)",
+                "the database has {} pages, and none of its data pages has this number",
                 self.end
             )));
         }

@@ -37,12 +37,12 @@ pub enum FenceError {
     /// The file with the highest fencing token is damaged. The node also has no journal from which
     /// the agent could recover that token.
     #[error(
-        "the agent cannot start: the file {0} is damaged. This file stores the number of this node's \
-         newest lease, and the agent has no journal from which to recover the number. Reset the number in \
-         four steps. (1) If the coordinator was restored from a backup, make sure that the newest backup \
-         was used. (2) If `store` is set under [redeploy] in /etc/liftlock/agent.toml, move this node's \
-         saved files out of the `store` folder, so that the agent cannot restore them over newer files. \
-         (3) Run `echo '0 f4dbdf21' > {0}`. (4) Run `systemctl start liftlock-agent`"
+        "the agent cannot start: the file {0} is damaged. It stores the number of this node's newest lease. \
+         The agent has no journal from which to recover this number. Reset the number in four steps. (1) If \
+         you restored the coordinator from a backup, check that you used the newest backup. (2) If \
+         /etc/liftlock/agent.toml sets a `store` folder under [redeploy], move this node's saved files out \
+         of that folder. Otherwise the agent could restore them over newer files. (3) Run \
+         `echo '0 f4dbdf21' > {0}`. (4) Run `systemctl start liftlock-agent`"
     )]
     Damaged(Utf8PathBuf),
     /// Reading or writing the file failed.

@@ -96,9 +96,9 @@ struct Entry {
 pub enum JournalError {
     /// The disk has no space for the journal record, so the engine did not start its next action.
     #[error(
-        "cannot write the journal {path}: the disk is full, or a quota or size limit is reached \
-         ({source}). The agent has stopped before its next change to the node, and nothing is lost. Free \
-         some space, then run `liftlock retry` for this node"
+        "cannot write the journal {path}: {source}. Either the disk is full, or a quota or size limit is \
+         reached. The agent has stopped before its next change to the node, and nothing is lost. Free some \
+         space, then run `liftlock retry` for this node"
     )]
     NoRoom {
         /// The journal's path.
@@ -154,7 +154,7 @@ pub enum JournalError {
     },
     /// The journal is valid, but it belongs to another node or lease, or another version of
     /// Liftlock wrote it.
-    #[error("nothing was started, because the agent cannot use the journal {path}: {why}")]
+    #[error("the agent cannot use the journal {path}: {why}. Nothing was started")]
     Foreign {
         /// The journal's path.
         path: Utf8PathBuf,
@@ -162,9 +162,7 @@ pub enum JournalError {
         why: String,
     },
     /// The engine tried to record an event that cannot follow the last one. Nothing was written.
-    #[error(
-        "the agent refused to write a record to the journal {path}, because the record is invalid: {source}"
-    )]
+    #[error("the agent refused to write an invalid record to the journal {path}: {source}")]
     Illegal {
         /// The journal's path.
         path: Utf8PathBuf,
@@ -298,9 +296,9 @@ struct Format {
 fn start(path: &Utf8Path, header: &Header) -> Result<State, JournalError> {
     if header.step_list != STEP_LIST_VERSION {
         let why = format!(
-            "the journal was created with version {} of the list of steps, but this agent supports only \
-             version {STEP_LIST_VERSION}. Install the version of liftlock-agent that started this lease, \
-             and let that version finish the lease",
+            "the journal uses version {} of Liftlock's step definitions, but this agent supports only \
+             version {STEP_LIST_VERSION}. Install the version of liftlock-agent that started this lease, and \
+             let that version finish the lease",
             header.step_list
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });

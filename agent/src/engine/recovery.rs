@@ -199,8 +199,8 @@ impl Journals {
         if !header.same_lease(granted) {
             return Err(self.foreign(
                 entry,
-                "the journal lists different steps for this lease than the coordinator has now sent. To get \
-                 a new lease, run `liftlock retry` for this node",
+                "the coordinator sent this lease again, but with steps that differ from those in the \
+                 journal. To get a new lease, run `liftlock retry` for this node",
             ));
         }
         match (state.end(), entry.open) {

@@ -184,7 +184,7 @@ impl Engine {
         if cut_off >= MAX_INTERRUPTIONS {
             let why = format!(
                 "the step was interrupted {cut_off} times, because the agent or the machine stopped. Find \
-                 out why it stopped, then run `liftlock retry {}`",
+                 the cause, then run `liftlock retry {}`",
                 cx.node
             );
             return Err(StepFailure::Unproven(why).into());

@@ -201,7 +201,7 @@ impl State {
                 let runs = match self.runnable_state(*index)? {
                     StepState::Pending => Runs::default(),
                     StepState::Started(runs) | StepState::Failed(runs) => runs,
-                    _ => return Err(self.refuse(*index, "the step is done and cannot start again")),
+                    _ => return Err(self.refuse(*index, "this step is done and cannot start again")),
                 };
                 if runs.started.checked_add(1) != Some(*attempt) {
                     return Err(self.refuse(*index, "the attempt has an unexpected number"));
@@ -327,7 +327,7 @@ impl State {
     fn runnable_state(&self, index: usize) -> Result<StepState, Illegal> {
         let state = self.step(index)?.state;
         if self.purpose == Purpose::RollBack {
-            return Err(self.refuse(index, "during a rollback, steps can only be undone, not run"));
+            return Err(self.refuse(index, "no step may run during a rollback"));
         }
         if self.next_to_run().is_some_and(|next| next < index) {
             return Err(self.refuse(index, "an earlier step is not done yet"));
@@ -336,14 +336,13 @@ impl State {
     }
 
     fn step(&self, index: usize) -> Result<&Tracked, Illegal> {
-        let no_such_step =
-            || format!("there is no step {index}: the number of steps is {}", self.steps.len());
+        let no_such_step = || format!("there is no step {index} in this lease of {} steps", self.steps.len());
         self.steps.get(index).ok_or_else(|| Illegal(no_such_step()))
     }
 
     fn refuse(&self, index: usize, why: &str) -> Illegal {
         match self.step(index) {
-            Ok(step) => Illegal(format!("step {}: {why}", step.name)),
+            Ok(step) => Illegal(format!("the record is about step {}, but {why}", step.name)),
             Err(no_such_step) => no_such_step,
         }
     }
@@ -421,8 +420,9 @@ mod tests {
             Event::Started { index: 0, attempt: 2, pre: json!("half changed") },
         );
         let (early, other) = (
-            "step second: an earlier step is not done yet",
-            "step first: this attempt of the step saved different rollback data than the first attempt did",
+            "the record is about step second, but an earlier step is not done yet",
+            "the record is about step first, but this attempt of the step saved different rollback data than \
+             the first attempt did",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),

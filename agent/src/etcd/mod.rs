@@ -80,8 +80,8 @@ impl RealEtcd {
         let read = async |name: &str, cure: &str| {
             let path = folder.join(name);
             self.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
-                what: format!("the agent cannot connect to etcd without {path}"),
-                why: format!("this file is missing. {cure}"),
+                what: "the agent cannot connect to etcd".to_owned(),
+                why: format!("the file {path} is missing. {cure}"),
             })
         };
         // If the CA is missing, the error tells the operator to copy the file. kubeadm cannot
@@ -126,10 +126,11 @@ impl RealEtcd {
             return Ok(());
         }
         Err(HostError::Malformed {
-            what: format!("the API server uses the etcd at {servers}, according to {path}"),
-            why: "this is an external etcd, which does not run on this control plane. Liftlock does not \
-                check it or back it up. Take a snapshot of this etcd yourself"
-                .to_owned(),
+            what: "this control plane uses an external etcd".to_owned(),
+            why: format!(
+                "{path} points the API server to {servers}. Liftlock does not check or back up an external \
+                 etcd. Take a snapshot of this etcd yourself"
+            ),
         })
     }
 }
@@ -343,7 +344,7 @@ mod tests {
             ("healthcheck-client.key", "`kubeadm init phase certs etcd-healthcheck-client --cert-dir="),
         ] {
             let error = etcd.tls().await.unwrap_err().to_string();
-            assert!(error.contains(&format!("/{missing}: ")) && error.contains(cure), "{error}");
+            assert!(error.contains(&format!("/{missing} is missing. ")) && error.contains(cure), "{error}");
             folder.put(&format!("etc/kubernetes/pki/etcd/{missing}"), "", 0o600);
         }
         assert!(etcd.tls().await.is_ok());

@@ -35,8 +35,8 @@ async fn swap_areas(host: &Host) -> HostResult<Vec<String>> {
     let path = host.layout.at(SWAPS);
     let Some(list) = host.files.read(&path).await? else {
         return Err(HostError::Malformed {
-            what: format!("cannot read the kernel's list of swap areas {path}"),
-            why: "it is missing".to_owned(),
+            what: "cannot read the kernel's list of swap areas".to_owned(),
+            why: format!("the file {path} is missing"),
         });
     };
     let list = String::from_utf8_lossy(&list);

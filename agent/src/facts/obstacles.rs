@@ -105,7 +105,7 @@ async fn expired_certificates(host: &Host) -> HostResult<Vec<Obstacle>> {
     Ok(found
         .map(|(expired, cure)| {
             let named: Vec<String> =
-                expired.iter().map(|leaf| format!("{} ({})", leaf.path, leaf.ends)).collect();
+                expired.iter().map(|leaf| format!("{} (expired {})", leaf.path, leaf.ends)).collect();
             Obstacle {
                 kind: ObstacleKind::CertificateExpired.into(),
                 message: format!(

@@ -387,7 +387,8 @@ impl<'de> Deserialize<'de> for Name {
         let text = String::deserialize(deserializer)?;
         Self::parse(&text).ok_or_else(|| {
             serde::de::Error::custom(format!(
-                "in the name {text}, a backslash is not followed by `x` and two hexadecimal digits"
+                "the name {text} contains an invalid escape sequence (expected a backslash, `x` and two \
+                 hexadecimal digits)"
             ))
         })
     }
