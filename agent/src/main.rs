@@ -333,8 +333,9 @@ async fn join(args: JoinArgs) -> Result<()> {
     let Enrolled { node, coordinator, .. } = enrolled?;
     let config = start.config.host(node.clone());
     let started = RealCommands::new(&config.layout, config.path).start_agent().await;
-    started
-        .with_context(|| format!("{node} has enrolled, but its service liftlock-agent has not started"))?;
+    started.map_err(|error| {
+        anyhow::anyhow!("{node} has enrolled, but its service liftlock-agent has not started. {error:#}")
+    })?;
     tracing::info!(
         %node, %coordinator,
         "this node has enrolled, and its agent has started; to see whether the agent has connected, run \
@@ -372,8 +373,8 @@ async fn keys(args: NodeArgs) -> Result<()> {
     let config = start.config.host(start.config.node_name(start.disk.as_ref())?);
     let key = invitation::own_key(start.disk.as_ref(), &config.layout.state_dir).with_context(|| {
         format!(
-            "cannot read or create this machine's key for joining a cluster (the key is in {}, and only root \
-             may access it)",
+            "this machine's key for joining a cluster is kept in {}, which only root may access. The agent \
+             cannot read or create the key",
             config.layout.state_dir
         )
     })?;

@@ -54,7 +54,7 @@ impl Access {
     pub(super) fn endpoint(&self) -> String {
         match &self.server {
             Some(server) => server.clone(),
-            None => format!("the API server in {}", self.kubeconfig),
+            None => format!("using the kubeconfig {}", self.kubeconfig),
         }
     }
 
@@ -149,7 +149,7 @@ impl Access {
             let refusal = match tokio::time::timeout(REQUEST_TIMEOUT, send(client, request.clone())).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) => Refusal::from(error),
-                Err(_) => Refusal::Other(format!("no answer within {REQUEST_TIMEOUT:?}")),
+                Err(_) => Refusal::Other(format!("the API server did not answer within {REQUEST_TIMEOUT:?}")),
             };
             let unauthorized =
                 matches!(&refusal, Refusal::Status(status) if status.code == StatusCode::UNAUTHORIZED);
@@ -168,7 +168,11 @@ impl Access {
             return Ok((client.clone(), false));
         }
         let unusable = |error: &(dyn std::error::Error + 'static)| {
-            Refusal::Other(format!("{}: {}", self.kubeconfig, causes(error)))
+            Refusal::Other(format!(
+                "{} is not a usable kubeconfig. Reason: {}",
+                self.kubeconfig,
+                causes(error)
+            ))
         };
         let kubeconfig = Kubeconfig::read_from(&self.kubeconfig).map_err(|error| unusable(&error))?;
         let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())

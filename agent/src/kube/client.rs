@@ -32,8 +32,10 @@ use tower::ServiceBuilder;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The error message that is used if rustls rejects the certificates.
-const CERTIFICATES_ERROR: &str = "cannot use the certificates of the kubeconfig";
+/// The error that is reported if rustls rejects the certificates.
+fn certificates_error(error: &rustls::Error) -> anyhow::Error {
+    anyhow::anyhow!("the certificates in the kubeconfig are invalid ({error})")
+}
 
 /// Creates a client for the server in `config`. The client has a time limit for connecting, but
 /// none for requests.
@@ -44,7 +46,7 @@ pub(super) fn client(config: &Config) -> Result<Client> {
     let mut https = HttpsConnectorBuilder::new().with_tls_config(tls(config)?).https_or_http();
     if let Some(name) = &config.tls_server_name {
         let name =
-            ServerName::try_from(name.clone()).context("`tls-server-name` is not a valid host name")?;
+            ServerName::try_from(name.clone()).ok().context("`tls-server-name` is not a valid host name")?;
         https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
     }
     let https = https.enable_http1().wrap_connector(http);
@@ -65,7 +67,7 @@ pub(super) fn client(config: &Config) -> Result<Client> {
 fn tls(config: &Config) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     for authority in config.root_cert.iter().flatten() {
-        roots.add(CertificateDer::from(authority.clone())).context(CERTIFICATES_ERROR)?;
+        roots.add(CertificateDer::from(authority.clone())).map_err(|error| certificates_error(&error))?;
     }
     // Without a certificate authority the server cannot be verified.
     if roots.is_empty() && config.cluster_url.scheme_str() == Some("https") {
@@ -74,7 +76,7 @@ fn tls(config: &Config) -> Result<ClientConfig> {
     let builder = ClientConfig::builder().with_root_certificates(Arc::new(roots));
     Ok(match identity(&config.auth_info)? {
         Some((certificates, key)) => {
-            builder.with_client_auth_cert(certificates, key).context(CERTIFICATES_ERROR)?
+            builder.with_client_auth_cert(certificates, key).map_err(|error| certificates_error(&error))?
         }
         None => builder.with_no_client_auth(),
     })

@@ -360,7 +360,7 @@ impl Kube for RealKube {
                 (WatchFailure::Limit, Some(lease)) => {
                     format!("{} last renewed the Lease at {}", lease.holder_identity, lease.renew_time)
                 }
-                (WatchFailure::Limit, None) => "no such Lease".to_owned(),
+                (WatchFailure::Limit, None) => "the Lease does not exist".to_owned(),
             },
         })
     }
@@ -399,7 +399,9 @@ impl Kube for RealKube {
                 };
                 match running.await {
                     Ok((body, version)) if body == "ok" && version == expected => return,
-                    Ok((body, version)) => last = format!("{version}, /readyz: {body}"),
+                    Ok((body, version)) => {
+                        last = format!("the API server runs {version}, and /readyz answers {body}");
+                    }
                     Err(Refusal::Status(status)) => last = error_text(&status),
                     Err(Refusal::Other(why)) => last = why,
                 }
@@ -408,7 +410,7 @@ impl Kube for RealKube {
         };
         let waited = tokio::time::timeout(limit, asking).await;
         waited.map_err(|_| HostError::Timeout {
-            what: format!("the API server to be ready with version {expected} ({})", access.endpoint()),
+            what: format!("the API server at {} to be ready with version {expected}", access.endpoint()),
             limit,
             seen: last,
         })
@@ -582,9 +584,9 @@ impl RealKube {
         let path = self.layout.manifests().join("kube-apiserver.yaml");
         let Some(manifest) = self.files.read(&path).await? else {
             return Err(HostError::Malformed {
-                what: format!("the manifest {path} is missing"),
-                why: "kubeadm may have been interrupted while it replaced the file. Restore the newest copy \
-                      from /etc/kubernetes/tmp"
+                what: format!("cannot read the manifest {path}"),
+                why: "the file is missing. kubeadm may have been interrupted while it replaced the file. \
+                      Restore the newest copy from /etc/kubernetes/tmp"
                     .to_owned(),
             });
         };

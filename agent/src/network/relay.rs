@@ -50,8 +50,8 @@ impl Relay {
     ) -> Result<BoxStream<'static, Answer>, String> {
         let socket = UnixStream::connect(&self.0).await.map_err(|error| {
             format!(
-                "cannot connect to the agent's network half at {}: {error}. See `systemctl status \
-                 liftlock-agent-network.socket`",
+                "the agent's network half is unreachable. Connecting to its socket {} failed: {error}. See \
+                 `systemctl status liftlock-agent-network.socket`",
                 self.0
             )
         })?;

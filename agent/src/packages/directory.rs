@@ -307,8 +307,10 @@ impl Directory {
 
 fn no_list(list: &Utf8Path) -> HostError {
     HostError::Malformed {
-        what: format!("the list of checksums {list} is missing"),
-        why: "put packages and images into its folder, then create the list with `sha256sum`".to_owned(),
+        what: format!("cannot read the list of checksums {list}"),
+        why: "the list is missing. Put the packages and images into the list's folder. Then create the list \
+              with `sha256sum`"
+            .to_owned(),
     }
 }
 
@@ -482,7 +484,7 @@ mod tests {
         let missing = why(&twin, directory.exact(&exact));
         assert!(missing.contains("the file is missing") && missing.contains(&expected), "{missing}");
         remove_list(&twin);
-        assert!(why(&twin, directory.offered()).contains("SHA256SUMS is missing"));
+        assert!(why(&twin, directory.offered()).contains("SHA256SUMS: the list is missing"));
     }
 
     // Invariant: PKG-3

@@ -166,7 +166,7 @@ impl Machine {
             Err(error) if error.is_command_failure() => {
                 lines.line(&format!(
                     "the package repository for v1.{minor} does not answer, so the agent lists only older \
-                     versions: {error}"
+                     versions. {error}"
                 ));
                 Ok(false)
             }

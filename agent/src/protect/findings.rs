@@ -58,9 +58,29 @@ const TOO_LARGE: &str = "the backup contains no copy, because the protected fold
 const NEW_FILE_NOT_REMOVED: &str =
     "the agent does not remove new files from a folder that it has not backed up";
 
+/// Describes a difference for a message. `Difference` itself displays a shorter name, which is used
+/// in tables and in JSON.
+fn in_words(difference: Difference) -> &'static str {
+    match difference {
+        Difference::Gone => "deleted",
+        Difference::New => "newly created",
+        Difference::Type => "file type changed",
+        Difference::Content => "content changed",
+        Difference::Target => "link target changed",
+        Difference::Owner => "owner changed",
+        Difference::Mode => "mode changed",
+        Difference::Attributes => "extended attributes changed",
+        Difference::Time => "modification time changed",
+        Difference::Links => "hard links changed",
+        Difference::Mount => "now on a different mount",
+        Difference::Replaced => "replaced by another folder",
+        Difference::Rewritten => "existing content of the log was changed",
+    }
+}
+
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let differences: Vec<String> = self.differences.iter().map(ToString::to_string).collect();
+        let differences: Vec<&str> = self.differences.iter().copied().map(in_words).collect();
         write!(f, "{} ({}", self.path, differences.join(", "))?;
         if let RepairAction::None(why) = self.cure {
             write!(f, "; {why}")?;

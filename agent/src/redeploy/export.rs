@@ -148,7 +148,7 @@ async fn require_space(cx: &Context, store: &Utf8Path, index: &Index) -> Result<
     largest.sort_unstable_by(|a, b| b.cmp(a));
     let mebibytes = |bytes: u64| bytes.div_ceil(1 << 20);
     let largest: Vec<String> =
-        largest.iter().take(3).map(|(size, path)| format!("{path} {} MiB", mebibytes(*size))).collect();
+        largest.iter().take(3).map(|(size, path)| format!("{path} ({} MiB)", mebibytes(*size))).collect();
     Err(StepFailure::Refused(format!(
         "the files that the agent must save need {} MiB in {store}, but only {} MiB are free. The largest \
          folders to save are {}. Free some space, or move these folders to a file system that survives \

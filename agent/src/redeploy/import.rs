@@ -95,9 +95,9 @@ pub enum ImportError {
     /// recover the token.
     #[error(
         "the agent cannot tell whether the saved files are outdated, because the record of this node's \
-         newest lease is damaged. Nothing was changed. First choose one fix. If the operating system was \
-         just replaced and needs the saved files, remove the damaged record {fence}. If the node has been in \
-         use since the files were saved, move {saved} to another folder. Then run `systemctl start \
+         newest lease is damaged. Nothing was changed. If the operating system was just replaced and needs \
+         the saved files, remove the damaged record {fence}. If instead the node has been in use since the \
+         files were saved, move {saved} to another folder. In both cases, then run `systemctl start \
          liftlock-agent`"
     )]
     Fence {
@@ -108,8 +108,8 @@ pub enum ImportError {
     },
     /// Users other than root can write to the folder for the saved files.
     #[error(
-        "{0}. Nothing was changed. Fix the problem, then run `systemctl start liftlock-agent` to restore \
-         the saved files and start the agent"
+        "{0}. Nothing was changed. After the fix, run `systemctl start liftlock-agent` to restore the saved \
+         files and start the agent"
     )]
     Distrusted(String),
     /// Data that should have survived the replacement of the node's system is missing.

@@ -143,10 +143,10 @@ impl Replacement {
         let root = files.space(&host.layout.root).await?.device;
         if files.space(&store).await?.device == root && !self.keeps(&self.store) {
             return Ok(Some(format!(
-                "the folder {store} for this node's saved files is on the file system of /. The files would \
+                "the folder {store} for this node's saved files is on the root file system. The files would \
                  be lost when the operating system is replaced. Put the folder on a separate file system. \
-                 If the `command` in /etc/liftlock/agent.toml leaves the folder intact, you can instead add \
-                 the folder to `keeps` in agent.toml"
+                 Or, if your replacement command leaves the folder intact, add the folder to `keeps` in \
+                 /etc/liftlock/agent.toml"
             )));
         }
         if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, &store).await? {
@@ -169,8 +169,8 @@ impl Replacement {
             return Ok(Some(format!(
                 "the agent's state folder {state} would survive the replacement of the operating system, so \
                  the agent could not detect that the system was replaced. If the setting `keeps` in \
-                 /etc/liftlock/agent.toml lists {state}, remove that entry. If {state} is on the same mount \
-                 as {store} (the folder for the saved files), put {store} on a separate file system"
+                 /etc/liftlock/agent.toml lists {state}, remove that entry. If the state folder shares a \
+                 mount with the saved files in {store}, put the saved files on a separate file system"
             )));
         }
         Ok(None)

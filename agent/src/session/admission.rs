@@ -192,7 +192,7 @@ async fn signed_lease(
     approval: Option<&Approval>,
 ) -> Result<Last, Refused> {
     let (share, signed) = open(place, &place.node, approval).await?;
-    same("the plan", &share.plan, &lease.plan_hash)?;
+    same("the plan's hash", &share.plan, &lease.plan_hash)?;
     let is_rollback = match (lease.purpose, &share.rollback_steps) {
         (Purpose::Raise, _) if lease.steps == share.steps => false,
         (Purpose::Raise, Some(steps)) if lease.steps == *steps => true,

@@ -282,7 +282,7 @@ impl Duties {
                 format!("lease {token} was revoked, but its last command may still be running")
             }
             Some((token, Stage::Ended(_))) => {
-                format!("lease {token} has ended; the coordinator has not confirmed the end yet")
+                format!("lease {token} has ended, but the coordinator has not confirmed the end yet")
             }
         }
     }
@@ -520,7 +520,7 @@ impl Duties {
                 self.refuse(
                     &plan,
                     token,
-                    "the coordinator revoked this lease before it ended; no step of this lease is running",
+                    "the coordinator revoked this lease before it ended. No step of this lease is running",
                 );
             }
             let journals = self.journals.clone();
@@ -605,7 +605,7 @@ fn idle(turn: &WorkLock, held: Option<&Held>, unreadable: Option<&str>) -> Idlen
             Err(format!("this node holds lease {}. Wait until the lease has ended", held.token))
         }
         (None, Some(why)) => {
-            Err(format!("the agent cannot find out whether this node still holds a lease: {why}"))
+            Err(format!("the agent cannot find out whether this node still holds a lease. Reason: {why}"))
         }
         (None, None) => turn.idle().ok_or_else(|| {
             "the agent on this node is busy with another task, such as testing a backup or finishing a \

@@ -306,7 +306,7 @@ async fn rehearsed(host: &Host, node: &NodeName, idle: &Idle, name: &str) -> Res
     if !findings.is_empty() {
         return Err(NoReply::Refused(format!(
             "the backup {name} on {node} is damaged, so the agent does not test whether it can be \
-             restored: {}",
+             restored. The check found: {}",
             findings.join("; ")
         )));
     }
