@@ -28,9 +28,9 @@ pub enum CliError {
     /// folder and says why it was skipped.
     #[error(
         "found no identity (key and certificate) in {}. On the coordinator's machine, run this command as \
-         root. On other machines, get a token from an operator (`liftlock token create --operator NAME`) and \
-         run `liftlock login --token-file FILE --coordinator URL`",
-        .0.join(", ")
+         root. On other machines, first ask an operator to run `liftlock token create --operator NAME`. Then \
+         log in with that token by running `liftlock login --token-file FILE --coordinator URL`",
+        .0.join(" or in ")
     )]
     NoIdentity(Vec<String>),
     /// One of the client's credential files is missing.
@@ -45,7 +45,10 @@ pub enum CliError {
         missing: &'static str,
     },
     /// The key, the certificate or the CA is invalid.
-    #[error("the identity in {} cannot be used: {why}. Run `liftlock login` again", folder.display())]
+    #[error(
+        "the identity in {} cannot be used. Loading it failed with \"{why}\". Run `liftlock login` again",
+        folder.display()
+    )]
     UnusableIdentity {
         /// The identity's folder.
         folder: PathBuf,
@@ -102,7 +105,7 @@ pub enum CliError {
     Lost(String),
     /// The coordinator's certificate is not trusted.
     #[error(
-        "cannot trust the certificate of the coordinator at {coordinator}: {why}. {}",
+        "cannot trust the certificate of the coordinator at {coordinator}. {}. The TLS error is `{why}`",
         certificate_advice(why)
     )]
     CoordinatorNotTrusted {
@@ -187,6 +190,15 @@ pub enum CliError {
 }
 
 impl CliError {
+    /// The text to quote in another message, which has its own label and its own advice.
+    pub(super) fn quotable(&self) -> String {
+        match self {
+            Self::Refused(why) => why.clone(),
+            Self::Unreachable { coordinator, why } => format!("cannot reach {coordinator}: {why}"),
+            other => other.to_string(),
+        }
+    }
+
     /// The exit code of the process.
     pub fn exit(&self) -> Exit {
         match self {
@@ -249,15 +261,15 @@ pub(crate) fn is_connection_lost(status: &Status) -> bool {
 fn certificate_advice(why: &CertificateError) -> &'static str {
     match why {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "To fix this, give --coordinator URL with a host name from the setting `names` in \
-             /etc/liftlock/coordinator.toml on the coordinator's machine"
+            "The certificate is not valid for this address. To fix this, give --coordinator URL with one of \
+             the coordinator's names. The setting `names` in its /etc/liftlock/coordinator.toml lists them"
         }
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }
         | CertificateError::NotValidYet
         | CertificateError::NotValidYetContext { .. } => {
-            "First check the clocks of your machine and of the coordinator. If both are right, restart the \
-             coordinator"
+            "The certificate has expired or is not valid yet. First check the clocks of your machine and of \
+             the coordinator. If both are right, restart the coordinator"
         }
         _ => {
             "The certificate is not from the CA that you trust. If the coordinator has a new CA, run \

@@ -93,7 +93,7 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
     {
         if !situation.others_are_a_quorum(node) {
             return Err(CliError::Refused(format!(
-                "cannot restore only {node}: the other etcd members have no quorum, so {node} cannot \
+                "cannot restore only {node}. The other etcd members have no quorum, so {node} cannot \
                  rejoin them. Restoring {node} alone from a snapshot would start a second etcd cluster. \
                  Restore all members with --cluster"
             )));
@@ -132,8 +132,8 @@ fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
              {taken_at}). Revisions lost: {count}."
         ),
         Loss::AnotherHistory => format!(
-            "The restore loses all data of the running etcd. The snapshot (revision {revision}, {taken_at}) has a higher \
-             revision than the running etcd, so the snapshot comes from an earlier etcd cluster."
+            "The restore loses all data of the running etcd. The snapshot (revision {revision}, {taken_at}) \
+             has a higher revision than the running etcd, so the snapshot comes from an earlier etcd cluster."
         ),
         Loss::RestoredSince => format!(
             "The restore loses everything that was written after the snapshot (revision {revision}, \
@@ -164,7 +164,8 @@ async fn choose(client: &mut Client, situation: &Situation, args: &RestoreArgs) 
         let backups = match ask(client, node, Kind::ListBackups(ListBackups {}), answer!(Backups)).await {
             Ok(backups) => backups.backups,
             Err(error) => {
-                failures.push(format!(". The backups on {node} could not be listed: {error}"));
+                let why = error.quotable();
+                failures.push(format!(". Listing the backups on {node} failed with \"{why}\""));
                 continue;
             }
         };

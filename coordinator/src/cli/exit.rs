@@ -70,8 +70,8 @@ impl Exit {
                  target version"
             }
             Self::Error | Self::Different => {
-                "the command failed, and no other exit code applies. For `liftlock diff`, this code means \
-                 only that differences were found"
+                "the command failed, and no other exit code applies. For `liftlock diff`, this code always \
+                 means that differences were found"
             }
             Self::Usage => "the command line or the document is invalid",
             Self::Refused => {

@@ -27,7 +27,7 @@ pub(crate) async fn run(desk: &CliContext, args: HistoryArgs) -> Result<Exit, Cl
     let missing = match &args.about {
         PlanOrNode::Node(node) => Some(format!("about a node {node}: see `liftlock nodes`")),
         PlanOrNode::Plan(id) => {
-            Some(format!("for plan {id}: `liftlock history` shows the events of all plans"))
+            Some(format!("for plan {id}. `liftlock history` shows the events of all plans"))
         }
         PlanOrNode::Neither => None,
     };

@@ -55,8 +55,8 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     wait_for_coordinator(&installed.operator).await?;
     output::write_wrapped(&format!(
         "The coordinator runs. Agents reach it at {}\n\n\
-         Now install the package liftlock-agent on every node. Then run this command here; it prints a join command \
-         for each node:\n  \
+         Now install the package liftlock-agent on every node. Then run this command here to print a join \
+         command for each node:\n  \
          liftlock token create --nodes cp1,cp2,w1\n",
         installed.url
     ))?;
@@ -155,9 +155,10 @@ async fn wait_for_coordinator(operator: &Path) -> Result<(), CliError> {
         let Err(error) = ping_coordinator(&whereabouts).await else { return Ok(()) };
         if Instant::now() >= end {
             return Err(CliError::Failed(format!(
-                "the service has started, but the coordinator has not answered within {} s: {error}. \
-                 `journalctl -u liftlock -n 30` shows the coordinator's log",
-                STARTUP_TIMEOUT.as_secs()
+                "the service has started, but the coordinator has not answered within {} s. The last attempt \
+                 failed with \"{}\". `journalctl -u liftlock -n 30` shows the coordinator's log",
+                STARTUP_TIMEOUT.as_secs(),
+                error.quotable()
             )));
         }
         sleep(PAUSE).await;

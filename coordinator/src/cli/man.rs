@@ -91,7 +91,7 @@ pub(crate) fn run(args: &ManArgs) -> Result<Exit, CliError> {
 fn find<'a>(program: &'a Command, verb: &[String]) -> Result<&'a Command, CliError> {
     verb.iter().try_fold(program, |command, name| command.find_subcommand(name)).ok_or_else(|| {
         CliError::Usage(format!(
-            "there is no command `{}`: `liftlock --help` lists all commands",
+            "there is no command `{}`. `liftlock --help` lists all commands",
             verb.join(" ")
         ))
     })

@@ -46,7 +46,8 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
         Backup::read(file, &decrypt_with.as_deref().map(read_keys).transpose()?.unwrap_or_default())?;
     if *print_config || *write_config {
         let configuration = backup.configuration().ok_or_else(|| {
-            let why = "the backup contains no configuration: the coordinator had no configuration file";
+            let why = "the backup contains no configuration, because the coordinator had no \
+                       configuration file";
             CliError::NotFound(why.to_owned())
         })?;
         if *print_config {

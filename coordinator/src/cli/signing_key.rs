@@ -87,8 +87,8 @@ impl SigningKey {
     ) -> Result<T, CliError> {
         let socket = agent.ok_or_else(|| {
             self.failed(
-                "ssh-agent is needed to sign with a .pub file, a passphrase-protected key or a hardware \
-                 token, but SSH_AUTH_SOCK is not set. Start ssh-agent, and add the private key with \
+                "SSH_AUTH_SOCK is not set. Liftlock needs ssh-agent to sign with a .pub file, a \
+                 passphrase-protected key or a hardware token. Start ssh-agent, and add the private key with \
                  `ssh-add`",
             )
         })?;

@@ -210,7 +210,7 @@ async fn upgrade(
             seen = match ask(client, node, asked, answer!(AgentPackage)).await {
                 Ok(package) if package.installed == version => return,
                 Ok(package) => format!(". It still has version {}", package.installed),
-                Err(error) => format!(". The last attempt to reach it failed: {error}"),
+                Err(error) => format!(". The last attempt to reach it failed with \"{}\"", error.quotable()),
             };
             sleep(PAUSE).await;
         }
@@ -219,8 +219,8 @@ async fn upgrade(
     waited.map_err(|_elapsed| {
         CliError::Agent(format!(
             "the agent did not connect with version {version} within {} s{seen}. To find out why, run \
-             `journalctl -u liftlock-agent` on {node}. Repair this agent. No other agent can be upgraded \
-             until this one is connected",
+             `journalctl -u liftlock-agent` on {node}. Then repair this agent, because no other agent can \
+             be upgraded until this one is connected",
             limit.as_secs()
         ))
     })

@@ -237,8 +237,8 @@ impl ClusterReport {
         match self.nodes.iter().find_map(control_plane) {
             Some((name, errors)) => format!(
                 "{name}'s agent is connected, but cannot read the state of the cluster from the API server: \
-                 {errors}. The API server's log is in /var/log/pods/kube-system_kube-apiserver-… on that \
-                 node"
+                 {errors}. The API server's log is in /var/log/pods/kube-system_kube-apiserver-… on \
+                 {name}"
             ),
             None => format!(
                 "no control plane has reported the state of the cluster yet. After a restart of the \

@@ -145,10 +145,11 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
         ));
     }
     let token: JoinToken = created.token.parse()?;
-    let coordinator = created.coordinator.parse::<CoordinatorUrl>().map_err(|error| {
+    let coordinator = created.coordinator.parse::<CoordinatorUrl>().map_err(|_invalid| {
         CliError::Failed(format!(
-            "the coordinator has no usable name, because {error}. To set a name, run `liftlock init --name \
-             NAME` on the coordinator's machine"
+            "the coordinator has no usable name: it reports the invalid address \"{}\". To set a name, run \
+             `liftlock init --name NAME` on the coordinator's machine",
+            created.coordinator
         ))
     })?;
     Ok(JoinCommandView::new(node, &token, &coordinator, created.expires_at_ms))

@@ -138,8 +138,8 @@ struct File {
 fn sections<'de, D: Deserializer<'de>, T: Deserialize<'de>>(sections: D) -> Result<Vec<T>, D::Error> {
     list(
         sections,
-        "a list of sections. Write one section per version, and put its name in double brackets, such as \
-         [[approved]]",
+        "a list of sections. Write one section per version, and put the section's name in double brackets, \
+         such as [[approved]]",
     )
 }
 
@@ -193,8 +193,8 @@ impl Catalogue {
                 None => Err(error_at(
                     text,
                     release.span(),
-                    "this entry has no effect, because Liftlock cannot upgrade this etcd release to a newer \
-                     minor version. Remove the entry",
+                    "this entry has no effect, because Liftlock knows no minor version of etcd that is \
+                     newer than this release. Remove the entry",
                 )),
             }
         });

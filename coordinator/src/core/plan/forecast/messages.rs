@@ -15,10 +15,12 @@ impl Display for Finding {
             FindingKind::Blocked { on_blocked, budgets } => {
                 let names: Vec<&str> = budgets.iter().map(|budget| budget.name.as_str()).collect();
                 let remedy = if let [budget] = budgets.as_slice() {
+                    let Budget { healthy, needed, allowed, .. } = budget;
                     write!(
                         f,
-                        "the drain of {node} will wait for the PodDisruptionBudget {budget}. This budget \
-                         blocks the eviction of {of_them} of {workload}"
+                        "the drain of {node} will wait for the PodDisruptionBudget {budget}. Of its pods, \
+                         {healthy} are healthy, {needed} must stay healthy, and {allowed} can be evicted. \
+                         This budget blocks the eviction of {of_them} of {workload}"
                     )?;
                     "scale the workload up or relax the budget before this node is drained"
                 } else {
@@ -35,15 +37,15 @@ impl Display for Finding {
                     OnBlocked::Pause => write!(f, ". To unblock the drain, {remedy}"),
                     OnBlocked::Skip => write!(
                         f,
-                        ". After the time limit, {node} is rolled back and skipped. The rollout upgrades \
-                         the other nodes and then halts, because {node} is not upgraded. To upgrade \
-                         {node}, {remedy}"
+                        ". When the drain times out, {node} is rolled back and skipped. The rollout upgrades \
+                         the other nodes and then halts because of the skipped node. To avoid this, \
+                         {remedy}"
                     ),
                     OnBlocked::Force => {
                         let they = if *pods == 1 { "the pod is" } else { "the pods are" };
                         write!(
                             f,
-                            ". After the time limit, {they} deleted despite the budget. To prevent this, \
+                            ". When the drain times out, {they} deleted despite the budget. To prevent this, \
                              {remedy}",
                         )
                     }
@@ -71,9 +73,9 @@ impl Display for Finding {
             ),
             FindingKind::Downtime(Cause::AllOnOneNode) => write!(
                 f,
-                "{workload} will be down when {node} is drained. By then all its {pods} ready pods will be \
-                 on this node, and will be evicted together. Spread the pods over several nodes, or create a \
-                 PodDisruptionBudget"
+                "{workload} will be down when {node} is drained. By then all {pods} of its ready pods will \
+                 be on this node, and will be evicted together. Spread the pods over several nodes, or \
+                 create a PodDisruptionBudget"
             ),
             FindingKind::Downtime(Cause::NoController) => {
                 write!(f, "{workload} will end when {node} is drained, and no controller will start it again")
@@ -83,25 +85,25 @@ impl Display for Finding {
                 write!(
                     f,
                     "{of_them} of {workload} will have no other node to run on {when} {node} is \
-                     drained: "
+                     drained. "
                 )?;
                 match lack {
                     UnschedulableReason::Node => f.write_str(
-                        "every other node is cordoned or not Ready, lacks a required label, or has a taint \
+                        "Every other node is cordoned or not Ready, lacks a required label, or has a taint \
                          that the pods do not tolerate",
                     ),
                     UnschedulableReason::Bound => write!(
                         f,
-                        "a local volume or a scheduling rule limits the pods to certain nodes, and of these \
+                        "A local volume or a scheduling rule limits the pods to certain nodes, and of these \
                          nodes only {node} is available"
                     ),
                     UnschedulableReason::Apart => f.write_str(
-                        "the pods of this workload must not share a node, and every other suitable node \
+                        "The pods of this workload must not share a node, and every other suitable node \
                          already runs one of them",
                     ),
                     UnschedulableReason::Room { cpu_m: most_cpu_m, memory_bytes: most_bytes } => write!(
                         f,
-                        "each pod requests {}, but no other suitable node has more than {} free",
+                        "Each pod requests {}, but no other suitable node has more than {} free",
                         resources(*cpu_m, *memory_bytes),
                         resources(*most_cpu_m, *most_bytes)
                     ),
@@ -119,12 +121,8 @@ impl Display for Finding {
 
 impl Display for Budget {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { name, rule, allowed, healthy, needed, .. } = self;
-        write!(
-            f,
-            "{name} ({rule}; of its pods, {healthy} are healthy, {needed} must stay healthy, and {allowed} \
-             can be evicted)"
-        )
+        let Self { name, rule, .. } = self;
+        write!(f, "{name} ({rule})")
     }
 }
 

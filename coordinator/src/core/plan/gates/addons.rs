@@ -68,9 +68,9 @@ fn differ(situation: &Situation<'_>) -> Vec<Finding> {
         format!("{} on {}", digest.as_deref().unwrap_or("none"), listed(nodes))
     });
     vec![Finding::closed(format!(
-        "the add-ons for {name} differ between the control planes (SHA-256: {}). Make the add-on files and \
-         the section [addons] of agent.toml the same on every control plane",
-        descriptions.collect::<Vec<_>>().join("; ")
+        "the add-ons for {name} differ between the control planes. Their SHA-256 checksum is {}. Make the \
+         add-on files and the section [addons] of agent.toml the same on every control plane",
+        descriptions.collect::<Vec<_>>().join(", but ")
     ))]
 }
 
@@ -132,7 +132,7 @@ mod tests {
             (
                 &[("cp3", "v1.31", "b")][..],
                 "addons-differ",
-                "aaaaaaaaaaaa… on cp1, cp2; bbbbbbbbbbbb… on cp3",
+                "aaaaaaaaaaaa… on cp1, cp2, but bbbbbbbbbbbb… on cp3",
             ),
             (&[], "addons-differ", "none on cp3"),
             (&[("cp3", "v1.31", "!")], "addons-unreadable", "on cp3"),

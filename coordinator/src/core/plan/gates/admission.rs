@@ -28,7 +28,8 @@ pub(super) static JOB: Gate = Gate {
                 if !job_refused.is_empty() {
                     return Some(format!(
                         "kubeadm runs a Job to check the cluster before an upgrade, but the API server \
-                         refuses this Job: {job_refused}. Allow the Job in kube-system, {instead}"
+                         refuses this Job. Its answer is `{job_refused}`. Allow the Job in kube-system, \
+                         {instead}"
                     ));
                 }
                 job_without_node.then(|| {
