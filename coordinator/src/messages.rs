@@ -312,8 +312,9 @@ pub fn forecast(met: Result<Forecast, String>, durations: Durations) -> v1::Fore
 fn unmeasured(machines: &[NodeName]) -> String {
     let names: Vec<&str> = machines.iter().map(NodeName::as_str).collect();
     format!(
-        "the CPUs and memory of {} are unknown, so the coordinator cannot say whether pods fit there. Check the output \
-         of `liftlock-agent facts` on each named machine, and install the same version of Liftlock everywhere",
+        "the coordinator does not know the CPU and memory capacity of {}, so it cannot check whether pods \
+         fit there. Check the output of `liftlock-agent facts` there, and install the same version of \
+         Liftlock on all machines",
         names.join(", ")
     )
 }

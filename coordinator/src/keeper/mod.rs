@@ -356,8 +356,8 @@ impl Keeper {
         }
         for node in after.quarantined.keys().filter(|node| !before.quarantined.contains_key(*node)) {
             let text = format!(
-                "{node} could not be drained, so it is rolled back and the rollout continues without it. Run \
-                 `liftlock retry {node}` when nothing blocks the drain any more"
+                "{node} could not be drained, so it is rolled back. The rollout continues without this node. \
+                 When nothing blocks the drain any more, run `liftlock retry {node}`"
             );
             let record = self.record(HistoryKind::NodeQuarantined, text);
             change.history.push(HistoryRecord { node: Some(node.clone()), ..record });

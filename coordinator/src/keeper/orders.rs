@@ -169,12 +169,15 @@ impl Keeper {
         if let Some((_, present)) = last
             && let Some(call) = present.hook_after()
         {
+            let hook = match call.failure() {
+                None => format!("The coordinator waits for {call}"),
+                Some(_) => format!("So far, {}", call.waiting()),
+            };
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended, but one of its hooks has not finished ({}). No \
-                 other rollout can start until this hook ends. See `liftlock status`. To stop waiting for \
-                 the hook, remove it from spec.hooks in the UpgradePlan and run `liftlock edit`",
-                present.plan.id,
-                call.waiting()
+                "the rollout of plan {} has ended, but no other rollout can start until its hooks have \
+                 finished. {hook}. See `liftlock status`. To stop waiting for the hook, remove it from \
+                 spec.hooks in the UpgradePlan and run `liftlock edit`",
+                present.plan.id
             )));
         }
         let (plan, target) = (&path.first, path.last().to_version);

@@ -117,7 +117,10 @@ impl Keeper {
         let lost = joined.iter().find_map(|with| replacement::lost(&state.report(), with));
         let against = lost.or_else(|| match &now {
             Ok(plan) => next.difference(plan, &state.gone(&next)).map(|difference| {
-                format!("the new plan differs from the one that was applied: {difference}")
+                format!(
+                    "Liftlock has planned this upgrade again, and the result differs from the applied \
+                     plan ({difference})"
+                )
             }),
             Err(refusals) => Some(reasons(refusals)),
         });

@@ -110,8 +110,8 @@ impl State {
             return Ok(());
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to remove backups, because a rollback could still need them: {why}. See `liftlock \
-             status`"
+            "refusing to remove backups, because {why}. A rollback could still need the backups. See \
+             `liftlock status`"
         )))
     }
 
@@ -149,7 +149,7 @@ impl State {
         let Some(unanswered) = self.unanswered_of(node) else {
             return Err(if revoked {
                 KeeperError::NotNow(format!(
-                    "the certificate of {node}'s agent was revoked: {}",
+                    "the certificate of {node}'s agent was revoked. To enrol the agent again, {}",
                     enrol_again(node.as_str())
                 ))
             } else if known {
@@ -174,7 +174,7 @@ impl State {
     pub(super) fn answered(&mut self, node: &NodeName, answer: v1::Answer) -> Result<()> {
         let outcome = answer.outcome.ok_or_else(|| {
             KeeperError::Invalid(format!(
-                "the agent on {node} sent a kind of answer that the coordinator does not know: install \
+                "the agent on {node} sent an answer that the coordinator does not understand. Install \
                  the same version of Liftlock on {node} and on the coordinator"
             ))
         })?;

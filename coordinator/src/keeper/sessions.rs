@@ -95,9 +95,9 @@ impl Keeper {
     ) -> Result<SessionId> {
         if hello.step_list_version != STEP_LIST_VERSION {
             return Err(KeeperError::NotNow(format!(
-                "the agent on {node} (version {}, step list {}) and the coordinator (version {}, step list \
-                 {STEP_LIST_VERSION}) support different sets of steps. Install the same version of Liftlock \
-                 on both machines",
+                "the agent on {node} and the coordinator support different steps. The agent runs Liftlock \
+                 {} (step list version {}), and the coordinator runs Liftlock {} (step list version \
+                 {STEP_LIST_VERSION}). Install the same version of Liftlock on both machines",
                 clipped(&hello.agent_version),
                 hello.step_list_version,
                 liftlock_proto::VERSION,

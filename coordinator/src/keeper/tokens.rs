@@ -88,8 +88,9 @@ impl Keeper {
             }
             _ => {
                 return Err(KeeperError::Invalid(format!(
-                    "the token for {subject} cannot have the scope {scope}. Only a node's token can have a \
-                     node role, and only an operator's token can have rights"
+                    "the token for {subject} cannot have the scope \"{scope}\". A node's token can only \
+                     have a node role, such as worker. An operator's token can only have rights, such as \
+                     rollouts"
                 )));
             }
         };
@@ -144,7 +145,7 @@ impl Keeper {
             let _ = write!(text, " and all certificates of {subject}");
         }
         if node.is_some() && fenced {
-            text.push_str("; the operator confirmed that the machine is off or isolated");
+            text.push_str(". The operator confirmed that the machine is off or isolated");
         }
         let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
         // If this token was used, also revoke all other used tokens of the same node or user.
@@ -286,14 +287,14 @@ impl State {
             )));
         }
         let heard = match self.last_seen_ms.get(node) {
-            _ if self.sessions.contains_key(node) => "its agent is connected".to_owned(),
+            _ if self.sessions.contains_key(node) => "Its agent is connected".to_owned(),
             Some(seen_ms) => {
-                format!("its agent sent its last message {} s ago", now_ms.saturating_sub(*seen_ms) / 1000)
+                format!("Its agent sent its last message {} s ago", now_ms.saturating_sub(*seen_ms) / 1000)
             }
-            None => "its agent has not connected since this coordinator started".to_owned(),
+            None => "Its agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token, because {node} {holds}, and {heard}. Revoking the token \
+            "refusing to revoke the join token, because {node} {holds}. {heard}. Revoking the token \
              would end the lease, so the next node's upgrade could start while kubeadm still runs on {node}. \
              If the machine is healthy, run `liftlock pause` and wait until the lease has ended. Otherwise \
              switch the machine off or isolate it from the cluster, and confirm this with `liftlock token \

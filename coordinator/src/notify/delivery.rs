@@ -28,6 +28,8 @@ pub(super) enum DeliveryError {
     Status { url: String, status: StatusCode, body: String },
     #[error("the mail server {server} did not accept the message: {why}")]
     Mail { server: String, why: String },
+    #[error("the mail server {server} did not answer within {seconds} s")]
+    MailTimeout { server: String, seconds: u64 },
 }
 
 impl Via {

@@ -138,7 +138,10 @@ impl Mail {
         };
         let mut server = match timeout(LIMIT, conversation).await {
             Ok(accepted) => accepted.map_err(|error| failed(error.to_string()))?,
-            Err(_) => return Err(failed(format!("the server did not answer within {} s", LIMIT.as_secs()))),
+            Err(_) => {
+                let (server, seconds) = (self.host.clone(), LIMIT.as_secs());
+                return Err(DeliveryError::MailTimeout { server, seconds });
+            }
         };
         // Ignore an error of the final QUIT command, because the server has already accepted the
         // mail. Returning the error would make the coordinator send the mail again.
@@ -184,7 +187,7 @@ impl Mail {
 fn address(setting: &str, text: &str) -> Result<Address, String> {
     let refused = |why: &str| {
         format!(
-            "`{setting}` has the invalid address \"{text}\" ({why}). Use an address such as \
+            "the setting `{setting}` has the invalid address \"{text}\" ({why}). Use an address such as \
              oncall@example.com"
         )
     };

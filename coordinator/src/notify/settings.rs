@@ -80,7 +80,7 @@ pub(crate) fn checked(tables: Vec<Table>) -> Result<Vec<Destination>, String> {
         let failed = |why: String| format!("in the [[notify]] section \"{name}\", {why}");
         if !names.insert(name.clone()) {
             return Err(failed(
-                "another destination has this name. Give each destination a unique name".to_owned(),
+                "the name is already used by another section. Give each section a unique name".to_owned(),
             ));
         }
         table.check().map_err(failed)
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn error_for_an_invalid_notification_setting_says_where_the_mistake_is() {
         for (text, parts) in [
-            (format!("{SLACK}{SLACK}"), ["\"chat\"", "another destination has this name"]),
+            (format!("{SLACK}{SLACK}"), ["\"chat\"", "the name is already used by another section"]),
             (SLACK.replace("'chat'", "'Chat'"), ["\"Chat\"", "lower-case"]),
             (format!("{SLACK}url = 'https://a/'\n"), ["\"chat\"", "either url or url-file"]),
             (format!("{SLACK}to = []\n"), ["\"chat\"", "work only with the type email"]),

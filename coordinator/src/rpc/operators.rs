@@ -506,8 +506,8 @@ impl OperatorService for Operators {
         let peer = caller(&self.keeper, &request, READERS)?;
         let page = self.page.as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "this coordinator serves no web page. Set page-listen in its /etc/liftlock/coordinator.toml, \
-                 and run `systemctl restart liftlock` there",
+                "this coordinator serves no web page. On the coordinator's machine, set page-listen in \
+                 /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`",
             )
         })?;
         let opened = page.open(peer, &request.get_ref().host);
@@ -526,8 +526,8 @@ impl OperatorService for Operators {
 fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
     if !refreshed && refusal.rule == "version-not-offered" {
         refusal.message.push_str(
-            ". The nodes' package lists may be old, and you lack the right to update them. To update them, \
-             ask an operator to run `liftlock versions`",
+            ". The nodes' package lists may be outdated, and you do not have permission to update them. \
+             Ask an operator to run `liftlock versions`, which updates the lists",
         );
     }
     refusal

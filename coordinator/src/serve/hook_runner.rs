@@ -110,11 +110,11 @@ pub(super) enum HookError {
     /// answer. The text gives the reason.
     #[error("{0}")]
     Elsewhere(String),
-    #[error("the URL of the hook is invalid: {0}")]
+    #[error("the URL of the hook is invalid. Reason: {0}")]
     Address(String),
     #[error("`{}` cannot be started: {source}", argv.join(" "))]
     Start { argv: Vec<String>, source: io::Error },
-    #[error("`{}` has started, but the coordinator cannot find out how it ended: {source}", argv.join(" "))]
+    #[error("`{}` has started, but its exit status cannot be read. Reason: {source}", argv.join(" "))]
     Wait { argv: Vec<String>, source: io::Error },
     #[error("`{}` ended with {status}{}", argv.join(" "), output_suffix(.output))]
     Ended { argv: Vec<String>, status: ExitStatus, output: String },
@@ -141,7 +141,7 @@ impl HookTargets {
         if !self.0.is_empty()
             && let Some(why) = files::untrusted_reason(file).map_err(|error| error.to_string())?
         {
-            return Err(format!("refusing to use the [hooks] in this file, because {why}"));
+            return Err(format!("the [hooks] cannot be trusted, because {why}"));
         }
         for (name, target) in &self.0 {
             check_name(name).map_err(|why| why.to_string())?;
@@ -206,7 +206,7 @@ impl HookTarget {
                 if !Path::new(program).is_absolute() {
                     return Err(format!(
                         "the first item of command = {argv:?} must be the absolute path of a program, as in \
-                         [\"/usr/local/sbin/x\", \"--y\"]. No shell runs the command"
+                         [\"/usr/local/sbin/x\", \"--y\"]. The command is not run in a shell"
                     ));
                 }
                 Ok(())

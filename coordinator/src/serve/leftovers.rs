@@ -32,7 +32,7 @@ const ROUNDS: usize = 10;
 /// The coordinator could not find or kill the leftover processes of an earlier hook call.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LeftoverError {
-    #[error("cannot check whether an earlier call of this hook has left processes running: {0}")]
+    #[error("cannot check whether an earlier call of this hook has left processes running. {0}")]
     Unseen(#[from] FileError),
     #[error(
         "cannot call this hook again, because process {pid} from an earlier call still runs. The coordinator \

@@ -75,7 +75,7 @@ const GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The configuration file is invalid.
-    #[error("{} is not a valid configuration of the coordinator: {why}", path.display())]
+    #[error("the coordinator's configuration {} is invalid: {why}", path.display())]
     Config {
         /// The path of the configuration file.
         path: PathBuf,
@@ -147,9 +147,9 @@ pub enum ServeError {
 
 fn listen_hint(source: &io::Error) -> &'static str {
     match source.kind() {
-        io::ErrorKind::AddrInUse => "stop the other process that uses this port, or set another --listen",
+        io::ErrorKind::AddrInUse => "stop the other process that uses this port, or change --listen",
         io::ErrorKind::AddrNotAvailable => "set --listen to an address of this machine",
-        io::ErrorKind::PermissionDenied => "set another --listen, because ports below 1024 need privileges",
+        io::ErrorKind::PermissionDenied => "use port 1024 or higher in --listen. Lower ports need privileges",
         _ => "set another --listen",
     }
 }

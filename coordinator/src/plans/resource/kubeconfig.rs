@@ -19,7 +19,7 @@ use crate::identity::files::{self, FileError};
 pub(super) enum KubeconfigError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{} does not exist. See docs/objects.md for how to create it", .0.display())]
+    #[error("the kubeconfig {} does not exist", .0.display())]
     Missing(PathBuf),
     #[error(
         "{} contains credentials, but users other than its owner can read it. Run `chown liftlock: {}` \
@@ -29,7 +29,7 @@ pub(super) enum KubeconfigError {
     Open(PathBuf),
     /// The kubeconfig's content is invalid or not supported. The error message never contains a
     /// secret.
-    #[error("cannot use the kubeconfig {}: {why}", path.display())]
+    #[error("the kubeconfig {} cannot be used: {why}", path.display())]
     Unusable { path: PathBuf, why: String },
 }
 
@@ -176,13 +176,9 @@ fn redacted_parse_error(error: &Error) -> String {
         Error::SerdeMissingField { field, .. } => format!("the field {field} is missing"),
         error => match error.location() {
             Some(place) => {
-                format!(
-                    "the file is not a valid kubeconfig at line {}, column {}",
-                    place.line(),
-                    place.column()
-                )
+                format!("its content is invalid at line {}, column {}", place.line(), place.column())
             }
-            None => "the file is not a valid kubeconfig".to_owned(),
+            None => "its content is invalid".to_owned(),
         },
     }
 }
@@ -242,8 +238,8 @@ users:
             ("token: s3cret", "client-certificate: /etc/shadow", "client-certificate"),
             ("token: s3cret", "", "must have either a token"),
             ("token: s3cret", "token: s3cret, client-key-data: Qw==", "must have either a token"),
-            ("token: s3cret", "token: [s3cret]", "the file is not a valid kubeconfig"),
-            ("user: {token: s3cret}", "user: s3cret", "the file is not a valid kubeconfig"),
+            ("token: s3cret", "token: [s3cret]", "its content is invalid"),
+            ("user: {token: s3cret}", "user: s3cret", "its content is invalid"),
             (
                 "certificate-authority-data: QQ==",
                 "insecure-skip-tls-verify: true",

@@ -176,8 +176,8 @@ impl ResourceFollower {
             return self.messages.clone();
         }
         vec![format!(
-            "cannot list the UpgradePlan objects in the cluster. Reason: {error}. See docs/objects.md for \
-             the kubeconfig {} and its permissions",
+            "cannot list the UpgradePlan objects in the cluster, because {error}. To set up the \
+             kubeconfig {} and its permissions, see docs/objects.md",
             self.kubeconfig.display()
         )]
     }
@@ -208,8 +208,7 @@ impl ResourceFollower {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Started,
                     Err(why) => Acceptance::Waiting(format!(
-                        "{waits}. The new spec cannot be applied to this \
-                        rollout: {why}"
+                        "{waits}. The new spec cannot be applied to this rollout. Reason: {why}"
                     )),
                 };
             }
@@ -287,8 +286,8 @@ impl ResourceFollower {
             }
             Err(error) => {
                 let message = format!(
-                    "the status of upgradeplan {} cannot be written, but its upgrade continues. Reason: \
-                     {error}",
+                    "the status of upgradeplan {} cannot be written, because {error}. The upgrade continues \
+                     anyway",
                     object.name
                 );
                 self.unwritten = Some((Instant::now(), message));
