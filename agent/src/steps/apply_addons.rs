@@ -123,13 +123,14 @@ impl ApplyAddons {
             Some(Ok(set)) => changed_since(&set, &self.digest),
             Some(Err(why)) => why,
             None => format!(
-                "the plan needs add-ons for {}, but there are none in {}. Restore the add-on files, or make \
-                 a new plan",
+                "the plan needs add-ons for {}, but there are none in {}. Either make a new plan, or \
+                 restore the add-on files",
                 self.version, self.addons.directory
             ),
         };
         Err(StepFailure::Refused(format!(
-            "no add-on was applied: {why}. When this is fixed, run `liftlock retry {}`",
+            "no add-on was applied: {why}. To keep the current plan, fix the problem and run `liftlock \
+             retry {}`",
             cx.node
         )))
     }
@@ -201,7 +202,7 @@ async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, S
             cx.node
         )
     };
-    let why = format!("the API server refused the {name} from {file}: {why}. {what_to_do}");
+    let why = format!("the API server refused the {name} from {file}. It answered \"{why}\". {what_to_do}");
     Err(StepFailure::Refused(why))
 }
 

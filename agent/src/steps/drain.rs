@@ -67,13 +67,13 @@ impl Drain {
             Fate::Evicted
         } else if pod.controller.is_none() && !self.delete_unmanaged_pods {
             Fate::Refused(
-                "has no controller that would recreate it (to evict the pod anyway, use \
-                 --delete-unmanaged-pods)",
+                "has no controller that would recreate it. To evict this pod anyway, use \
+                 --delete-unmanaged-pods",
             )
         } else if pod.empty_dir && !self.delete_empty_dir_data {
             Fate::Refused(
-                "would lose the data in its emptyDir volume (to evict the pod anyway, use \
-                 --delete-empty-dir-data)",
+                "would lose the data in its emptyDir volume. To evict this pod anyway, use \
+                 --delete-empty-dir-data",
             )
         } else {
             Fate::Evicted
@@ -89,18 +89,17 @@ impl Drain {
             match self.fate(&pod) {
                 Fate::Left => {}
                 Fate::Evicted => evicted.push(pod),
-                Fate::Refused(why) => refused.push(format!("{} {why}", name(&pod))),
+                Fate::Refused(why) => refused.push(format!("The pod {} {why}", name(&pod))),
             }
         }
         if refused.is_empty() {
             return Ok(evicted);
         }
         Err(StepFailure::Refused(format!(
-            "{0} was not drained, and no pod was evicted. Some pods block the drain: {1}. Move or delete \
-             these pods and run `liftlock retry {0}`. Or run `liftlock abort` and apply a plan that allows \
-             their eviction",
+            "{0} was not drained, and no pod was evicted. {1}. Move or delete the blocking pods and run \
+             `liftlock retry {0}`. Or run `liftlock abort` and apply a plan that allows their eviction",
             cx.node,
-            some_of(&refused)
+            sentences(&refused)
         )))
     }
 
@@ -116,8 +115,9 @@ impl Drain {
         let nodes = match retry_transient(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "the agent cannot list Nodes ({why}), so it cannot check whether another node can take \
-                     the pods. The coordinator already made this check when it created the plan"
+                    "the agent cannot list Nodes, so it cannot check whether another node can take the \
+                     pods. The coordinator already made this check when it created the plan. The request \
+                     for the Nodes failed with \"{why}\""
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());
@@ -175,13 +175,13 @@ impl Drain {
     /// `onBlocked: force`.
     async fn force(&self, cx: &Context, blocked: &[Blocked]) -> Result<(), StepFailure> {
         let refused: Vec<&Blocked> = blocked.iter().filter(|blocked| blocked.refused).collect();
-        let seen: Vec<&str> = refused.iter().map(|blocked| blocked.why.as_str()).collect();
+        let seen: Vec<String> = refused.iter().copied().map(Blocked::sentence).collect();
         let text = format!(
             "deleting {} pods on {}, because their evictions were refused for {} s (onBlocked: force). {}",
             refused.len(),
             cx.node,
             self.timeout.as_secs(),
-            seen.join("; ")
+            seen.join(". ")
         );
         cx.reporter.remark(cx.step, &text);
         for blocked in refused {
@@ -201,8 +201,7 @@ impl Drain {
                 uids.contains(&pod.uid) && !blocked.iter().any(|blocked| blocked.pod.uid == pod.uid)
             })
             .map(|pod| format!("{} is still terminating", name(pod)));
-        let seen: Vec<String> =
-            blocked.iter().map(|blocked| blocked.why.clone()).chain(terminating).collect();
+        let seen: Vec<String> = blocked.iter().map(Blocked::sentence).chain(terminating).collect();
         let refused = blocked.iter().any(|blocked| blocked.refused);
         let follows = if refused && self.on_blocked == OnBlocked::Skip {
             "The node is uncordoned and skipped"
@@ -212,7 +211,7 @@ impl Drain {
         let what = format!("the pods of {} to terminate", cx.node);
         let seen = format!(
             "{}. {follows}. Fix what blocks the pods, then run `liftlock retry {}`",
-            some_of(&seen),
+            sentences(&seen),
             cx.node
         );
         let error = HostError::Timeout { what, limit: self.timeout, seen };
@@ -223,10 +222,22 @@ impl Drain {
 /// A pod that cannot be evicted yet.
 struct Blocked {
     pod: PodState,
-    /// The pod's name, and why it cannot be evicted.
+    /// Why the pod cannot be evicted.
     why: String,
     /// Whether the API server refused the eviction. `false` if it did not answer.
     refused: bool,
+}
+
+impl Blocked {
+    /// The pod's name and the reason, as an entry of a list.
+    fn entry(&self) -> String {
+        format!("{}: {}", name(&self.pod), self.why)
+    }
+
+    /// The pod's name and the reason, as a sentence.
+    fn sentence(&self) -> String {
+        format!("{} was not evicted because of the error \"{}\"", name(&self.pod), self.why)
+    }
 }
 
 /// The pods that still run on this node. A terminating pod is left out as soon as its sandbox is
@@ -273,7 +284,7 @@ async fn evict(cx: &Context, pods: Vec<PodState>) -> Result<Vec<Blocked>, StepFa
                 Err(error @ HostError::Api { transient: true, .. }) => (error.to_string(), false),
                 Err(error) => return Err(StepFailure::from(error)),
             };
-            Ok(Some(Blocked { why: format!("{}: {why}", name(&pod)), pod, refused }))
+            Ok(Some(Blocked { pod, why, refused }))
         })
         .buffer_unordered(MAX_CONCURRENT_EVICTIONS);
     let mut blocked = Vec::new();
@@ -310,7 +321,7 @@ impl Waiting {
     /// Logs the pods that the drain is still waiting for. Logs at most once per [`LOG_INTERVAL`],
     /// but logs immediately if an eviction is blocked for a new reason.
     fn log_progress(&mut self, cx: &Context, now: Duration, left: &[String], blocked: &[Blocked]) {
-        let what: Vec<String> = blocked.iter().map(|blocked| blocked.why.clone()).collect();
+        let what: Vec<String> = blocked.iter().map(Blocked::entry).collect();
         if let Some((at, reasons)) = &self.last_logged
             && now < *at + LOG_INTERVAL
             && what.iter().all(|what| reasons.contains(what))
@@ -327,7 +338,7 @@ impl Waiting {
 fn remaining(left: &[String], blocked: &[Blocked]) -> String {
     let is_blocked = |pod: &String| blocked.iter().any(|blocked| name(&blocked.pod) == *pod);
     let terminating: Vec<String> = left.iter().filter(|pod| !is_blocked(pod)).cloned().collect();
-    let what: Vec<String> = blocked.iter().map(|blocked| blocked.why.clone()).collect();
+    let what: Vec<String> = blocked.iter().map(Blocked::entry).collect();
     let listed =
         |what: &str, pods: &[String]| (!pods.is_empty()).then(|| format!("{what}: {}", some_of(pods)));
     let parts = [
@@ -363,6 +374,15 @@ fn some_of(names: &[String]) -> String {
     match names.len().saturating_sub(NAMES) {
         0 => shown.join("; "),
         more => format!("{}; and {more} more", shown.join("; ")),
+    }
+}
+
+/// Like [`some_of`], but for entries that are whole sentences. Each entry describes one pod.
+fn sentences(entries: &[String]) -> String {
+    let shown: Vec<&str> = entries.iter().take(NAMES).map(String::as_str).collect();
+    match entries.len().saturating_sub(NAMES) {
+        0 => shown.join(". "),
+        more => format!("{}. The drain is blocked by these pods and {more} more", shown.join(". ")),
     }
 }
 

@@ -54,7 +54,8 @@ impl EtcdQuorumGate {
                 cx.reporter.line(
                     cx.step,
                     &format!(
-                        "waiting up to 5 min until this node's etcd member can be stopped safely: {why}"
+                        "waiting up to 5 min until this node's etcd member can be stopped safely. Current \
+                         state: {why}"
                     ),
                 );
                 last_logged = why;
@@ -90,7 +91,7 @@ impl EtcdQuorumGate {
         for member in members {
             if let Err(why) = healthy(member) {
                 return Err(StepFailure::Unproven(format!(
-                    "etcd member {} is not healthy: {why}. The log of its pod is in \
+                    "etcd member {} is not healthy: {why}. The member's log is in \
                      /var/log/pods/kube-system_etcd-… on its node. Repair this member, then run `liftlock \
                      retry` for the failed node",
                     name(member)

@@ -58,9 +58,12 @@ impl StepRunner for InstallPackages {
             if reported.as_ref().is_ok_and(|reported| *reported == version) {
                 return Ok(Observed::Done);
             }
-            let reported = reported.map_or_else(|error| error.to_string(), |reported| reported.to_string());
+            let reported = reported.map_or_else(
+                |error| format!("does not report its version. The error is \"{error}\""),
+                |reported| format!("reports {reported}"),
+            );
             let line = format!(
-                "the package of {0} has version {version}, but the program {0} reports: {reported}",
+                "the package of {0} has version {version}, but the {0} binary {reported}",
                 self.program
             );
             cx.reporter.line(cx.step, &line);

@@ -126,7 +126,7 @@ async fn diagnosis(cx: &Context) -> String {
     let kube = &cx.host.kube;
     let mut waits = Vec::new();
     match kube.nodes().await {
-        Err(error) => waits.push(format!("the API, because a request failed: {error}")),
+        Err(error) => waits.push(format!("the API. The agent's own request failed with \"{error}\"")),
         Ok(nodes) => {
             let unready = nodes.iter().filter(|node| node.control_plane && !node.ready);
             waits.extend(unready.map(|node| format!("the control plane {} to be Ready", node.name)));
@@ -140,7 +140,9 @@ async fn diagnosis(cx: &Context) -> String {
         Ok(findings) => {
             waits.extend(findings.into_iter().map(|finding| format!("a static pod, because {finding}")));
         }
-        Err(error) => waits.push(format!("the container runtime, because a request failed: {error}")),
+        Err(error) => {
+            waits.push(format!("the container runtime. The agent's own request failed with \"{error}\""));
+        }
     }
     if waits.is_empty() {
         return "The API, CoreDNS, the control planes and the static pods are healthy, so it is unknown \

@@ -87,13 +87,13 @@ async fn import(
     }
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
-        "{0} does not have these images: {1}. No image archive for {version} contains them. The archives \
-         listed in SHA256SUMS are: {2}. Put an archive with these images into the package folder (see \
-         [packages] in /etc/liftlock/agent.toml). The archive's name must end in {version}.tar. Add its \
-         checksum to that folder's SHA256SUMS. Then run `liftlock retry {0}`",
+        "{0} does not have these images: {1}. No image archive for {version} contains them. SHA256SUMS \
+         lists {2}. Put an archive with these images into the package folder (see [packages] in \
+         /etc/liftlock/agent.toml). The archive's name must end in {version}.tar. Add its checksum to that \
+         folder's SHA256SUMS. Then run `liftlock retry {0}`",
         cx.node,
         missing.join(", "),
-        if archives.is_empty() { "none".to_owned() } else { archives.join(", ") }
+        if archives.is_empty() { "no such archive".to_owned() } else { archives.join(", ") }
     )))
 }
 
@@ -119,7 +119,7 @@ async fn has_room_to_pull(cx: &PrepareContext, images: &[String]) -> Result<(), 
     };
     let bytes = images.iter().map(of_before).fold(0, u64::saturating_add).saturating_mul(UNPACKED);
     let path = folder.unwrap_or_else(|| cx.host.layout.at(CONTAINERD));
-    let action = format!("pull {}, judging by the size of the images already on the node", images.join(", "));
+    let action = format!("pull {} (size estimated from the images on the node)", images.join(", "));
     require_space(cx, vec![Need { path, bytes }], &action).await
 }
 
@@ -161,7 +161,7 @@ pub(super) async fn fetch_missing(
         .map(|image| async move {
             cx.reporter.line(cx.step, &format!("pulling the image {image}"));
             let error = cx.host.runtime.pull(&image).await.err();
-            error.map(|error| format!("The pull of {image} failed: {error}"))
+            error.map(|error| format!("The pull of {image} failed with \"{error}\""))
         })
         .buffer_unordered(MAX_CONCURRENT_PULLS)
         .filter_map(std::future::ready)

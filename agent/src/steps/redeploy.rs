@@ -86,7 +86,7 @@ impl StepRunner for Redeploy {
                 cx.node,
                 self.version,
                 wrong.join(", "),
-                PROGRAMS.join(", ")
+                PROGRAMS.join(" and ")
             )));
         }
         Backup::require(cx).await?;
@@ -135,8 +135,9 @@ impl Redeploy {
         };
         if replacement.command != self.command {
             return refused(format!(
-                "the agent's configuration has the command `{}`, but the plan was made with `{}`. Restore \
-                 the configuration and restart liftlock-agent. Or run `liftlock abort` and make a new plan",
+                "the agent's configuration has the command `{}`, but the plan was made with `{}`. To use \
+                 the new command, run `liftlock abort` and make a new plan. Otherwise restore the \
+                 configuration and restart liftlock-agent",
                 replacement.command.join(" "),
                 self.command.join(" ")
             ));
@@ -219,9 +220,9 @@ impl Redeploy {
 
     fn not_replaced_error(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
-            "`{1}` was started on {0}. Although {since}, the old operating system is still running. The \
-             agent still has a complete copy of the host's files. Check what the command did. Then run \
-             `liftlock retry {0}` to save the files again and rerun the command",
+            "`{1}` did not replace the operating system of {0}. Although {since}, the old operating system \
+             is still running. The agent still has a complete copy of the host's files. Check what the \
+             command did. Then run `liftlock retry {0}` to save the files again and rerun the command",
             cx.node,
             self.command.join(" ")
         ))

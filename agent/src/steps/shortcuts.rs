@@ -34,8 +34,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = useless_api_server::stop_when_useless(cx, backup).await
         {
             let text = format!(
-                "cannot stop this node's old API server early: {error}. This failure is harmless, but \
-                 kubeadm will take longer"
+                "cannot stop this node's old API server early. This failure is harmless, but kubeadm will \
+                 take longer. The error is \"{error}\""
             );
             cx.reporter.line(cx.step, &text);
         }
@@ -45,8 +45,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = outdated_mirror_pods::delete_each(cx).await
         {
             let text = format!(
-                "cannot delete an outdated mirror pod: {error}. This failure is harmless, but kubeadm will \
-                 take longer"
+                "cannot delete an outdated mirror pod. This failure is harmless, but kubeadm will take \
+                 longer. The error is \"{error}\""
             );
             cx.reporter.line(cx.step, &text);
         }
@@ -56,8 +56,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = pending_mirror_pods::report_each(cx).await
         {
             let text = format!(
-                "cannot set the phase of a mirror pod to Running: {error}. This failure is harmless, but \
-                 kubeadm will take longer"
+                "cannot set the phase of a mirror pod to Running. This failure is harmless, but kubeadm \
+                 will take longer. The error is \"{error}\""
             );
             cx.reporter.line(cx.step, &text);
         }

@@ -233,7 +233,8 @@ pub(super) async fn unlike_manifests(
             && KUBERNETES.contains(component)
             && manifest.version() != Some(version)
         {
-            findings.push(format!("the manifest of {component} has the image {}", manifest.image));
+            let image = &manifest.image;
+            findings.push(format!("the manifest of {component} has the image {image}, not {version}"));
             continue;
         }
         let pod = name_of(cx, component);
@@ -272,7 +273,9 @@ async fn about_to_end(cx: &Context, running: &[RunningContainer], expected: &[&s
         // The request to the kubelet goes through an API server. The request may have failed
         // because the kubelet or the API server is still starting.
         Err(error) => {
-            return vec![format!("the kubelet has not listed its static pods. The request failed: {error}")];
+            return vec![format!(
+                "the kubelet has not listed its static pods. The request failed with \"{error}\""
+            )];
         }
     };
     let unread = expected.iter().filter(|component| {

@@ -133,8 +133,8 @@ fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Dur
 async fn stop_api_server(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "the kubelet must finish a request to this API server before it starts the new etcd. That \
-             request hangs, because the old etcd has stopped. Stopping the API server ends the request",
+            "it blocks the start of the new etcd. The kubelet is waiting for an answer from this API \
+             server, which cannot answer because the old etcd has stopped",
             Duration::ZERO,
         ),
         Useless::Replaced => ("the new API server starts only after the old one has stopped", GRACE),

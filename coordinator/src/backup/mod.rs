@@ -89,7 +89,7 @@ pub enum BackupError {
     )]
     NoSpace(PathBuf),
     /// The restore could not create the new store. The existing store is unchanged.
-    #[error("the backup cannot be restored, and nothing was changed: {0}")]
+    #[error("the backup cannot be restored, and nothing was changed. Cause: {0}")]
     NotRestored(StoreError),
     /// The restore could not replace the existing store with the new one.
     #[error(transparent)]

@@ -65,7 +65,7 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
     become_owner(state_dir)?;
     let ca = state_dir.join("ca");
     let next = rotation::next_ca(&ca)?.ok_or_else(|| {
-        CliError::Refused("no CA rotation is in progress: run `liftlock ca rotate` first".to_owned())
+        CliError::Refused("no CA rotation is in progress. Run `liftlock ca rotate` first".to_owned())
     })?;
     let mut whereabouts = desk.whereabouts.clone();
     whereabouts.identity.get_or_insert_with(|| state_dir.join("operator"));
@@ -75,7 +75,7 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
     let behind = state
         .ok_or_else(|| {
             CliError::Refused(
-                "the coordinator does not use the next CA yet: run `systemctl restart liftlock`".to_owned(),
+                "the coordinator does not use the next CA yet. Run `systemctl restart liftlock`".to_owned(),
             )
         })?
         .behind;

@@ -106,7 +106,7 @@ impl Archive {
     fn list(&self, paint: Paint) -> String {
         let mut text = self.contents.render(paint);
         for (name, why) in &self.left_out {
-            let _ = writeln!(text, "Left out: {name}: {why}");
+            let _ = writeln!(text, "Left out {name}. Cause: {why}");
         }
         text
     }
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(
             list,
             "FILE              SIZE  CONTENT\na.json            51 B  settings\nnodes/w1/log.txt  16 B  a log\n\
-             Left out: b.json: no answer from https://***\n"
+             Left out b.json. Cause: no answer from https://***\n"
         );
         let mut found = Vec::new();
         for entry in tar::Archive::new(GzDecoder::new(bytes.as_slice())).entries().unwrap() {
@@ -152,6 +152,6 @@ mod tests {
         archive.bytes = MAX_ARCHIVE_BYTES;
         archive.text("log.txt", "a log", "one line\n", |_| true).unwrap();
         let (_, list) = archive.finish(Paint::OFF).unwrap();
-        assert!(list.contains("Left out: log.txt: the bundle would become too large"), "{list}");
+        assert!(list.contains("Left out log.txt. Cause: the bundle would become too large"), "{list}");
     }
 }

@@ -77,7 +77,7 @@ async fn reach(coordinator: &CoordinatorUrl) -> Vec<Check> {
                 };
                 return vec![Check::failed(
                     "name",
-                    format!("found no IP address for the coordinator's name {host}: {why}"),
+                    format!("found no IP address for the coordinator's name {host} ({why})"),
                     format!("check `getent hosts {host}`, or give another address with --coordinator URL"),
                 )];
             }
@@ -110,7 +110,7 @@ async fn open_port(addresses: &[SocketAddr], coordinator: &CoordinatorUrl) -> Ch
     }
     Check::failed(
         NAME,
-        format!("the machine of {coordinator} does not answer"),
+        format!("the machine at {coordinator} does not answer"),
         format!(
             "check that the machine is running, and that no firewall blocks its TCP port {}",
             coordinator.port()

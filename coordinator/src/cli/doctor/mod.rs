@@ -135,8 +135,8 @@ fn of_coordinator(checkup: Option<&Checkup>) -> Vec<CheckView> {
     let fix = "install the same version of Liftlock on both machines";
     let (version, others) = match checkup {
         None => {
-            let finding = "the coordinator is too old for `liftlock doctor`: it cannot check itself or ask \
-                           agents to check their machines";
+            let finding = "the coordinator is too old for `liftlock doctor`, so it cannot check itself or \
+                           ask agents to check their machines";
             (Check::warning(NAME, finding, fix), Vec::new())
         }
         Some(Checkup { version, checks, .. }) if version == own => (

@@ -47,7 +47,7 @@ pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<
     if !connected {
         let seen = match from_unix_ms(*last_seen_ms) {
             None => String::new(),
-            seen => format!("; it was last seen at {}", format_timestamp(seen)),
+            seen => format!(". It was last seen at {}", format_timestamp(seen)),
         };
         return vec![Check::failed(
             AGENT,
@@ -59,7 +59,7 @@ pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<
     let agent = if cluster_node.is_some() || !is_reported {
         Check::passed(AGENT, "the agent is connected")
     } else if facts.is_some_and(|facts| facts.not_joined) {
-        Check::passed(AGENT, "the agent is connected; this machine has not joined the cluster yet")
+        Check::passed(AGENT, "the agent is connected. Its machine has not joined the cluster yet")
     } else {
         Check::failed(
             AGENT,
