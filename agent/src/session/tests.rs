@@ -605,7 +605,7 @@ async fn revoked_lease_ends_only_after_its_running_command_exits() {
     drop(kubeadm);
     let revoked = stream.lease_end().await;
     assert_eq!(revoked.fencing_token, 7);
-    assert!(revoked.failure.contains("no step of this lease is running"), "{}", revoked.failure);
+    assert!(revoked.failure.contains("No step of this lease is running"), "{}", revoked.failure);
     let next = stream.lease_end().await;
     assert_eq!((next.fencing_token, next.failure.as_str()), (8, ""));
     agent.stop().await;

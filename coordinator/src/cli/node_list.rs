@@ -113,6 +113,6 @@ mod tests {
         let table = "cp1\nw1   Ready   <none>   3d   v1.30.4\n";
         let error = parse(table.as_bytes()).unwrap_err();
         assert!(error.starts_with("line 2 is invalid. \"w1   Ready"), "{error}");
-        assert_eq!(parse(b"cp1\n\xff\n").unwrap_err(), "line 2, column 1: this is not UTF-8 text");
+        assert_eq!(parse(b"cp1\n\xff\n").unwrap_err(), "the text at line 2, column 1 is not valid UTF-8");
     }
 }

@@ -305,7 +305,10 @@ mod tests {
         assert_eq!(read(&path).unwrap().as_deref(), Some("names = []\n"));
         fs::write(&path, b"names\xff").unwrap();
         let error = read(&path).unwrap_err().to_string();
-        assert!(error.ends_with("line 1, column 6: this is not UTF-8 text. Save it as UTF-8"), "{error}");
+        assert!(
+            error.ends_with("the text at line 1, column 6 is not valid UTF-8. Save it as UTF-8"),
+            "{error}"
+        );
     }
 
     /// A missing file gives `None`. An unreadable file gives an error that names the file.

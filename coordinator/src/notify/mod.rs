@@ -144,8 +144,10 @@ impl DestinationQueue {
                 let why = error.to_string();
                 let again = self.change(|outbox| outbox.failed(id, &why, now_ms())).await;
                 let next =
-                    if again { "the coordinator tries again later" } else { "the coordinator gives up" };
-                tracing::warn!("could not send the notification \"{title}\" to {name}: {why}; {next}");
+                    if again { "and will try again later" } else { "and has stopped trying to send it" };
+                tracing::warn!(
+                    "could not send the notification \"{title}\" to {name}, {next}. Reason: {why}"
+                );
             }
         }
     }

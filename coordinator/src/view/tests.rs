@@ -547,7 +547,7 @@ fn rollout_status_suggests_only_commands_that_are_currently_allowed() {
     };
     assert_eq!(
         advice(v1::RolloutPhase::Halted, false),
-        "Upgrade the node again with `liftlock retry cp2`, or end the rollout here with `liftlock abort`."
+        "Upgrade the node again with `liftlock retry cp2`. Or end the rollout here with `liftlock abort`."
     );
     assert!(advice(v1::RolloutPhase::Halted, true).contains("`liftlock rollback --cluster`"));
     assert!(advice(v1::RolloutPhase::RolledBack, false).contains("`liftlock plan v1.20.2`"));

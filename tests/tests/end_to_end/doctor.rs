@@ -69,8 +69,8 @@ async fn doctor_reports_each_problem_and_how_to_fix_it() {
     assert_eq!(output.code, 3, "{output:?}");
     output.stdout.must_contain(&[
         "\nfailed   w1: ",
-        ": install kubeadm on w1\n",
-        "\nfailed   w2: the node has no agent: ",
+        ". Next step: install kubeadm on w1\n",
+        "\nfailed   w2: the node has no agent. Next step: ",
         "`liftlock token create --node w2`",
         " Solve this first: w1: ",
     ]);
@@ -83,7 +83,8 @@ async fn doctor_reports_each_problem_and_how_to_fix_it() {
     fleet.kill_coordinator().unwrap();
     let output = on_coordinators_machine(&fleet, &["doctor"]).await;
     assert_eq!(output.code, 5, "{output:?}");
-    let first = format!(" Solve this first: this machine: no program listens at {}: ", fleet.url());
+    let first =
+        format!(" Solve this first: this machine: no program listens at {}. Next step: ", fleet.url());
     output.stdout.must_contain(&[
         "ok       this machine: the identity in ",
         &first,

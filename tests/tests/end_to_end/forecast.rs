@@ -38,8 +38,8 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
     fleet.cluster.add_budget("shop", 2);
     run(&fleet, &PLAN).await.must_contain(&[
         "Forecast: the rollout will halt at a drain",
-        "the drain of w2 will wait for the PodDisruptionBudget default/shop (minAvailable: 2; of its pods, \
-         2 are healthy, 2 must stay healthy, and 0 can be evicted)",
+        "the drain of w2 will wait for the PodDisruptionBudget default/shop (minAvailable: 2). Of its pods, \
+         2 are healthy, 2 must stay healthy, and 0 can be evicted.",
         "blocks the eviction of 2 pods of Deployment default/shop",
     ]);
     let forecast = forecast(&fleet, &PLAN).await;
@@ -163,7 +163,7 @@ async fn forecast_says_that_a_pod_with_a_local_volume_is_down_until_its_node_is_
     let report = forecast(&fleet, &PLAN).await;
     assert_eq!(kinds_and_nodes(&report), [("downtime", "w2"), ("no-room", "w2")]);
     let message = report["findings"][1]["message"].as_str().unwrap();
-    message.must_contain(&["a local volume", "until the drained node accepts pods again"]);
+    message.must_contain(&["A local volume", "until the drained node accepts pods again"]);
 }
 
 fn name(pod: &Value) -> String {

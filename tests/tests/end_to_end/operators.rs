@@ -85,7 +85,7 @@ async fn certificate_of_a_lease_holder_can_be_revoked_only_with_the_fenced_optio
     let id = listed.into_iter().find(|token| token.name == "cp1").unwrap().id;
     fails(&fleet, 3, &["token", "revoke", &id]).await.must_contain(&[
         "cp1 holds lease",
-        "its agent is connected",
+        "Its agent is connected",
         "--fenced",
         "until you decide how to continue",
     ]);

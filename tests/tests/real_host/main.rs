@@ -604,7 +604,10 @@ async fn agent_waits_during_an_api_outage_and_continues_afterwards() {
     let version = KubernetesVersion::new(1, 30, 4);
     control_plane.wait_for_own_api_server(version, WAIT).await.unwrap();
     let error = control_plane.wait_for_own_api_server(TARGET, Duration::from_millis(300)).await.unwrap_err();
-    assert!(error.to_string().contains("Last state: v1.30.4, /readyz: ok"), "{error}");
+    assert!(
+        error.to_string().contains("Last state: the API server runs v1.30.4, and /readyz answers ok"),
+        "{error}"
+    );
 
     place.cluster.set_api_gone(true);
     place

@@ -266,10 +266,10 @@ async fn protected_file_is_restored_from_a_hard_link_that_still_has_the_old_cont
     fs::write(node.at("/etc/default/shop/stray"), "").unwrap();
     let why = node.verify().await.unwrap_err();
     assert!(
-        why.contains("/etc/default/shop/large (content, time; the backup contains no copy, because the protected folder is too large"),
+        why.contains("/etc/default/shop/large (content changed, modification time changed; the backup contains no copy, because the protected folder is too large"),
         "{why}"
     );
-    assert!(why.contains("/etc/default/shop/stray (new; "), "{why}");
+    assert!(why.contains("/etc/default/shop/stray (newly created; "), "{why}");
     assert_eq!(
         fs::read_to_string(node.at("/etc/default/shop/large")).unwrap(),
         "less",
@@ -289,7 +289,7 @@ async fn verification_fails_if_a_protected_folder_was_replaced() {
     fs::rename(node.at("/var/lib/cni"), node.at("/var/lib/cni-old")).unwrap();
     fs::create_dir(node.at("/var/lib/cni")).unwrap();
     let why = node.verify().await.unwrap_err();
-    assert!(why.contains("/var/lib/cni (another folder; "), "{why}");
+    assert!(why.contains("/var/lib/cni (replaced by another folder; "), "{why}");
 }
 
 #[tokio::test]

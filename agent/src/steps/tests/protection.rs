@@ -68,7 +68,7 @@ fn changed_protected_file_is_restored() {
         found.map(|(_, file)| String::from_utf8_lossy(&file.content).into_owned()).collect()
     });
     assert_eq!(found, ["{}", "{\"name\": \"other\"}", "another authority"]);
-    leased.reported(&format!("restored {CNI} (content, mode)"));
+    leased.reported(&format!("restored {CNI} (content changed, mode changed)"));
     let report = leased
         .log
         .lines()
@@ -76,7 +76,7 @@ fn changed_protected_file_is_restored() {
         .find(|line| line.contains("the agent has restored their earlier state"));
     assert_contains_all(
         &report.unwrap(),
-        &[backup.as_str(), "/found-", "copy these files back", CNI, "00-stray.conf (new)", CA],
+        &[backup.as_str(), "/found-", "copy these files back", CNI, "00-stray.conf (newly created)", CA],
     );
 }
 
@@ -97,7 +97,7 @@ fn changes_unrelated_to_the_upgrade_are_reported_but_not_undone() {
         .filter(|line| line.contains("the agent does not undo these changes"))
         .collect();
     let [report] = reports.as_slice() else { panic!("{reports:#?}") };
-    assert_contains_all(report, &["/root/.ssh/authorized_keys (content", "/etc/machine-id (gone"]);
+    assert_contains_all(report, &["/root/.ssh/authorized_keys (content", "/etc/machine-id (deleted"]);
     assert!(!report.contains("/data"), "files in use must not be reported: {report}");
 }
 
@@ -113,7 +113,11 @@ fn verification_fails_if_a_protected_file_cannot_be_restored() {
     let why = leased.fail("verify-protected-paths");
     assert_contains_all(
         &why,
-        &["/etc/default/shop/small (content; ", "/etc/default/shop/new (new; ", "`liftlock retry w1`"],
+        &[
+            "/etc/default/shop/small (content changed; ",
+            "/etc/default/shop/new (newly created; ",
+            "`liftlock retry w1`",
+        ],
     );
     assert!(!why.contains(CNI), "{why}");
     let cni = leased.read(CNI);
@@ -157,7 +161,7 @@ fn protected_log_may_grow_and_rotate_but_not_be_rewritten() {
         &[&format!("{log} (existing content of the log was changed")],
     );
     remove(&leased, log);
-    assert_contains_all(&leased.fail("verify-protected-paths"), &[&format!("{log} (gone")]);
+    assert_contains_all(&leased.fail("verify-protected-paths"), &[&format!("{log} (deleted")]);
 }
 
 #[test]

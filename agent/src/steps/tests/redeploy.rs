@@ -213,7 +213,7 @@ fn redeploy_is_refused_if_its_settings_are_wrong() {
             |it| it.store = "/mnt/elsewhere".into(),
             "the folder /mnt/elsewhere for this node's saved files is missing",
         ),
-        (|it| it.keeps.clear(), "is on the file system of /"),
+        (|it| it.keeps.clear(), "is on the root file system"),
         (
             |it| it.keeps.push("/var/lib".into()),
             "the agent's state folder /var/lib/liftlock would survive the replacement",

@@ -74,13 +74,13 @@ fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
         let parts = ["cp1 holds lease 1", heard, "--fenced", "the rollout halts", "liftlock pause"];
         assert_fails(coordinator.keeper.revoke_token(&token, false, "alice"), &parts);
     };
-    refused(&coordinator, "its agent is connected");
+    refused(&coordinator, "Its agent is connected");
     assert!(
         agents[0].sends(&coordinator, FromAgent::Facts(Box::default())).unwrap(),
         "the session stays open"
     );
     agents.remove(0).leaves(&coordinator);
-    refused(&coordinator, "its agent sent its last message");
+    refused(&coordinator, "Its agent sent its last message");
     assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Leased);
     assert!(!coordinator.kinds().contains(&"token-revoked"));
     let idle = coordinator.enrolled("w1");

@@ -59,7 +59,7 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
         (Forged { approval: None, ..good.clone() }, "sent no signature"),
         (Forged { steps: worse.steps.clone(), ..good.clone() }, "the list of steps does not match"),
         (Forged { steps: worse.steps, ..with(rewritten) }, "valid: 0)"),
-        (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan does not match"),
+        (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan's hash does not match"),
         (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node does not match"),
         (signed(&share(&foreign_ca(), "w1", vec![drain()]), ALICE), "signed for a cluster with the CA"),
         (signed(&own, &["mallory"]), "valid: 0)"),

@@ -114,14 +114,14 @@ fn forecast_shows_what_happens_after_a_blocked_drain() {
     for (on_blocked, part) in [
         (
             OnBlocked::Pause,
-            "2 are healthy, 2 must stay healthy, and 0 can be evicted). This budget blocks the eviction of \
+            "2 are healthy, 2 must stay healthy, and 0 can be evicted. This budget blocks the eviction of \
              1 pod of Deployment default/shop. To unblock the drain, scale the workload up",
         ),
         (
             OnBlocked::Skip,
-            "After the time limit, w1 is rolled back and skipped. The rollout upgrades the other nodes and then halts",
+            "When the drain times out, w1 is rolled back and skipped. The rollout upgrades the other nodes and then halts",
         ),
-        (OnBlocked::Force, "After the time limit, the pod is deleted despite the budget"),
+        (OnBlocked::Force, "When the drain times out, the pod is deleted despite the budget"),
     ] {
         let message = met(on_blocked)[0].to_string();
         assert!(message.contains(part), "{message}");
@@ -238,7 +238,7 @@ fn pod_with_a_local_volume_stays_pending_until_its_node_is_back() {
     let expected = ["w1", "w2", "w3"].map(|name| (node(name), 1, no_room(0, UnschedulableReason::Bound)));
     assert_eq!(met(&path, &workloads), expected);
     let message = forecast(&path, &workloads).findings[0].to_string();
-    assert!(message.contains("a local volume"), "{message}");
+    assert!(message.contains("A local volume"), "{message}");
     assert!(
         message.ends_with("The pods stay pending until the drained node accepts pods again"),
         "{message}"

@@ -207,7 +207,7 @@ fn error_that_affects_several_gates_is_reported_once() {
 // Invariant: NODE-6
 #[test]
 fn unreadable_file_is_reported_once_and_the_refusal_cannot_be_overridden() {
-    const WHY: &str = "/var/lib/kubelet/config.yaml: the file is UTF-16 text; save it as UTF-8";
+    const WHY: &str = "/var/lib/kubelet/config.yaml: the file is UTF-16 text. Save it as UTF-8";
     let mut report = cluster_at(30);
     let agent = report.agent_mut("w1");
     agent.obstacles = Ok(vec![Obstacle { rule: "unreadable-file", message: WHY.to_owned() }]);
@@ -618,7 +618,7 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
 
 #[test]
 fn kube_proxy_edit_causes_one_refusal_even_if_three_control_planes_report_it() {
-    let parts = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
+    let parts = ["env[HTTPS_PROXY]=http://proxy:3128", "would be removed", "add-on"];
     must_be_accepted(30, "drift", &parts, |report| {
         let file = "DaemonSet kube-system/kube-proxy";
         for name in ["cp1", "cp2", "cp3"] {

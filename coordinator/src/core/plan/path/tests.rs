@@ -87,7 +87,7 @@ fn path_is_refused_if_an_intermediate_minor_is_unavailable() {
     apart.agent_mut("w1").offered.retain(|version| *version != minor(20, 7));
     apart.agent_mut("w2").offered.retain(|version| *version != minor(20, 2));
     let against = refusals(&apart, minor(22, 2));
-    assert!(against[0].message.contains("w1 v1.20.2; w2 v1.20.7"), "{against:?}");
+    assert!(against[0].message.contains("w1 has v1.20.2; w2 has v1.20.7"), "{against:?}");
 }
 
 #[test]
@@ -457,6 +457,6 @@ fn gates_are_checked_even_if_one_version_on_the_upgrade_path_is_unavailable() {
     report.agent_mut("w2").offered.retain(|version| version.minor != 20);
     let (verdict, messages) = on_the_way(&report, minor(22, 2), "version-not-offered");
     assert_eq!((verdict, messages.len()), (Verdict::Refused, 1));
-    assert!(messages[0].contains("repositories of w2 offer no kubeadm"), "{messages:?}");
+    assert!(messages[0].contains("repositories of w2 do not offer kubeadm"), "{messages:?}");
     assert_eq!(on_the_way(&report, minor(22, 2), API_OUTAGE).0, Verdict::Refused);
 }

@@ -162,7 +162,7 @@ fn forecast_shows_a_pod_as_pending_if_its_only_eligible_node_is_removed() {
     assert_eq!(places(&path, &workloads)[0], "w1");
     assert_eq!(places(&surge(&[(&["n1"], &["w1"])]), &workloads)[0], "Pending");
     let message = forecast(&path, &workloads).findings[1].to_string();
-    assert!(message.contains("a local volume or a scheduling rule limits the pods"), "{message}");
+    assert!(message.contains("A local volume or a scheduling rule limits the pods"), "{message}");
 }
 
 #[test]

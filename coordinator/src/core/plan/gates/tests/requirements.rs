@@ -41,7 +41,7 @@ fn deprecated_containerd_version_blocks_the_upgrade_unless_the_operator_accepts_
         "on cp1, which has containerd 1.7.2",
         "RuntimeConfig",
         "2.0.0",
-        "according to an announcement",
+        "Kubernetes has announced that",
         "The same applies to cp2, cp3, w1, w2",
         "--accept container-runtime",
     ] {

@@ -186,7 +186,7 @@ fn replacement_waits_while_another_node_is_not_ready() {
     assert_eq!(closed(&report, &plan, 0), None, "the dead node itself blocks nothing");
     let mut back = report.clone();
     back.agent_mut("cp3").connected = true;
-    assert!(closed(&back, &plan, 0).unwrap().contains("the machine of cp3 is off. But"));
+    assert!(closed(&back, &plan, 0).unwrap().contains("the machine of cp3 still runs (its agent"));
     dead(&mut report, "w1");
     assert_eq!(closed(&report, &plan, 0).as_deref(), Some("w1 is not Ready"));
 }
@@ -226,7 +226,7 @@ fn etcd_alarm_delays_the_replacement_of_a_control_plane() {
     report.etcd_mut().alarms = vec!["NOSPACE on cp2".to_owned()];
     closed_for_all(&report, "alarm (NOSPACE on cp2)");
     report.report_mut().findings.etcd = Err("no member answers".to_owned());
-    closed_for_all(&report, "(no member answers)");
+    closed_for_all(&report, "is unknown. Reason: no member answers");
 }
 
 // Invariant: REPLACE-1

@@ -86,7 +86,7 @@ fn refusal_explains_why_the_control_planes_cannot_be_replaced() {
     (cluster.etcd_members, cluster.etcd_healthy_members) = (1, 1);
     let three = "controlPlanes.nodes lists 1 name, but the cluster has 3 control planes (cp1, cp2, cp3)";
     for (report, nodes, parts) in [
-        (report(&["n1"]), &["n1"][..], &[three, "list exactly 3"][..]),
+        (report(&["n1"]), &["n1"][..], &[three, "List exactly 3"][..]),
         (report(&["n1"]), &["n9", "cp2", "cp3"], &["names n9", "(cp1, cp2, cp3)", "Available machines: n1"]),
         (report(&["n1"]), &["w1", "cp2", "cp3"], &["names w1"]),
         (without, &["n1", "cp2", "cp3"], &["n1's package repositories do not offer"]),
