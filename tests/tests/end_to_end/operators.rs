@@ -116,7 +116,7 @@ async fn viewer_can_only_read_but_an_operator_can_apply_a_plan() {
     // A viewer cannot make the nodes run `apt-get update`. So the viewer's plan is refused until an
     // operator has refreshed the package lists.
     let outdated = fleet.cli_as(&viewer, &PLAN).await.unwrap();
-    outdated.stderr.must_contain(&["version-not-offered", "ask an operator to run `liftlock versions`"]);
+    outdated.stderr.must_contain(&["version-not-offered", "Ask an operator to run `liftlock versions`"]);
     run(&fleet, &["versions"]).await;
     for reading in [&["nodes"][..], &["versions"], &["history"], &["logs", "cp1"], &PLAN] {
         fleet.cli_as(&viewer, reading).await.unwrap().success().unwrap();
