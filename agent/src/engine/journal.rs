@@ -154,7 +154,7 @@ pub enum JournalError {
     },
     /// The journal is valid, but it belongs to another node or lease, or another version of
     /// Liftlock wrote it.
-    #[error("the agent cannot use the journal {path}: {why}. Nothing was started")]
+    #[error("the agent started no step, because it cannot use the journal {path}: {why}")]
     Foreign {
         /// The journal's path.
         path: Utf8PathBuf,

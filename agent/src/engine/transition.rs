@@ -204,7 +204,9 @@ impl State {
                     _ => return Err(self.refuse(*index, "this step is done and cannot start again")),
                 };
                 if runs.started.checked_add(1) != Some(*attempt) {
-                    return Err(self.refuse(*index, "the attempt has an unexpected number"));
+                    return Err(
+                        self.refuse(*index, "its attempt number does not follow the step's previous attempt")
+                    );
                 }
                 let captured = next.captured.entry(self.step(*index)?.name.clone());
                 if captured.or_insert_with(|| pre.clone()) != pre {

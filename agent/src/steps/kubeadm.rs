@@ -126,7 +126,10 @@ async fn diagnosis(cx: &Context) -> String {
     let kube = &cx.host.kube;
     let mut waits = Vec::new();
     match kube.nodes().await {
-        Err(error) => waits.push(format!("the API. The agent's own request failed with \"{error}\"")),
+        Err(error) => waits.push(format!(
+            "the API. When the agent tried to reach it, the request failed \
+             with \"{error}\""
+        )),
         Ok(nodes) => {
             let unready = nodes.iter().filter(|node| node.control_plane && !node.ready);
             waits.extend(unready.map(|node| format!("the control plane {} to be Ready", node.name)));
@@ -141,7 +144,10 @@ async fn diagnosis(cx: &Context) -> String {
             waits.extend(findings.into_iter().map(|finding| format!("a static pod, because {finding}")));
         }
         Err(error) => {
-            waits.push(format!("the container runtime. The agent's own request failed with \"{error}\""));
+            waits.push(format!(
+                "the container runtime. When the agent tried to reach it, the request failed \
+                 with \"{error}\""
+            ));
         }
     }
     if waits.is_empty() {

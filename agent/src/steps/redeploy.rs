@@ -122,7 +122,8 @@ impl Redeploy {
     async fn replacement(&self, cx: &Context) -> Result<Replacement, StepFailure> {
         let refused = |why: String| {
             Err(StepFailure::Refused(format!(
-                "nothing was replaced on {0}: {why}. When this is fixed, run `liftlock retry {0}`",
+                "the operating system of {0} was not replaced: {why}. When this is fixed, run `liftlock \
+                 retry {0}`",
                 cx.node
             )))
         };

@@ -168,7 +168,8 @@ impl Twin {
         self.world.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs a future to its end. Time advances whenever nothing else can happen.
+    /// Runs a future to its end. The clock is simulated: when all tasks wait, it jumps to the next
+    /// timer.
     pub fn drive<F: Future>(&self, future: F) -> Outcome<F::Output> {
         let mut future = std::pin::pin!(future);
         let mut context = Context::from_waker(Waker::noop());

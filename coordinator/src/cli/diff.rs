@@ -46,8 +46,8 @@ async fn compare(desk: &CliContext, spec: &Spec) -> Result<DiffView, CliError> {
     let NodesView(nodes) = client.list_nodes(ListNodesRequest { ask_anew: true }).await?.into_inner().into();
     if nodes.is_empty() {
         return Err(CliError::NotFound(
-            "cannot compare the document, because the coordinator does not know of any node yet. See \
-             `liftlock nodes`"
+            "cannot compare the UpgradePlan with the cluster, because the coordinator does not know of any \
+             node yet. See `liftlock nodes`"
                 .to_owned(),
         ));
     }

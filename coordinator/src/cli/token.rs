@@ -37,9 +37,9 @@ enum TokenVerb {
     List(OutputArgs),
     /// Revoke a token.
     ///
-    /// If a node or a user has already used the token, all their certificates are revoked too. If
-    /// you revoke an operator's token, Liftlock also revokes the unused tokens that the operator
-    /// has created. It does not do this if you revoke your own token.
+    /// If the token was already used, Liftlock also revokes the certificates of the token's node or
+    /// user. If the token belongs to an operator other than yourself, Liftlock also revokes the
+    /// unused tokens that this operator has created.
     Revoke(RevokeArgs),
 }
 

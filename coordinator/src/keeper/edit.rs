@@ -72,7 +72,8 @@ impl Keeper {
             if acted_on.is_none() {
                 return Ok(());
             }
-            let why = "the active rollout already matches this document, so there is nothing to change";
+            let why = "the active rollout already has these settings, so the coordinator checks the \
+                 document again after the rollout";
             return Err(KeeperError::NotNow(why.to_owned()));
         }
         let conduct = document.conduct();

@@ -139,8 +139,8 @@ fn about(call: &Call, record: HistoryRecord) -> HistoryRecord {
 
 impl State {
     /// Makes `call` the pending hook call, unless another call is already pending. Returns a
-    /// [`Hold`] that makes the next node wait for the pending call, or `None` if there is no such
-    /// call.
+    /// [`Hold`] that makes the next node wait for the pending call, or `None` if no hook is
+    /// pending.
     pub(super) fn held_by_hook(&mut self, call: Option<Call>) -> Option<Hold> {
         if self.hook.is_none() {
             self.hook = call;

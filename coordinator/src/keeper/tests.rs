@@ -1345,7 +1345,8 @@ fn backups() -> Outcome {
 }
 
 impl Agent {
-    /// Reads the agent's new messages, and returns the number of the only question in them.
+    /// Returns the ID of the request that the coordinator has just sent to this agent. There must
+    /// be exactly one new request.
     fn question(&mut self) -> u64 {
         let questions: Vec<u64> = self
             .received()

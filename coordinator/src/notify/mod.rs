@@ -143,11 +143,12 @@ impl DestinationQueue {
             Err(error) => {
                 let why = error.to_string();
                 let again = self.change(|outbox| outbox.failed(id, &why, now_ms())).await;
-                let next =
-                    if again { "and will try again later" } else { "and has stopped trying to send it" };
-                tracing::warn!(
-                    "could not send the notification \"{title}\" to {name}, {next}. Reason: {why}"
-                );
+                let next = if again {
+                    "The coordinator will try again"
+                } else {
+                    "The coordinator will not try again"
+                };
+                tracing::warn!("could not send the notification \"{title}\" to {name}: {why}. {next}");
             }
         }
     }

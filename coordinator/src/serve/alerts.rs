@@ -39,10 +39,7 @@ pub(super) struct Prometheus {
 enum AskError {
     #[error(transparent)]
     Https(#[from] HttpsError),
-    #[error(
-        "the server answered {0} instead of 200. Check the settings url and bearer-token-file in [alerts] \
-         of the coordinator's configuration"
-    )]
+    #[error("the server answered {0} instead of 200. The setting url or bearer-token-file may be wrong")]
     Status(StatusCode),
     #[error(transparent)]
     Answer(#[from] AnswerError),

@@ -132,7 +132,7 @@ impl SledStore {
                 self.sled.db.get(pieces::staged_key(number)).map_err(|e| store_error(&self.folder, e))?;
             value.and_then(|value| pieces::decode_staged(&value)).ok_or_else(|| StoreError::Corrupt {
                 path: self.folder.clone(),
-                why: format!("part {number} of {count} of an interrupted change is missing"),
+                why: format!("a write was interrupted, and its part {number} of {count} is missing"),
             })
         });
         let mut portions = pieces::portions(writes.collect::<Result<_, _>>()?);

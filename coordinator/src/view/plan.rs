@@ -503,8 +503,8 @@ impl PlanView {
         if !self.policy.control_planes.is_empty() && self.membership.is_none() {
             let _ = writeln!(
                 text,
-                "A later stop replaces control planes with new machines. After that, the control planes \
-                 will be {} (--control-planes)",
+                "Later in this upgrade, new machines replace control planes. The control planes will then \
+                 be {}",
                 self.policy.control_planes.join(", ")
             );
         }

@@ -222,7 +222,7 @@ fn redeploy_is_refused_if_its_settings_are_wrong() {
     ] {
         let mut leased = worker();
         configure(&leased, change);
-        assert_contains_all(&fails(&mut leased), &[expected, "nothing was replaced"]);
+        assert_contains_all(&fails(&mut leased), &[expected, "was not replaced"]);
         assert!(kubelet_runs(&leased));
         assert_eq!(leased.count("stop the kubelet"), 0);
     }

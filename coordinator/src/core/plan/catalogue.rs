@@ -193,8 +193,8 @@ impl Catalogue {
                 None => Err(error_at(
                     text,
                     release.span(),
-                    "this entry has no effect, because Liftlock knows no minor version of etcd that is \
-                     newer than this release. Remove the entry",
+                    "this entry has no effect, because Liftlock knows no etcd minor version after the one in \
+                     `release`. Remove the entry",
                 )),
             }
         });

@@ -323,7 +323,7 @@ fn pause_and_abort_also_work_between_two_stops() {
 }
 
 #[test]
-fn abort_cancels_the_remaining_stops_even_while_the_last_node_of_a_stop_is_upgraded() {
+fn abort_during_the_last_node_cancels_the_upgrades_to_later_versions() {
     let Journey { coordinator, mut agents, .. } = Journey::new();
     coordinator.apply();
     for agent in agents.values() {

@@ -12,8 +12,8 @@ pub(crate) const ALERTS_GATE: &str = "alerts-firing";
 /// report alerts, and each rollout has its own alert filter.
 pub(super) static FIRING: Gate = Gate {
     name: ALERTS_GATE,
-    about: "no alert is firing in the Prometheus server set in coordinator.toml (checked before each node's \
-         upgrade, but not when the plan is made)",
+    about: "Prometheus reports no firing alert. Liftlock checks this before each node's upgrade, but not \
+         for the plan",
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Elsewhere,

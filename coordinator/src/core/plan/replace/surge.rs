@@ -152,7 +152,7 @@ fn machines(
         1 => ("one machine".to_owned(), ""),
         _ => (
             format!("{needed} machines"),
-            ". To use fewer machines, list them in workers.with. All pods must fit on the listed machines",
+            ". If all pods fit on fewer machines, you can instead name these machines in workers.with",
         ),
     };
     Err(vec![refusal!(

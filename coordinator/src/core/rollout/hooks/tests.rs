@@ -170,7 +170,7 @@ fn failing_hook_is_not_retried_forever_after_the_rollout_ends() {
 
 // Invariant: HOOK-2
 #[test]
-fn pending_hook_can_be_removed_after_the_rollout_ends() {
+fn operator_can_remove_a_pending_hook_from_the_spec_after_the_rollout_ends() {
     let hooks = Hooks { after_plan: vec![named("ap")], ..Hooks::default() };
     let one = after(&ready(hooks), &[granted("n0", 1), ended("n0", 1, None)]);
     let aborted = one.after(&Event::Aborted { at_ms: 9 }).unwrap();
