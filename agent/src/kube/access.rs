@@ -54,7 +54,7 @@ impl Access {
     pub(super) fn endpoint(&self) -> String {
         match &self.server {
             Some(server) => server.clone(),
-            None => format!("using the kubeconfig {}", self.kubeconfig),
+            None => format!("the API server in the kubeconfig {}", self.kubeconfig),
         }
     }
 

@@ -311,7 +311,7 @@ mod tests {
             ("/srv/\tx", "control characters"),
             ("live srv/x", "is not an absolute path"),
             ("frozen /srv/x", "\"frozen\" is not a protection class"),
-            ("managed /srv/x", "it is reserved for /etc/kubernetes"),
+            ("managed /srv/x", "It is reserved for /etc/kubernetes"),
             ("/var/lib/liftlock/journal", "Liftlock writes there itself"),
             ("live /etc/kubernetes/tmp", "Liftlock writes there itself"),
         ] {

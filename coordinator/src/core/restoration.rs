@@ -581,11 +581,11 @@ mod tests {
         position(&restore, "cp1: etcdctl snapshot restore");
         position(&restore, "cp2: etcdctl snapshot restore");
         position(&restore, "cp3: ctr --namespace k8s.io run");
-        assert!(restore[0].starts_with("cp2: (install etcdctl 3.5.15: "), "{}", restore[0]);
+        assert!(restore[0].starts_with("cp2: (install etcdctl 3.5.15. "), "{}", restore[0]);
         situation.members[0].tools = Tools::Image("registry.k8s.io/etcd:3.6.4-0".to_owned());
         assert_eq!(restored(&situation)[1], "cp1: crictl pull registry.k8s.io/etcd:3.6.6-0");
         let replace = replaced(&situation, "cp2");
-        assert!(replace[0].starts_with("cp2: (install etcdctl 3.5.15: "), "{}", replace[0]);
+        assert!(replace[0].starts_with("cp2: (install etcdctl 3.5.15. "), "{}", replace[0]);
     }
 
     #[test]

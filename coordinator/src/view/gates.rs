@@ -119,9 +119,9 @@ impl View for GatesView {
                 Cell::plain(&gate.name).full(),
                 Cell::new(gate.tone(), &gate.state),
                 Cell::plain(match gate.consent {
-                    "always" => "can be accepted",
-                    "unknown" => "can be accepted if unknown",
-                    _ => "cannot be accepted",
+                    "always" => "yes",
+                    "unknown" => "if unknown",
+                    _ => "no",
                 }),
                 Cell::plain(if gate.between_nodes {
                     "at the start and between nodes"

@@ -129,7 +129,7 @@ async fn operator_can_start_a_waiting_rollout_by_changing_the_maintenance_window
     let sealed = open.replace("drainTimeoutSeconds: 60", "drainTimeoutSeconds: 61");
     fails_with(&fleet, 3, &["edit", "-f", "-"], &sealed).await.must_contain(&[
         "spec.policy.drainTimeoutSeconds (the rollout has 60, the document has 61)",
-        "only spec.windows",
+        "Only spec.windows",
     ]);
     run_with(&fleet, &["edit", "-f", "-"], &open).await;
     raised(&fleet, TO).await;

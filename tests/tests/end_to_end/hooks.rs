@@ -175,7 +175,7 @@ async fn node_hook_keeps_running_when_the_agent_restarts() {
         with_hooks("    beforeNode: [{name: note, on: node}]\n    afterNode: [{name: note, on: node}]\n");
     fails_with(&fleet, 3, &["plan", "-f", "-"], &text).await.must_contain(&[
         "hook-refused",
-        "the hook note cannot be run on cp1: its program",
+        "the hook note in spec.hooks.beforeNode cannot be run on cp1: its program",
         "is missing. Install the program",
     ]);
     write_on_nodes(&fleet, &note(&fleet));

@@ -99,7 +99,7 @@ async fn join_command_works_only_on_its_intended_node() {
 
     let refused = paste(&fleet, "w1", first).await;
     assert_eq!(refused.code, 1, "{}", refused.stderr);
-    refused.stderr.must_contain(&["is for cp1", "this machine has the name w1", "run this command on cp1"]);
+    refused.stderr.must_contain(&["is for cp1", "this machine has the name w1", "Run this command on cp1"]);
     paste(&fleet, "cp1", first).await.success().unwrap();
     let calls = read(&fleet.folder().join("join/cp1/calls"));
     assert_eq!(calls, "enable liftlock-agent.service\nrestart liftlock-agent.service\n");

@@ -508,6 +508,6 @@ mod tests {
         let name = std::ffi::OsStr::from_bytes(b"\xff");
         std::fs::write(path.as_std_path().join("tree").join(name), "").unwrap();
         let error = copy(&path.join("tree"), &path.join("copy")).unwrap_err().to_string();
-        assert!(error.contains("not UTF-8"), "{error}");
+        assert!(error.contains("not valid UTF-8"), "{error}");
     }
 }

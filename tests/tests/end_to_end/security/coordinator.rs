@@ -58,14 +58,14 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
     for (lease, why) in [
         (Forged { approval: None, ..good.clone() }, "sent no signature"),
         (Forged { steps: worse.steps.clone(), ..good.clone() }, "the list of steps does not match"),
-        (Forged { steps: worse.steps, ..with(rewritten) }, "valid: 0)"),
+        (Forged { steps: worse.steps, ..with(rewritten) }, "too few valid signatures. It has 0,"),
         (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan's hash does not match"),
         (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node does not match"),
         (signed(&share(&foreign_ca(), "w1", vec![drain()]), ALICE), "signed for a cluster with the CA"),
-        (signed(&own, &["mallory"]), "valid: 0)"),
+        (signed(&own, &["mallory"]), "too few valid signatures. It has 0,"),
         (with(expired), "a signature has expired"),
-        (with(extended), "valid: 0)"),
-        (with(only_rollback), "valid: 0)"),
+        (with(extended), "too few valid signatures. It has 0,"),
+        (with(only_rollback), "too few valid signatures. It has 0,"),
     ] {
         refuses(&mut w1, &lease, why).await;
         assert!(!fleet.cluster.is_cordoned("w1"), "{why}");

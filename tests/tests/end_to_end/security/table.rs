@@ -95,10 +95,10 @@ rows! {
     coordinator: "the coordinator's machine", 0, Taken::Coordinator(&[]), "";
     signed_operator: "an operator's login with all rights (if plans must be signed)", 1,
         Taken::User(&["--operator", "otto"]), "too few valid signatures";
-    signed_network_half: "the network half of that node's agent (if plans must be signed)", 1, Taken::NetworkHalf, "valid: 0)";
-    signed_coordinator: "the coordinator's machine (if plans must be signed)", 1, Taken::Coordinator(&["mallory"]), "valid: 0)";
+    signed_network_half: "the network half of that node's agent (if plans must be signed)", 1, Taken::NetworkHalf, "too few valid signatures. It has 0,";
+    signed_coordinator: "the coordinator's machine (if plans must be signed)", 1, Taken::Coordinator(&["mallory"]), "too few valid signatures. It has 0,";
     one_key_of_two: "the coordinator's machine and one of two required signing keys (if plans must be signed)", 2,
-        Taken::Coordinator(&["alice", "alice"]), "valid: 1)";
+        Taken::Coordinator(&["alice", "alice"]), "too few valid signatures. It has 1,";
     all_keys: "the coordinator's machine and all required signing keys (if plans must be signed)", 2, Taken::Coordinator(&["alice", "bob"]), "";
 }
 

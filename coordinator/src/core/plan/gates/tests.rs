@@ -638,7 +638,7 @@ fn gate_ignores_a_flag_that_the_upgrade_will_overwrite() {
         report.clone()
     };
     assert_passes(&set(Fate::Replaced));
-    let parts = ["a manifest", "SecurityContextDeny of kube-apiserver"];
+    let parts = ["the manifests", "SecurityContextDeny of kube-apiserver"];
     assert_refused(&set(Fate::Kept), "removed-admission-plugin", &parts, false);
 }
 
