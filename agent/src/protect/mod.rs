@@ -7,7 +7,7 @@
 //!   digests of the paths. At the end of the lease, it compares the paths with this record
 //!   ([`manifest`], [`compare`]).
 //! * It restores changed files of the class `sealed`. It uses copies of the files, which it made
-//! when it recorded the digests ([`findings`], [`repair`]).
+//!   when it recorded the digests ([`findings`], [`repair`]).
 
 pub mod class;
 pub mod compare;

@@ -85,7 +85,7 @@ impl Invitations for CredentialRequests {
                 }
                 Either::Left((Some(Outcome::Failure(why)), _)) => last = why,
                 Either::Left((None, _)) => {
-                    "the agent received an answer that it cannot parse".clone_into(&mut last)
+                    "the agent received an answer that it cannot parse".clone_into(&mut last);
                 }
                 Either::Right(_) => continue,
             }

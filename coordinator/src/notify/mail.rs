@@ -136,13 +136,10 @@ impl Mail {
             server.send(&envelope, message.as_bytes()).await?;
             Ok::<_, smtp::Error>(server)
         };
-        let mut server = match timeout(LIMIT, conversation).await {
-            Ok(accepted) => accepted.map_err(|error| failed(error.to_string()))?,
-            Err(_) => {
-                let (server, seconds) = (self.host.clone(), LIMIT.as_secs());
-                return Err(DeliveryError::MailTimeout { server, seconds });
-            }
-        };
+        let timed_out =
+            |_| DeliveryError::MailTimeout { server: self.host.clone(), seconds: LIMIT.as_secs() };
+        let accepted = timeout(LIMIT, conversation).await.map_err(timed_out)?;
+        let mut server = accepted.map_err(|error| failed(error.to_string()))?;
         // Ignore an error of the final QUIT command, because the server has already accepted the
         // mail. Returning the error would make the coordinator send the mail again.
         let _ = timeout(GOODBYE, server.quit()).await;

@@ -120,18 +120,14 @@ fn not_connected_message<'a>(
 ) -> Option<String> {
     let nodes: Vec<&PlannedNode> = nodes.collect();
     let names: Vec<&NodeName> = nodes.iter().map(|planned| &planned.name).collect();
-    let mut message = match names.iter().find(|node| is_revoked(node)) {
-        Some(node) => {
-            format!("{node} {one}, but its certificate was revoked: {}", enrol_again(node.as_str()))
-        }
-        None => {
-            let (need, place) = if names.len() > 1 { (several, "these nodes") } else { (one, "that node") };
-            format!(
-                "{} {need}, but no agent is connected there. Run `systemctl status liftlock-agent` on \
-                 {place}",
-                named(&names)?
-            )
-        }
+    let mut message = if let Some(node) = names.iter().find(|node| is_revoked(node)) {
+        format!("{node} {one}, but its certificate was revoked: {}", enrol_again(node.as_str()))
+    } else {
+        let (need, place) = if names.len() > 1 { (several, "these nodes") } else { (one, "that node") };
+        format!(
+            "{} {need}, but no agent is connected there. Run `systemctl status liftlock-agent` on {place}",
+            named(&names)?
+        )
     };
     if nodes.iter().any(|planned| planned.role == Role::Worker) {
         message += ". If a worker is lost permanently, run `kubectl delete node NAME`. The rollout then \
