@@ -172,8 +172,8 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "{path} exceeds the size limit. Together, the add-on files for one Kubernetes version may have \
-             at most {MAX_SET_BYTES} bytes"
+            "{path} does not fit within the size limit. Together, the add-on files for one Kubernetes \
+             version may have at most {MAX_SET_BYTES} bytes"
         )));
     };
     *room = left;

@@ -55,7 +55,7 @@ impl fmt::Display for Difference {
             Self::Links => "hard links",
             Self::Mount => "another mount",
             Self::Replaced => "another folder",
-            Self::Rewritten => "existing content of the log was changed",
+            Self::Rewritten => "earlier content of the log changed",
         })
     }
 }

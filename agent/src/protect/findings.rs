@@ -226,7 +226,7 @@ impl RepairPlanner<'_> {
         }
         let metadata = [Difference::Owner, Difference::Mode, Difference::Attributes, Difference::Time];
         match &entry.kind {
-            Kind::MountPoint => RepairAction::None("the agent does not restore mounts"),
+            Kind::MountPoint => RepairAction::None("it was a mount point before the upgrade"),
             Kind::File { .. } if found.iter().all(|difference| metadata.contains(difference)) => {
                 RepairAction::Metadata(entry.clone())
             }

@@ -86,9 +86,9 @@ fn useless<'a>(
     useless.then_some((why, api_server))
 }
 
-/// Stops this node's API server as soon as it can no longer serve any client. This can happen twice
-/// during an upgrade: after kubeadm has replaced etcd's manifest, and after kubeadm has replaced
-/// the API server's manifest.
+/// Stops this node's API server as soon as it can no longer serve any client. The agent does so at
+/// most twice during an upgrade: once after kubeadm has replaced etcd's manifest, and once after
+/// kubeadm has replaced the API server's manifest.
 pub(super) async fn stop_when_useless(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let before = Before::read(cx, backup).await?;
     let clock = &cx.host.clock;
@@ -197,7 +197,7 @@ mod tests {
     /// The kubelet deletes the mirror pod of the old etcd through the API server. The agent must
     /// not stop the API server until the kubelet has sent this request.
     #[test]
-    fn agent_stops_the_api_server_only_after_the_kubelet_has_deleted_the_etcd_mirror_pod() {
+    fn agent_stops_the_api_server_only_after_the_kubelet_has_asked_to_delete_the_etcd_mirror_pod() {
         let at = Duration::from_secs;
         assert_eq!(mirror_pod_deletion_time(at(100), at(108)), at(115));
         assert_eq!(

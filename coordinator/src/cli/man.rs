@@ -48,12 +48,12 @@ pub const FILES: [(&str, &str); 5] = [
     ("/etc/liftlock/coordinator.toml", "configuration of `liftlock serve`"),
     (
         "/etc/liftlock/catalogue.toml",
-        "list of approved versions; used only if coordinator.toml refers to \
+        "list of approved versions; applies when coordinator.toml refers to \
          this file",
     ),
     (
         "/etc/liftlock/plans.kubeconfig",
-        "credentials for access to UpgradePlan objects; used only if coordinator.toml refers to this file",
+        "credentials for access to UpgradePlan objects; applies when coordinator.toml refers to this file",
     ),
 ];
 
@@ -166,8 +166,8 @@ mod tests {
         run(&ManArgs { verb: Vec::new(), dir: Some(dir.path().to_owned()) }).unwrap();
         for verb in ["liftlock", "liftlock-plan", "liftlock-token-create"] {
             let page = files::read(&dir.path().join(format!("{verb}.1"))).unwrap().unwrap();
-            let refused = ".TP\n\\fB3\\fR\nthe command was refused";
-            assert!(page.contains(".SH \"EXIT STATUS\"") && page.contains(refused), "{page}");
+            let refused = format!(".TP\n\\fB3\\fR\n{}", escape(Exit::Refused.meaning()));
+            assert!(page.contains(".SH \"EXIT STATUS\"") && page.contains(&refused), "{page}");
             assert!(page.contains(r"\(galiftlock doctor\(ga"), "{page}");
         }
     }

@@ -171,13 +171,7 @@ impl State {
                     Target::Name(name) => name,
                     Target::Url(url) => {
                         let refused = |why| {
-                            of(
-                                "hook-url",
-                                format!(
-                                    "spec.hooks.{field}[{index}].url is \
-                            invalid: {why}"
-                                ),
-                            )
+                            of("hook-url", format!("spec.hooks.{field}[{index}].url is refused: {why}"))
                         };
                         refusals.extend(self.hook_urls.check(url).err().map(refused));
                         continue;

@@ -159,9 +159,9 @@ impl Mail {
         parameters.build().map_err(failed)
     }
 
-    /// Makes the whole e-mail. To prevent a notification's content from injecting a header or a
-    /// recipient, the body is encoded in Base64. The headers contain only visible ASCII characters
-    /// and spaces.
+    /// Makes the whole e-mail. The headers contain only visible ASCII characters and spaces, and
+    /// the body is encoded in Base64. So a notification's content cannot inject a header or a
+    /// recipient.
     fn message(&self, notice: &Notice) -> String {
         let to: Vec<String> = self.to.iter().map(ToString::to_string).collect();
         let text = notice.text.replace('\n', "\r\n");

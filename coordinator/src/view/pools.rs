@@ -77,7 +77,11 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
                 OnBlocked::Skip => "the node is rolled back and skipped",
                 OnBlocked::Force => "the remaining pods are deleted",
             };
-            let _ = write!(text, " If a drain is blocked, {result} (onBlocked: {action}).");
+            let _ = write!(
+                text,
+                " If a drain is still blocked after its time limit, {result} (onBlocked: \
+                 {action})."
+            );
         }
         text.push('\n');
     }

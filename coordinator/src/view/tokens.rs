@@ -29,7 +29,7 @@ pub struct TokenView {
     pub name: String,
     /// The time at which the token expires.
     pub expires_at: Option<Timestamp>,
-    /// True if the token can no longer be used, because it was exchanged for a certificate or was
+    /// True if the token was exchanged for a certificate or was
     /// revoked.
     pub used: bool,
     /// True if the token was revoked. Otherwise the field is omitted.

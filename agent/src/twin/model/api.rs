@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_side_apply_removes_an_omitted_field_unless_another_manager_owns_it() {
+    fn server_side_apply_removes_fields_that_it_no_longer_applies_and_keeps_fields_set_by_others() {
         let made = apply(None, &json!({"data": {"a": "1", "b": "2"}}), false).unwrap();
         let mut foreign = made;
         foreign.object["data"]["c"] = json!("3");

@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn started_phase_is_read_from_its_old_stored_name() {
+    fn started_phase_keeps_its_stored_name() {
         assert_eq!(serde_json::from_str::<Next>(r#"{"phase": "begun"}"#).unwrap(), Next::Started);
     }
 }

@@ -152,7 +152,7 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
                      (systemd.unified_cgroup_hierarchy=1). Alternatively, {}",
                     node.name,
                     causes.join(", and "),
-                    ways.join(". Also ")
+                    ways.join(", and ")
                 )
             })
         })
@@ -175,7 +175,7 @@ pub(crate) fn cannot_join_on_cgroup_v1(
         format!(
             "{name} has cgroup v1, so kubeadm {} fails its {SYSTEM_VERIFICATION} check. Boot the machine \
              with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Alternatively, let kubeadm ignore this \
-             check (--ignore-preflight-errors {SYSTEM_VERIFICATION}). Also set failCgroupV1: false in the \
+             check (--ignore-preflight-errors {SYSTEM_VERIFICATION}) and set failCgroupV1: false in the \
              ConfigMap kubelet-config",
             version.minor_name()
         )
