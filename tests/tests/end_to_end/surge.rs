@@ -217,7 +217,7 @@ async fn etcd_keeps_its_quorum_while_control_planes_are_replaced_with_new_machin
     let wanted = ["v1.31.2", "--control-planes", "n2,cp1,n1", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[
         "Path: v1.30.4 → v1.31.2, 3 stops",
-        "the control planes will be n2, cp1, n1",
+        "The control planes will then be n2, cp1, n1",
         "n2 takes the place of cp2",
         "n1 takes the place of cp3",
     ]);
