@@ -25,6 +25,7 @@ pub mod kube_proxy;
 pub mod left_running;
 pub mod lists;
 pub mod machine;
+pub mod message;
 pub mod metrics;
 pub mod name;
 pub mod named;
