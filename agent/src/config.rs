@@ -148,7 +148,8 @@ impl Config {
     /// be missing. The settings in the argument `over` override those in the file.
     pub fn load(disk: &dyn Disk, file: Option<&Utf8Path>, over: Settings) -> Result<Self, ConfigError> {
         let path = file.unwrap_or(Utf8Path::new(DEFAULT_FILE));
-        let failed = |error: io::Error| ConfigError(format!("cannot read the configuration {path}: {error}"));
+        let failed =
+            |error: io::Error| ConfigError(format!("cannot read the configuration {path}. Cause: {error}"));
         let read = match (disk.read(path).map_err(failed)?, file) {
             (Some(bytes), _) => parse(path, &bytes)?,
             (None, None) => Settings::default(),
@@ -200,8 +201,8 @@ impl Config {
         }
         let invalid = |error: &dyn Display| {
             ConfigError(format!(
-                "the agent cannot name this node after the host. {error}. Set the node's name with `--node \
-                 NAME`, or with `node = \"NAME\"` in /etc/liftlock/agent.toml"
+                "the agent cannot name this node after the host. {error}. Hint: Set the node's name with \
+                 `--node NAME`, or with `node = \"NAME\"` in /etc/liftlock/agent.toml"
             ))
         };
         let name = nix::unistd::gethostname().map_err(|error| invalid(&error))?;
@@ -281,7 +282,8 @@ impl Config {
 }
 
 fn parse(path: &Utf8Path, bytes: &[u8]) -> Result<Settings, ConfigError> {
-    let invalid = |error: &dyn Display| ConfigError(format!("the configuration {path} is invalid: {error}"));
+    let invalid =
+        |error: &dyn Display| ConfigError(format!("the configuration {path} is invalid. Cause: {error}"));
     let text = text_file::decode(bytes).map_err(|error| invalid(&error))?;
     toml::from_str(&text).map_err(|error| invalid(&error))
 }

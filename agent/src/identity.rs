@@ -96,7 +96,7 @@ pub enum IdentityError {
     #[error("{0}")]
     Files(String),
     /// The renewed certificate is invalid, or it is for another node or key.
-    #[error("the agent refused the certificate that the coordinator sent: {0}")]
+    #[error("the agent refused the certificate that the coordinator sent. Cause: {0}")]
     Renewal(String),
     /// The enrolment failed.
     #[error(transparent)]
@@ -281,8 +281,8 @@ impl IdentityStore {
     fn token(&self, path: &Utf8Path, node: &NodeName) -> Result<JoinToken, IdentityError> {
         let bytes = self.disk.read(path).map_err(io_error("read", path))?.ok_or_else(|| {
             IdentityError::Files(format!(
-                "there is no join token at {path}. Create one with `liftlock token create --node {node}` on \
-                 the coordinator's machine. Then write the token to this file"
+                "there is no join token at {path}. Hint: Create one with `liftlock token create --node \
+                 {node}` on the coordinator's machine. Then write the token to this file"
             ))
         })?;
         let token = text_file::decode(&bytes).map_err(|_| JoinTokenError).and_then(|text| text.parse());
@@ -303,23 +303,23 @@ impl IdentityStore {
 
     fn unusable(&self, why: impl fmt::Display) -> IdentityError {
         IdentityError::Files(format!(
-            "the agent cannot use its certificate and key in {}: {why}. Enrol this node again. To do so, run \
-             `liftlock token create --nodes NAME` on the coordinator's machine. Then run the printed command \
-             on this node",
+            "the agent cannot use its certificate and key in {}. Cause: {why}. Hint: Enrol this node again. \
+             To do so, run `liftlock token create --nodes NAME` on the coordinator's machine. Then run the \
+             printed command on this node",
             self.folder
         ))
     }
 }
 
 fn io_error(doing: &str, path: &Utf8Path) -> impl FnOnce(io::Error) -> IdentityError {
-    move |error| IdentityError::Files(format!("cannot {doing} {path}: {error}"))
+    move |error| IdentityError::Files(format!("cannot {doing} {path}. Cause: {error}"))
 }
 
 /// Reads the certificate and checks that it belongs to the key.
 fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled, String> {
-    let unread = |error: &dyn fmt::Display| format!("the certificate cannot be parsed. Error: {error}");
+    let unread = |error: &dyn fmt::Display| format!("the certificate cannot be parsed. Cause: {error}");
     let key = KeyPair::from_pem(&identity.key_pem)
-        .map_err(|error| format!("the key cannot be parsed. Error: {error}"))?;
+        .map_err(|error| format!("the key cannot be parsed. Cause: {error}"))?;
     let der = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes())
         .map_err(|error| unread(&error))?;
     let (_, certificate) = X509Certificate::from_der(&der).map_err(|error| unread(&error))?;

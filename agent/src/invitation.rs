@@ -180,8 +180,8 @@ impl Invitation {
         let ca_cert_hashes = cluster_ca::filter_known(&invitation.ca_cert_hashes, cluster_ca);
         if ca_cert_hashes.is_empty() {
             return Err(refused(format!(
-                "the credentials are for a cluster with the CA {}, but this machine may only join the cluster with the CA {}. To \
-                 move the machine to another cluster, enrol it again",
+                "the credentials are for a cluster with the CA {}, but this machine may only join the \
+                 cluster with the CA {}. Hint: To move the machine to another cluster, enrol it again",
                 invitation.ca_cert_hashes.join(", "),
                 cluster_ca.join(", ")
             )));
@@ -241,9 +241,10 @@ pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Resu
 async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<String>> {
     if host.kube.nodes().await?.iter().any(|one| one.name == node.as_str() && one.ready) {
         return Ok(Some(format!(
-            "the new machine cannot join: the cluster already has a Ready Node {node}. If an existing machine has \
-             this name, enrol the new machine with a different name. If the Node is left over from an interrupted \
-             join, it stops being Ready within a minute, and the agent then tries again"
+            "the new machine cannot join: the cluster already has a Ready Node {node}. Hint: If an existing \
+             machine has this name, enrol the new machine with a different name. Hint: If the Node is left \
+             over from an interrupted join, it stops being Ready within a minute, and the agent then tries \
+             again"
         )));
     }
     let members = if role.is_control_plane() { host.etcd.members().await? } else { Vec::new() };
@@ -252,8 +253,8 @@ async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<
     };
     let etcdctl = etcdctl::command(host, &host.kube.node().await?.name).await;
     Ok(Some(format!(
-        "the new machine cannot join: etcd already has a member {node}, left over from an earlier machine or an \
-         interrupted join. Remove this member with `{etcdctl} member remove {:x}`",
+        "the new machine cannot join: etcd already has a member {node}, left over from an earlier machine \
+         or an interrupted join. Hint: Remove this member with `{etcdctl} member remove {:x}`",
         member.id
     )))
 }
@@ -275,7 +276,9 @@ async fn api_server(host: &Host) -> HostResult<String> {
         return Ok(own.trim_start_matches("https://").to_owned());
     }
     with_port(&endpoint).map_err(|error| {
-        kubeadm_config::malformed(format!("controlPlaneEndpoint {endpoint} is not a valid address: {error}"))
+        kubeadm_config::malformed(format!(
+            "controlPlaneEndpoint {endpoint} is not a valid address. Cause: {error}"
+        ))
     })
 }
 

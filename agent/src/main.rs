@@ -25,6 +25,7 @@ use liftlock_agent::{cluster_ca, invitation, metrics, steps};
 use liftlock_proto::causes::causes;
 use liftlock_proto::enrollment::EnrollmentError;
 use liftlock_proto::join_token::JoinToken;
+use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
@@ -59,7 +60,11 @@ fn main() -> ExitCode {
         Verb::Man { dir } => manual(&dir),
     };
     if let Err(error) = result {
-        tracing::error!("{}", causes(error.as_ref()));
+        let mut text = causes(error.as_ref());
+        if matches!(log_format, LogFormat::Text) && io::stderr().is_terminal() {
+            text = message::parts(&text).join("\n  ");
+        }
+        tracing::error!("{text}");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
@@ -120,8 +125,8 @@ impl Start {
             None => (String::new(), "liftlock-agent".to_owned()),
         };
         bail!(
-            "another agent already runs on this node{process}. To see that agent, run `systemctl status \
-             {shown}`. Stop it before you start a new one"
+            "another agent already runs on this node{process}. Hint: To see that agent, run `systemctl \
+             status {shown}`. Stop it before you start a new one"
         );
     }
 
@@ -138,8 +143,8 @@ impl Start {
         let stored = || Some(self.store.load().ok()??.coordinator);
         let coordinator = self.config.coordinator().cloned().or_else(stored).ok_or_else(|| {
             anyhow!(
-                "the coordinator's address is missing. Set it with --coordinator https://HOST:7443, or with \
-                 `coordinator = …` in /etc/liftlock/agent.toml"
+                "the coordinator's address is missing. Hint: Set it with --coordinator https://HOST:7443, \
+                 or with `coordinator = …` in /etc/liftlock/agent.toml"
             )
         })?;
         let node = self.config.node_name(self.disk.as_ref())?;
@@ -186,8 +191,8 @@ impl Start {
         {
             bail!(
                 "the node name in the agent's configuration is {node}, but the agent's certificate is for \
-                 {}. Correct the name in the configuration, or enrol this node again. To enrol it, run \
-                 `liftlock token create --nodes {node}` on the coordinator's machine, then run the \
+                 {}. Hint: Correct the name in the configuration, or enrol this node again. To enrol it, \
+                 run `liftlock token create --nodes {node}` on the coordinator's machine, then run the \
                  printed command here",
                 enrolled.node
             );
@@ -296,7 +301,7 @@ async fn join(args: JoinArgs) -> Result<()> {
     {
         bail!(
             "the agent's configuration names the coordinator {configured}, but this command names {given}. \
-             Remove the line `coordinator = …` from the configuration, then run this command again"
+             Hint: Remove the line `coordinator = …` from the configuration, then run this command again"
         );
     }
     let from_input = args.token_file.is_none();
@@ -304,8 +309,8 @@ async fn join(args: JoinArgs) -> Result<()> {
     let own = start.config.node_name(start.disk.as_ref())?;
     if let Some(expected) = expected.filter(|expected| *expected != own) {
         bail!(
-            "the join token is for {expected}, but this machine has the name {own}. Run this command on \
-             {expected}. If this machine is {expected}, add `--node {expected}`"
+            "the join token is for {expected}, but this machine has the name {own}. Hint: Run this command \
+             on {expected}. Hint: If this machine is {expected}, add `--node {expected}`"
         );
     }
     if from_input {

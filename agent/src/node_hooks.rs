@@ -43,13 +43,14 @@ impl TryFrom<BTreeMap<String, RawHook>> for HookCommands {
         for (name, RawHook { command }) in &raw {
             check_name(name).map_err(|why| why.to_string())?;
             let program = command.first().map(String::as_str).unwrap_or_default();
-            clean(program).map_err(|why| format!("`command` under [hooks.{name}] is invalid: {why}"))?;
+            clean(program)
+                .map_err(|why| format!("`command` under [hooks.{name}] is invalid. Cause: {why}"))?;
             // A hook is started through `env`. If the program's path contained `=`, `env` would
             // treat the path as a variable assignment.
             if program.contains('=') {
                 return Err(format!(
                     "`command` under [hooks.{name}] is invalid: the program {program:?} has a `=` in its \
-                     path. Use another path"
+                     path. Hint: Use another path"
                 ));
             }
         }
@@ -84,7 +85,7 @@ impl Hooks {
     pub async fn refusal(&self, argv: &Argv, host: &Host) -> HostResult<Option<String>> {
         let program = Utf8Path::new(argv.first().map(String::as_str).unwrap_or_default());
         if !host.files.exists(program).await? {
-            return Ok(Some(format!("its program {program} is missing. Install the program")));
+            return Ok(Some(format!("its program {program} is missing. Hint: Install the program")));
         }
         match untrusted_reason(host.trees.as_ref(), &host.layout, &self.file).await? {
             Some(why) => Ok(Some(why)),

@@ -40,20 +40,22 @@ impl TryFrom<RawSettings> for Signing {
             // as the comment of the first.
             if line.matches(" AAAA").count() > 1 {
                 return Err(format!(
-                    "entry {number} of `keys` has several keys. Put each key in its own string"
+                    "entry {number} of `keys` has several keys. Hint: Put each key in its own string"
                 ));
             }
             let key = PublicKey::from_openssh(line.trim()).map_err(|_| {
-                "it is not an SSH public key. Copy the content of a file such as ~/.ssh/id_ed25519.pub"
+                "it is not an SSH public key. Hint: Copy the content of a file such as ~/.ssh/id_ed25519.pub"
                     .to_owned()
             });
             key.and_then(|key| fingerprint(&key))
-                .map_err(|why| format!("cannot use key {number} in `keys`: {why}"))
+                .map_err(|why| format!("cannot use key {number} in `keys`. Cause: {why}"))
         };
         let keys: BTreeSet<String> = (1..).zip(&keys).map(read).collect::<Result<_, _>>()?;
         let required = required.unwrap_or(1);
         if keys.is_empty() {
-            return Err("`keys` is empty. Add a key, or remove [signing] to accept unsigned plans".to_owned());
+            return Err(
+                "`keys` is empty. Hint: Add a key, or remove [signing] to accept unsigned plans".to_owned()
+            );
         }
         if !(1..=keys.len()).contains(&required) {
             return Err(format!(
@@ -68,7 +70,7 @@ impl TryFrom<RawSettings> for Signing {
             cluster_ca.iter().find(|hash| !hash.strip_prefix("sha256:").is_some_and(is_sha256))
         {
             return Err(format!(
-                "{hash:?} in `cluster-ca` is not the hash of a CA. To get the correct hash, run \
+                "{hash:?} in `cluster-ca` is not the hash of a CA. Hint: To get the correct hash, run \
                  `liftlock-agent keys` on a control plane"
             ));
         }

@@ -33,14 +33,14 @@ fn text(content: &[u8]) -> Result<&str, String> {
     let is_utf_16 =
         matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=u8::MAX, ..] | [1..=u8::MAX, 0, ..]);
     if is_utf_16 {
-        return Err("the file is UTF-16 text. Save it as UTF-8".to_owned());
+        return Err("the file is UTF-16 text. Hint: Save it as UTF-8".to_owned());
     }
     match std::str::from_utf8(content) {
         Ok(text) => Ok(text.strip_prefix('\u{feff}').unwrap_or(text)),
         Err(error) => {
             let before = content.get(..error.valid_up_to()).unwrap_or_default();
             let line = before.split(|byte| *byte == b'\n').count();
-            Err(format!("line {line} is not UTF-8 text. Save the file as UTF-8"))
+            Err(format!("line {line} is not UTF-8 text. Hint: Save the file as UTF-8"))
         }
     }
 }

@@ -38,13 +38,13 @@ pub(crate) type HttpsClient = Client<HttpsConnector<HttpConnector>, String>;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpsError {
     #[error(
-        "this machine has no CA certificates that could verify the server. Install the package \
+        "this machine has no CA certificates that could verify the server. Hint: Install the package \
          ca-certificates. The TLS library reported \"{0}\""
     )]
     Authorities(io::Error),
     #[error("{}", causes(.0))]
     Request(#[from] hyper_util::client::legacy::Error),
-    #[error("the answer could not be read, or has more than {most} bytes: {why}")]
+    #[error("the answer could not be read, or has more than {most} bytes. Cause: {why}")]
     Body { most: usize, why: Box<dyn Error + Send + Sync> },
     #[error("there was no answer within {} s", .0.as_secs())]
     Slow(Duration),
@@ -54,7 +54,7 @@ pub(crate) enum HttpsError {
     NoFile(PathBuf),
     #[error("the token in {} is invalid. It must be one line of visible ASCII characters", .0.display())]
     NoToken(PathBuf),
-    #[error("{} has no valid CA certificate: {why}", file.display())]
+    #[error("{} has no valid CA certificate. Cause: {why}", file.display())]
     NoAuthority { file: PathBuf, why: String },
 }
 

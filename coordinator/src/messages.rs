@@ -1,6 +1,7 @@
 //! Converts the types of `core` to gRPC messages.
 
 use liftlock_proto::blocked::OnBlocked;
+use liftlock_proto::message;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::{Plan, PlannedNode};
 use liftlock_proto::strategy::Part;
@@ -104,7 +105,7 @@ pub fn rollout(
     v1::Rollout {
         plan: Some(Plan::clone(&rollout.plan).into()),
         phase: phase.into(),
-        reason: reasons.join("; "),
+        reason: message::joined(&reasons),
         nodes: rollout.nodes().map(one).collect(),
         started_at_ms: rollout.started_at_ms,
         ended_at_ms: rollout.ended_at_ms.unwrap_or(0),
@@ -313,7 +314,7 @@ fn unmeasured(machines: &[NodeName]) -> String {
     let names: Vec<&str> = machines.iter().map(NodeName::as_str).collect();
     format!(
         "the coordinator does not know the CPU and memory capacity of {}, so it cannot check whether pods \
-         fit there. Check the output of `liftlock-agent facts` there, and install the same version of \
+         fit there. Hint: Check the output of `liftlock-agent facts` there, and install the same version of \
          Liftlock on all machines",
         names.join(", ")
     )

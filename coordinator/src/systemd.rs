@@ -13,12 +13,13 @@ const UNIT: &str = "liftlock.service";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServiceError {
     #[error(
-        "cannot start the service, because this machine has no systemctl: start the coordinator with `liftlock serve`"
+        "cannot start the service, because this machine has no systemctl. Hint: Start the coordinator with \
+         `liftlock serve`"
     )]
     NoSystemd,
     #[error(
-        "`systemctl {verb} {UNIT}` failed: {}. To see the coordinator's log, run \
-         `journalctl -u liftlock -n 30`",
+        "`systemctl {verb} {UNIT}` failed: {}. Hint: To see the coordinator's log, run `journalctl -u \
+         liftlock -n 30`",
         why.trim_end_matches('.')
     )]
     Failed { verb: &'static str, why: String },

@@ -25,7 +25,8 @@ pub struct CoordinatorUrl {
 /// The text is not the address of a coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{text}\" is not a coordinator's address: write it as https://HOST:PORT, such as https://10.0.0.5:7443"
+    "\"{text}\" is not a coordinator's address. Hint: Write it as https://HOST:PORT, such as \
+     https://10.0.0.5:7443"
 )]
 pub struct CoordinatorUrlError {
     /// The text that is not a valid address.
@@ -76,7 +77,7 @@ as_text!(CoordinatorUrl);
 
 /// The text is not an address on which a server can listen.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{text}\" is not an IP address with a port: write it as IP:PORT, such as 0.0.0.0:7444")]
+#[error("\"{text}\" is not an IP address with a port. Hint: Write it as IP:PORT, such as 0.0.0.0:7444")]
 pub struct ListenAddressError {
     /// The text that is not a valid address.
     pub text: String,

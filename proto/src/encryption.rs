@@ -41,8 +41,8 @@ impl FromStr for Recipient {
         let text = text.trim();
         let post_quantum = |_| text.parse().map(|key| Self::PostQuantum(Box::new(key)));
         text.parse().map(Self::Classic).or_else(post_quantum).map_err(|_| {
-            "this is not a public key for the tool `age`. Such a key starts with age1. To print your \
-                 public key, run `age-keygen -y FILE`"
+            "this is not a public key for the tool `age`. Such a key starts with age1. Hint: To print your \
+             public key, run `age-keygen -y FILE`"
         })
     }
 }
@@ -69,10 +69,9 @@ impl FromStr for SecretKey {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let line = key_lines(text).next().unwrap_or_default();
         let post_quantum = |_| line.parse().map(|key| Self::PostQuantum(Box::new(key)));
-        line.parse()
-            .map(Self::Classic)
-            .or_else(post_quantum)
-            .map_err(|_| "the file contains no age private key. To create one, run `age-keygen -o FILE`")
+        line.parse().map(Self::Classic).or_else(post_quantum).map_err(
+            |_| "the file contains no age private key. Hint: To create one, run `age-keygen -o FILE`",
+        )
     }
 }
 

@@ -121,10 +121,10 @@ fn endpoint(coordinator: &CoordinatorUrl) -> Result<Endpoint, tonic::transport::
 pub enum EnrollmentError {
     /// The key or the certificate request could not be created, for example because the system
     /// returned no random numbers.
-    #[error("could not create a key and a certificate request: {0}")]
+    #[error("could not create a key and a certificate request. Cause: {0}")]
     Key(#[from] rcgen::Error),
     /// The coordinator does not answer, or TLS has failed.
-    #[error("could not connect to the coordinator at {coordinator}. Reason: {}", causes(source))]
+    #[error("could not connect to the coordinator at {coordinator}. Cause: {}", causes(source))]
     Connect {
         /// The coordinator's address.
         coordinator: CoordinatorUrl,
@@ -142,7 +142,7 @@ pub enum EnrollmentError {
     /// The coordinator could not answer, or its answer was lost. Try again with the same token and
     /// key.
     #[error(
-        "the coordinator at {coordinator} cannot check the token at the moment. Try again. Reason: {}",
+        "the coordinator at {coordinator} cannot check the token at the moment. Hint: Try again. Cause: {}",
         causes(status)
     )]
     NotNow {
@@ -152,7 +152,7 @@ pub enum EnrollmentError {
         status: Box<tonic::Status>,
     },
     /// The server's certificate was not signed by the CA whose hash is in the join token.
-    #[error("could not enrol with the coordinator at {coordinator}: {cause}")]
+    #[error("could not enrol with the coordinator at {coordinator}. Cause: {cause}")]
     ForeignCa {
         /// The coordinator's address.
         coordinator: CoordinatorUrl,

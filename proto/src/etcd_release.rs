@@ -21,7 +21,7 @@ pub struct EtcdRelease {
 
 /// The error for a text that is not a valid etcd version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{text}\" is not a release of etcd: write it as 3.MINOR.PATCH, such as 3.5.32")]
+#[error("\"{text}\" is not a release of etcd. Hint: Write it as 3.MINOR.PATCH, such as 3.5.32")]
 pub struct EtcdReleaseError {
     text: String,
 }

@@ -15,7 +15,7 @@ pub const NAME_PATTERN: &str = "^[a-z0-9-]+$";
 
 /// The error for an invalid hook name. It contains this name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a hook name: write up to {MAX_NAME_LEN} lower-case letters, digits and dashes")]
+#[error("{0:?} is not a hook name. Hint: Write up to {MAX_NAME_LEN} lower-case letters, digits and dashes")]
 pub struct InvalidHookName(String);
 
 /// Checks the name of a hook.

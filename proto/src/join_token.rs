@@ -18,7 +18,7 @@ pub struct JoinToken {
 /// contain a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not a join token. A join token has the form liftlock1.ID.SECRET.HASH. To create one, run \
+    "this is not a join token. A join token has the form liftlock1.ID.SECRET.HASH. Hint: To create one, run \
      `liftlock token create --node NAME`"
 )]
 pub struct JoinTokenError;

@@ -26,7 +26,7 @@ pub struct FencingToken(pub u64);
 
 /// The text is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{text}\" is not {what}: {advice}")]
+#[error("\"{text}\" is not {what}. Hint: {advice}")]
 pub struct NameError {
     /// The text that is not a valid name.
     pub text: String,
@@ -60,7 +60,7 @@ impl FromStr for NodeName {
             Err(NameError {
                 text: text.to_owned(),
                 what: "a node's name",
-                advice: "use lower-case letters, digits, '-' and '.', at most 253 characters",
+                advice: "Use lower-case letters, digits, '-' and '.', at most 253 characters",
             })
         }
     }
@@ -89,7 +89,7 @@ impl FromStr for PlanId {
             Err(NameError {
                 text: text.to_owned(),
                 what: "a plan's id",
-                advice: "an id looks like p-0123456789ab",
+                advice: "An id looks like p-0123456789ab",
             })
         }
     }

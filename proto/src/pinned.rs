@@ -26,8 +26,8 @@ pub fn certificate_sha256(der: &[u8]) -> String {
 /// The coordinator's certificate was not signed by the CA whose hash is in the join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the coordinator's CA does not match the hash in the join token (SHA-256 {expected}). If the CA was \
-     replaced after the token was created, get a new token. Otherwise check the address: another \
+    "the coordinator's CA does not match the hash in the join token (SHA-256 {expected}). Hint: If the CA \
+     was replaced after the token was created, get a new token. Otherwise check the address: another \
      coordinator may be answering there, or something may be intercepting the connection"
 )]
 pub struct ForeignCa {

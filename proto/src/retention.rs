@@ -62,7 +62,7 @@ impl FromStr for Age {
     type Err = AmountError;
 
     fn from_str(text: &str) -> Result<Self, AmountError> {
-        let what = "a duration: write a whole number and its unit, such as 30d, 12h or 90m";
+        let what = "a duration. Hint: Write a whole number and its unit, such as 30d, 12h or 90m";
         parse_amount(text, &AGES, what).map(|seconds| Self(Duration::from_secs(seconds)))
     }
 }
@@ -71,7 +71,7 @@ impl FromStr for Size {
     type Err = AmountError;
 
     fn from_str(text: &str) -> Result<Self, AmountError> {
-        parse_amount(text, &SIZES, "a size: write a whole number and its unit, such as 5GiB or 500MiB")
+        parse_amount(text, &SIZES, "a size. Hint: Write a whole number and its unit, such as 5GiB or 500MiB")
             .map(Self)
     }
 }

@@ -29,7 +29,7 @@ pub struct LenientVersion(pub KubernetesVersion);
 
 /// The text is not a released Kubernetes version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{text}\" is not a Kubernetes version: write it as v1.MINOR.PATCH, such as v1.36.2")]
+#[error("\"{text}\" is not a Kubernetes version. Hint: Write it as v1.MINOR.PATCH, such as v1.36.2")]
 pub struct VersionError {
     /// The text that is not a valid version.
     pub text: String,

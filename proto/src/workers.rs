@@ -138,8 +138,8 @@ pub struct Place {
 /// The value is not a valid number or percentage of workers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{given} is not a valid number of workers: write a whole number of at least 1, such as 2, or a percentage from \
-     \"1%\" to \"100%\""
+    "{given} is not a valid number of workers. Hint: Write a whole number of at least 1, such as 2, or a \
+     percentage from \"1%\" to \"100%\""
 )]
 pub struct ShareError {
     /// The text that is not a valid number or percentage of workers.

@@ -45,13 +45,13 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
     let name = name(place, &object)?;
     if record::is_record(&name) {
         return Err(format!(
-            "{place}. Liftlock stores its own data in the {name}, so this object cannot be an add-on. Remove \
-             the object from the file"
+            "{place}. Liftlock stores its own data in the {name}, so this object cannot be an add-on. \
+             Hint: Remove the object from the file"
         ));
     }
     let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
     let metadata = metadata.ok_or_else(|| {
-        format!("{place}. The field metadata is not a map. Write the object's name as metadata.name")
+        format!("{place}. The field metadata is not a map. Hint: Write the object's name as metadata.name")
     })?;
     // Remove the fields that only the API server sets. A manifest contains these fields if it was
     // exported from a cluster.
@@ -62,7 +62,7 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
     }
     let labels = labels.as_object_mut();
     let labels = labels.ok_or_else(|| {
-        format!("{place}. The field metadata.labels is not a map. Write each label as `name: value`")
+        format!("{place}. The field metadata.labels is not a map. Hint: Write each label as `name: value`")
     })?;
     labels.insert(LABEL.to_owned(), json!("true"));
     if let Some(object) = object.as_object_mut() {
@@ -100,8 +100,8 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
         };
         if value.matches('/').count() > slashes || !value.split('/').all(is_part) {
             return Err(format!(
-                "{place}. The value {value:?} of {field} is not a valid name. Use only letters, digits, `-`, \
-                 `.`, `_` and `:`"
+                "{place}. The value {value:?} of {field} is not a valid name. Hint: Use only letters, \
+                 digits, `-`, `.`, `_` and `:`"
             ));
         }
     }

@@ -38,7 +38,8 @@ pub async fn preview(
         Some(Err(why)) => return Ok(Err(why)),
         None => {
             return Ok(Err(format!(
-                "the files of the add-ons for {version} no longer exist. Restore them, or make a new plan"
+                "the files of the add-ons for {version} no longer exist. Hint: Restore them, or make a new \
+                 plan"
             )));
         }
     };
@@ -61,7 +62,7 @@ pub async fn preview(
 pub fn changed_since(set: &Set, digest: &str) -> String {
     format!(
         "the add-ons in the folder {} have changed since the plan was made. Their SHA-256 is now {} instead \
-         of {digest}. Restore the earlier files, or make a new plan",
+         of {digest}. Hint: Restore the earlier files, or make a new plan",
         set.name, set.digest
     )
 }

@@ -54,8 +54,8 @@ impl Record {
         record.map(Some).map_err(|error| HostError::Malformed {
             what: format!("the ConfigMap {NAMESPACE}/{NAME} contains no valid list of applied add-ons"),
             why: format!(
-                "{error}. Restore or delete this ConfigMap. If you delete it, Liftlock forgets which objects \
-                 it has applied so far, and never deletes these objects"
+                "{error}. Hint: Restore or delete this ConfigMap. If you delete it, Liftlock forgets which \
+                 objects it has applied so far, and never deletes these objects"
             ),
         })
     }

@@ -95,8 +95,8 @@ impl Set {
         for manifest in &manifests {
             if let Some(earlier) = seen.insert(&manifest.name, &manifest.file) {
                 return Err(format!(
-                    "the {} is defined both in {folder}/{earlier} and in {folder}/{}. Remove one of the two \
-                     definitions",
+                    "the {} is defined both in {folder}/{earlier} and in {folder}/{}. Hint: Remove one of \
+                     the two definitions",
                     manifest.name, manifest.file
                 ));
             }
@@ -104,14 +104,14 @@ impl Set {
         if manifests.is_empty() {
             return Err(format!(
                 "the folder {folder} contains no objects, so Liftlock would delete every add-on that it \
-                 applied earlier. If Liftlock should still manage the add-ons, put their manifests into \
-                 this folder. If Liftlock should not touch the add-ons, remove the folder"
+                 applied earlier. Hint: If Liftlock should still manage the add-ons, put their manifests \
+                 into this folder. Hint: If Liftlock should not touch the add-ons, remove the folder"
             ));
         }
         if manifests.len() > MAX_OBJECTS {
             return Err(format!(
-                "the folder {folder} contains {} objects, but only {MAX_OBJECTS} are allowed. Remove some of \
-                 them",
+                "the folder {folder} contains {} objects, but only {MAX_OBJECTS} are allowed. Hint: Remove \
+                 some of them",
                 manifests.len()
             ));
         }
@@ -163,11 +163,11 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
         return Ok(Err(why));
     }
     let Some(entry) = host.trees.survey(Survey::at(path)).await?.root else {
-        return Ok(Err(format!("{path} no longer exists. Restore it, or make a new plan without it")));
+        return Ok(Err(format!("{path} no longer exists. Hint: Restore it, or make a new plan without it")));
     };
     if !matches!(entry.kind, Kind::File { .. }) {
         return Ok(Err(format!(
-            "{path} has the extension of a manifest but is not a file. Rename it or move it away"
+            "{path} has the extension of a manifest but is not a file. Hint: Rename it or move it away"
         )));
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
@@ -178,7 +178,7 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     };
     *room = left;
     let bytes = host.files.read(path).await?.unwrap_or_default();
-    Ok(String::from_utf8(bytes).map_err(|_| format!("{path} is not UTF-8 text. Save it as UTF-8")))
+    Ok(String::from_utf8(bytes).map_err(|_| format!("{path} is not UTF-8 text. Hint: Save it as UTF-8")))
 }
 
 #[cfg(test)]

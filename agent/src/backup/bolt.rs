@@ -95,7 +95,7 @@ impl Store {
             return Ok(());
         }
         let change = KeyValue::decode(value)
-            .map_err(|error| format!("revision {main} cannot be parsed. Error: {error}"))?;
+            .map_err(|error| format!("revision {main} cannot be parsed. Cause: {error}"))?;
         if !deleted && u64::try_from(change.mod_revision) != Ok(main) {
             return Err(format!(
                 "an entry has revision {main} in its key, but revision {} in its value",
@@ -328,7 +328,7 @@ impl<'a> Page<'a> {
 
 /// Describes an error that occurred while a page was read.
 fn unreadable(error: &dyn std::fmt::Display) -> String {
-    format!("it cannot be read. Error: {error}")
+    format!("it cannot be read. Cause: {error}")
 }
 
 struct Meta {

@@ -136,10 +136,11 @@ fn malformed(folder: &Folder, why: &str) -> HostError {
     HostError::Malformed {
         what: format!("cannot use the index of the backup {}", folder.path()),
         why: format!(
-            "{why}. Restore the backup's folder from a copy. If you have no copy, the node can no longer be \
-             rolled back. To upgrade the node anyway, first move the backup's folder away. If no rollback of \
-             the node has started, run `liftlock retry` for this node. If a rollback has started, run \
-             `liftlock abort` and `liftlock apply VERSION`. In both cases, the agent makes a new backup"
+            "{why}. Hint: Restore the backup's folder from a copy. Hint: If you have no copy, the node can \
+             no longer be rolled back. Hint: To upgrade the node anyway, first move the backup's folder \
+             away. Hint: If no rollback of the node has started, run `liftlock retry` for this node. \
+             Hint: If a rollback has started, run `liftlock abort` and `liftlock apply VERSION`. In both \
+             cases, the agent makes a new backup"
         ),
     }
 }

@@ -217,9 +217,9 @@ impl Backup {
         Self::find(cx).await?.ok_or_else(|| {
             StepFailure::Refused(format!(
                 "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. \
-                 Restore the backup's folder, then run `liftlock retry {0}`. If the folder is lost and no \
-                 rollback of {0} has started, the retry makes a new backup. The new backup cannot undo \
-                 what the upgrade has already changed",
+                 Hint: Restore the backup's folder, then run `liftlock retry {0}`. Hint: If the folder is \
+                 lost and no rollback of {0} has started, the retry makes a new backup. The new backup \
+                 cannot undo what the upgrade has already changed",
                 cx.node,
                 cx.plan,
                 cx.host.layout.backups()
@@ -233,10 +233,10 @@ impl Backup {
     pub async fn original(cx: &Context) -> Result<Self, StepFailure> {
         Self::find(cx).await?.filter(|backup| !backup.index.late).ok_or_else(|| {
             StepFailure::Refused(format!(
-                "{0} has no complete backup from before the upgrade, so the agent cannot restore the earlier \
-                 state. If you have a copy of the folder {1}/liftlock-{2}-{0}-TIME, restore this folder and run \
-                 `liftlock retry {0}`. Otherwise repair {0} by hand. Then move the journals \
-                 /var/lib/liftlock/journal/{2}-* away, and run `liftlock abort`",
+                "{0} has no complete backup from before the upgrade, so the agent cannot restore the \
+                 earlier state. Hint: If you have a copy of the folder {1}/liftlock-{2}-{0}-TIME, restore \
+                 this folder and run `liftlock retry {0}`. Otherwise repair {0} by hand. Then move the \
+                 journals /var/lib/liftlock/journal/{2}-* away, and run `liftlock abort`",
                 cx.node,
                 cx.host.layout.backups(),
                 cx.plan
@@ -295,8 +295,8 @@ impl Backup {
         let copy = self.folder.path.join(&entry.path);
         if FileDigest::of_file(&cx.host, &copy).await?.as_ref() != Some(&entry.digest) {
             return Err(StepFailure::Unproven(format!(
-                "cannot restore {target}, because its copy {copy} in the backup is damaged. Restore {target} \
-                 by hand"
+                "cannot restore {target}, because its copy {copy} in the backup is damaged. Hint: Restore \
+                 {target} by hand"
             )));
         }
         cx.host.files.restore_file(&cx.permit()?, &copy, &target).await?;

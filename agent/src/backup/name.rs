@@ -66,7 +66,7 @@ impl FromStr for BackupName {
         Self::read(text).ok_or_else(|| NameError {
             text: text.to_owned(),
             what: "the name of a backup",
-            advice: "run `liftlock backups list NODE` to see the names of a node's backups",
+            advice: "Run `liftlock backups list NODE` to see the names of a node's backups",
         })
     }
 }

@@ -52,7 +52,7 @@ impl Verdict {
         match proof.finish() {
             Ok(found) => self.compare(Utf8Path::new(SNAPSHOT), Some(found), known),
             Err(_) if !there => self.compare(Utf8Path::new(SNAPSHOT), None, known),
-            Err(why) => self.findings.push(format!("{SNAPSHOT} is damaged: {why}")),
+            Err(why) => self.findings.push(format!("{SNAPSHOT} is damaged. Cause: {why}")),
         }
         match SnapshotFacts::read(host, folder).await {
             Ok(Some(facts)) if facts.digest() == *known => {}

@@ -121,7 +121,7 @@ async fn disk(host: &Host, is_control_plane: bool, node: &NodeName) -> Check {
                  between upgrades"
             ),
         ),
-        Err(error) => Check::failed(NAME, format!("the free space is unknown. Error: {error}"), ""),
+        Err(error) => Check::failed(NAME, format!("the free space is unknown. Cause: {error}"), ""),
     }
 }
 
@@ -141,7 +141,7 @@ async fn packages(host: &Host) -> Check {
     };
     match read.await {
         Ok(source) => Check::passed(NAME, format!("the source of packages is {}", source.describe())),
-        Err(error) => Check::failed(NAME, format!("cannot read the installed packages: {error}"), ""),
+        Err(error) => Check::failed(NAME, format!("cannot read the installed packages. Cause: {error}"), ""),
     }
 }
 
@@ -156,7 +156,7 @@ async fn runtime(host: &Host, node: &NodeName) -> Check {
         Ok(url) => Check::passed(NAME, format!("the container runtime at {url} answers")),
         Err(error) => Check::failed(
             NAME,
-            format!("the container runtime does not answer. Error: {error}"),
+            format!("the container runtime does not answer. Cause: {error}"),
             format!("check the runtime's service on {node}, for example with `systemctl status containerd`"),
         ),
     }

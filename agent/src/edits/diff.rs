@@ -37,8 +37,8 @@ pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion
     (kubeadm.minor != running.minor).then(|| {
         format!(
             "the node has kubeadm {kubeadm}, but its API server runs {running}. Liftlock can find edits in \
-             the manifests only if kubeadm and the API server have the same minor version. Install kubeadm \
-             {} again, or check /etc/kubernetes/manifests on this node yourself",
+             the manifests only if kubeadm and the API server have the same minor version. Hint: Install \
+             kubeadm {} again, or check /etc/kubernetes/manifests on this node yourself",
             running.minor_name()
         )
     })
@@ -73,7 +73,8 @@ async fn missing_cri_socket_error(host: &Host) -> HostResult<HostError> {
         what: format!("kubeadm cannot use the Node {node}"),
         why: format!(
             "the Node has no annotation with the socket of the container runtime. The installed kubeadm \
-             needs this annotation. To add it, run `kubectl annotate node {node} {CRI_SOCKET}={runtime}`"
+             needs this annotation. Hint: To add it, run `kubectl annotate node {node} \
+             {CRI_SOCKET}={runtime}`"
         ),
     })
 }

@@ -22,8 +22,8 @@ pub struct Fence {
 pub enum FenceError {
     /// The lease is older than one that this node has seen.
     #[error(
-        "the agent refused lease {offered} and started nothing: this node has already seen the newer \
-         lease {highest}. If the coordinator was restored from an old backup, restore a newer backup"
+        "the agent refused lease {offered} and started nothing: this node has already seen the newer lease \
+         {highest}. Hint: If the coordinator was restored from an old backup, restore a newer backup"
     )]
     Stale {
         /// The token of the refused lease.
@@ -47,8 +47,8 @@ pub enum FenceError {
     Damaged(Utf8PathBuf),
     /// Reading or writing the file failed.
     #[error(
-        "cannot {doing} the file {path}, which stores the number of this node's newest lease: {source}. \
-         Nothing was started"
+        "cannot {doing} the file {path}, which stores the number of this node's newest lease. \
+         Cause: {source}. Nothing was started"
     )]
     Io {
         /// What failed: `read` or `write`.

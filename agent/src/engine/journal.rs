@@ -96,9 +96,9 @@ struct Entry {
 pub enum JournalError {
     /// The disk has no space for the journal record, so the engine did not start its next action.
     #[error(
-        "cannot write the journal {path}: {source}. Either the disk is full, or a quota or size limit is \
-         reached. The agent has stopped before its next change to the node, and nothing is lost. Free some \
-         space, then run `liftlock retry` for this node"
+        "cannot write the journal {path}. Cause: {source}. Hint: Either the disk is full, or a quota or \
+         size limit is reached. The agent has stopped before its next change to the node, and nothing is \
+         lost. Free some space, then run `liftlock retry` for this node"
     )]
     NoRoom {
         /// The journal's path.
@@ -108,7 +108,7 @@ pub enum JournalError {
     },
     /// A disk operation failed. If there is no space for a record, the error is [`Self::NoRoom`]
     /// instead.
-    #[error("cannot {doing} {path}: {source}")]
+    #[error("cannot {doing} {path}. Cause: {source}")]
     Io {
         /// What failed, such as `read the journal`.
         doing: &'static str,
@@ -126,9 +126,9 @@ pub enum JournalError {
     Unusable(Utf8PathBuf),
     /// The file was damaged after it was written.
     #[error(
-        "the journal {path} is damaged at byte {offset}: {why}. Nothing was started. Check by hand how far the \
-         upgrade of this node has come. Then move the journal to another folder and restart liftlock-agent. Finally, \
-         run `liftlock retry` for this node"
+        "the journal {path} is damaged at byte {offset}. Cause: {why}. Nothing was started. Hint: Check by \
+         hand how far the upgrade of this node has come. Then move the journal to another folder and \
+         restart liftlock-agent. Finally, run `liftlock retry` for this node"
     )]
     Damaged {
         /// The journal's path.
@@ -142,9 +142,10 @@ pub enum JournalError {
     /// journal, the agent does not know what the plan changed on this node.
     #[error(
         "cannot roll back this node: a journal of plan {plan} is missing from {folder}, so the agent does \
-         not know what the plan changed here. If you have a copy of the journals, restore them and run `liftlock retry` for this node. Otherwise, repair the node by hand from the plan's backup in /etc/kubernetes/tmp. \
-         After the repair, move that backup and the plan's remaining journals away, and run `liftlock \
-         abort`"
+         not know what the plan changed here. Hint: If you have a copy of the journals, restore them and \
+         run `liftlock retry` for this node. Otherwise, repair the node by hand from the plan's backup in \
+         /etc/kubernetes/tmp. After the repair, move that backup and the plan's remaining journals away, \
+         and run `liftlock abort`"
     )]
     NothingKnown {
         /// The plan to roll back.
@@ -154,7 +155,7 @@ pub enum JournalError {
     },
     /// The journal is valid, but it belongs to another node or lease, or another version of
     /// Liftlock wrote it.
-    #[error("the agent started no step, because it cannot use the journal {path}: {why}")]
+    #[error("the agent started no step, because it cannot use the journal {path}. Cause: {why}")]
     Foreign {
         /// The journal's path.
         path: Utf8PathBuf,
@@ -162,7 +163,7 @@ pub enum JournalError {
         why: String,
     },
     /// The engine tried to record an event that cannot follow the last one. Nothing was written.
-    #[error("the agent refused to write an invalid record to the journal {path}: {source}")]
+    #[error("the agent refused to write an invalid record to the journal {path}. Cause: {source}")]
     Illegal {
         /// The journal's path.
         path: Utf8PathBuf,
@@ -270,8 +271,8 @@ fn scan(
     let format: Format = serde_json::from_slice(payload).map_err(|error| damaged(0, &error))?;
     if format.format != FORMAT {
         let why = format!(
-            "the journal has format {}, but this agent supports only format {FORMAT}. Install the version \
-             of liftlock-agent that started this lease, and let that version finish the lease",
+            "the journal has format {}, but this agent supports only format {FORMAT}. Hint: Install the \
+             version of liftlock-agent that started this lease, and let that version finish the lease",
             format.format
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });
@@ -297,8 +298,8 @@ fn start(path: &Utf8Path, header: &Header) -> Result<State, JournalError> {
     if header.step_list != STEP_LIST_VERSION {
         let why = format!(
             "the journal uses version {} of Liftlock's step definitions, but this agent supports only \
-             version {STEP_LIST_VERSION}. Install the version of liftlock-agent that started this lease, and \
-             let that version finish the lease",
+             version {STEP_LIST_VERSION}. Hint: Install the version of liftlock-agent that started this \
+             lease, and let that version finish the lease",
             header.step_list
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });

@@ -200,7 +200,7 @@ impl Journals {
             return Err(self.foreign(
                 entry,
                 "the coordinator sent this lease again, but with steps that differ from those in the \
-                 journal. To get a new lease, run `liftlock retry` for this node",
+                 journal. Hint: To get a new lease, run `liftlock retry` for this node",
             ));
         }
         match (state.end(), entry.open) {
@@ -208,8 +208,8 @@ impl Journals {
             (None, true) => self.open(entry).map(Box::new).map(LeaseAction::Run),
             (None, false) => Err(self.foreign(
                 entry,
-                "the journal belongs to a lease that the coordinator revoked before all steps were done. To \
-                 get a new lease, run `liftlock retry` for this node",
+                "the journal belongs to a lease that the coordinator revoked before all steps were done. \
+                 Hint: To get a new lease, run `liftlock retry` for this node",
             )),
         }
     }
@@ -229,8 +229,8 @@ impl Journals {
     fn check_ownership(&self, entry: &Entry, header: &Header) -> Result<(), JournalError> {
         if header.node != self.node {
             let why = format!(
-                "the journal was written on node {0}, but this is node {1}. Move the journals of {0} to \
-                 another folder and restart liftlock-agent",
+                "the journal was written on node {0}, but this is node {1}. Hint: Move the journals of {0} \
+                 to another folder and restart liftlock-agent",
                 header.node, self.node
             );
             return Err(self.foreign(entry, why));
@@ -238,7 +238,7 @@ impl Journals {
         if (&header.plan, header.token) != (&entry.plan, entry.token) {
             return Err(self.foreign(
                 entry,
-                "the journal's file name does not match the lease in the journal. Give the file its \
+                "the journal's file name does not match the lease in the journal. Hint: Give the file its \
                  original name and restart liftlock-agent",
             ));
         }

@@ -126,7 +126,8 @@ impl Engine {
         if self.journal.state().purpose() == Purpose::RollBack {
             while let Some(index) = self.journal.state().next_to_undo() {
                 if let Err(left) = self.undo(index).await? {
-                    return self.end(Some(format!("the rollback of the node is incomplete: {left}")), false);
+                    return self
+                        .end(Some(format!("the rollback of the node is incomplete. Cause: {left}")), false);
                 }
             }
             return self.end(None, false);
@@ -158,7 +159,7 @@ impl Engine {
             failed = failed.saturating_add(1);
             let blocked = matches!(failure, StepFailure::Blocked(_));
             let pause = policy.pause_after(failed, &failure);
-            let failure = format!("step {}: {failure}", cx.step);
+            let failure = format!("step {} did not complete. Cause: {failure}", cx.step);
             let Some(pause) = pause else { return Ok(Err(GivenUp { failure, blocked })) };
             tracing::warn!(%failure, "a step failed; the agent runs it again");
             self.gear.host.clock.sleep(pause).await;
@@ -183,8 +184,8 @@ impl Engine {
         let cut_off = started.saturating_sub(failed);
         if cut_off >= MAX_INTERRUPTIONS {
             let why = format!(
-                "the step was interrupted {cut_off} times, because the agent or the machine stopped. Find \
-                 the cause, then run `liftlock retry {}`",
+                "the step was interrupted {cut_off} times, because the agent or the machine stopped. \
+                 Hint: Find the cause, then run `liftlock retry {}`",
                 cx.node
             );
             return Err(StepFailure::Unproven(why).into());
@@ -236,7 +237,7 @@ impl Engine {
             };
             failed += 1;
             let Some(pause) = policy.pause_after(failed, &failure) else {
-                return Ok(Err(format!("step {}: {failure}", cx.step)));
+                return Ok(Err(format!("step {} could not be undone. Cause: {failure}", cx.step)));
             };
             tracing::warn!(step = cx.step, %failure, "could not undo a step; the agent will try again");
             self.gear.host.clock.sleep(pause).await;

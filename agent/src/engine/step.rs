@@ -79,7 +79,7 @@ pub enum StepFailure {
     #[error("{0}")]
     Unproven(String),
     /// The data that the step saved for a rollback cannot be parsed.
-    #[error("cannot parse the data that this step saved for a rollback: {0}")]
+    #[error("cannot parse the data that this step saved for a rollback. Cause: {0}")]
     PreState(#[from] serde_json::Error),
 }
 

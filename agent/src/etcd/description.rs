@@ -48,8 +48,8 @@ async fn required(host: &Host, pod: &str) -> HostResult<StaticPod> {
     found.ok_or_else(|| HostError::Malformed {
         what: format!("cannot read {}", host.layout.manifests().join(format!("{pod}.yaml"))),
         why: format!(
-            "the file is missing, so the agent cannot find out how this node starts {pod}. Restore this \
-             file first"
+            "the file is missing, so the agent cannot find out how this node starts {pod}. Hint: Restore \
+             this file first"
         ),
     })
 }

@@ -129,7 +129,7 @@ impl RealEtcd {
             what: "this control plane uses an external etcd".to_owned(),
             why: format!(
                 "{path} points the API server to {servers}. Liftlock does not check or back up an external \
-                 etcd. Take a snapshot of this etcd yourself"
+                 etcd. Hint: Take a snapshot of this etcd yourself"
             ),
         })
     }

@@ -71,7 +71,8 @@ async fn stray_manifests(files: &dyn Files, folder: &Utf8Path) -> HostResult<Vec
                 kind: ObstacleKind::StrayManifest.into(),
                 message: format!(
                     "{path} is a second manifest of {pod}. The kubelet reads this file in addition to \
-                     {pod}.yaml, but kubeadm upgrades only {pod}.yaml. Move the extra file out of {folder}"
+                     {pod}.yaml, but kubeadm upgrades only {pod}.yaml. Hint: Move the extra file out of \
+                     {folder}"
                 ),
             });
         }
@@ -97,8 +98,8 @@ async fn expired_certificates(host: &Host) -> HostResult<Vec<Obstacle>> {
     let keys: BTreeSet<&str> =
         others.iter().filter_map(|leaf| leaf.missing_key.as_deref()).map(Utf8Path::as_str).collect();
     let cure = format!(
-        "The key of their CA ({}) is not on this node, so kubeadm cannot renew them. Create signing requests \
-         with `kubeadm certs generate-csr`, and sign the requests on the machine that has the key",
+        "The key of their CA ({}) is not on this node, so kubeadm cannot renew them. Hint: Create signing \
+         requests with `kubeadm certs generate-csr`, and sign the requests on the machine that has the key",
         keys.into_iter().collect::<Vec<_>>().join(", ")
     );
     let found = [kubeadms, (others, cure)].into_iter().filter(|(expired, _)| !expired.is_empty());

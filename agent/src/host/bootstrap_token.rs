@@ -35,7 +35,7 @@ impl BootstrapToken {
             let mut bytes = [0; 32];
             getrandom::fill(&mut bytes).map_err(|error| HostError::Malformed {
                 what: "cannot create a bootstrap token".to_owned(),
-                why: format!("the system provides no random numbers. Error: {error}"),
+                why: format!("the system provides no random numbers. Cause: {error}"),
             })?;
             // Skip bytes of 252 and above, so that all 36 characters are equally likely. 252 is the
             // largest multiple of 36 that fits into a byte.

@@ -5,13 +5,13 @@ use camino::Utf8PathBuf;
 /// The reason why a path is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidPath {
-    #[error("{0:?} is not an absolute path. Write the whole path, starting with /")]
+    #[error("{0:?} is not an absolute path. Hint: Write the whole path, starting with /")]
     Relative(String),
-    #[error("the path {0:?} contains control characters. Remove them")]
+    #[error("the path {0:?} contains control characters. Hint: Remove them")]
     ControlCharacters(String),
     #[error("the root folder / is not allowed here")]
     Root,
-    #[error("the path {0:?} has a part that is empty, `.` or `..`. Write the path without this part")]
+    #[error("the path {0:?} has a part that is empty, `.` or `..`. Hint: Write the path without this part")]
     Indirect(String),
 }
 

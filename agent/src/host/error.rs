@@ -16,7 +16,7 @@ pub enum HostError {
     #[error(transparent)]
     LeaseLost(#[from] LeaseLost),
     /// An operation on a file or a folder failed.
-    #[error("{doing} {path}: {source}")]
+    #[error("{doing} {path}. Cause: {source}")]
     File {
         /// The start of the error message, such as `cannot write`.
         doing: &'static str,
@@ -60,7 +60,7 @@ pub enum HostError {
         output: String,
     },
     /// An API did not answer, or refused the request.
-    #[error("{what} ({endpoint}): {why}")]
+    #[error("{what}. Cause: {why}. Note: The request was for {endpoint}")]
     Api {
         /// Says which request failed, such as `cannot read the Node`.
         what: String,
@@ -82,7 +82,7 @@ pub enum HostError {
         seen: String,
     },
     /// A file, an API response or a setting is malformed.
-    #[error("{what}: {why}")]
+    #[error("{what}. Cause: {why}")]
     Malformed {
         /// The file, API response or setting that is malformed.
         what: String,

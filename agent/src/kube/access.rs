@@ -54,7 +54,7 @@ impl Access {
     pub(super) fn endpoint(&self) -> String {
         match &self.server {
             Some(server) => server.clone(),
-            None => format!("the API server in the kubeconfig {}", self.kubeconfig),
+            None => format!("the API server that {} points to", self.kubeconfig),
         }
     }
 
@@ -169,7 +169,7 @@ impl Access {
         }
         let unusable = |error: &(dyn std::error::Error + 'static)| {
             Refusal::Other(format!(
-                "{} is not a usable kubeconfig. Reason: {}",
+                "{} is not a usable kubeconfig. Cause: {}",
                 self.kubeconfig,
                 causes(error)
             ))
@@ -200,7 +200,7 @@ impl Access {
 }
 
 pub(super) fn unreadable(error: &serde_json::Error) -> Refusal {
-    Refusal::Other(format!("cannot parse the answer: {error}"))
+    Refusal::Other(format!("cannot parse the answer. Cause: {error}"))
 }
 
 /// Whether an error with this HTTP status code is permanent, so that a retry would fail in the same

@@ -13,8 +13,8 @@ pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
     if has_two_budgets(status) {
         return blocked(format!(
             "more than one PodDisruptionBudget selects the pod, and the API server never evicts such a pod. \
-             Keep only one of these budgets. `kubectl -n {} describe pdb` shows which pods each budget \
-             selects",
+             Hint: Keep only one of these budgets. `kubectl -n {} describe pdb` shows which pods each \
+             budget selects",
             pod.namespace
         ));
     }

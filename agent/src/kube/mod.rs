@@ -180,7 +180,7 @@ impl Kube for RealKube {
             Err(missed) => missed,
         };
         if let WatchFailure::Unasked(error) = missed {
-            last = format!("{last}, then {error}");
+            last = format!("{last}. Note: The agent then lost sight of the Node. Cause: {error}");
         }
         let version = expected.map(|expected| format!(" with kubelet {expected}")).unwrap_or_default();
         let what = format!("the Node {} to be Ready{version}", self.node);
@@ -586,7 +586,7 @@ impl RealKube {
             return Err(HostError::Malformed {
                 what: format!("cannot read the manifest {path}"),
                 why: "the file is missing. kubeadm may have been interrupted while it replaced the file. \
-                      Restore the newest copy from /etc/kubernetes/tmp"
+                      Hint: Restore the newest copy from /etc/kubernetes/tmp"
                     .to_owned(),
             });
         };

@@ -86,7 +86,8 @@ impl StaticPod {
         self.flag(flag).ok_or_else(|| HostError::Malformed {
             what: format!("cannot use {}", path(&self.name)),
             why: format!(
-                "the manifest has no --{flag}, although kubeadm always writes this flag. Add the flag again"
+                "the manifest has no --{flag}, although kubeadm always writes this flag. Hint: Add the flag \
+                 again"
             ),
         })
     }

@@ -54,8 +54,8 @@ pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
     match install(host, idle, version).await {
         Err(error) => error,
         Ok(()) => malformed(&format!(
-            "version {version} is installed, but the service has not restarted. Run `systemctl restart \
-             liftlock-agent` on this node"
+            "version {version} is installed, but the service has not restarted. Hint: Run `systemctl \
+             restart liftlock-agent` on this node"
         )),
     }
 }
@@ -92,7 +92,8 @@ impl InstalledPackage {
         };
         if by_dpkg.is_empty() && by_rpm.is_empty() {
             return Err(malformed(
-                "the agent was not installed by a package manager. Install the agent's package by hand first",
+                "the agent was not installed by a package manager. Hint: Install the agent's package by \
+                 hand first",
             ));
         }
         let (installer, mut versions) = if by_rpm.is_empty() {
@@ -103,7 +104,7 @@ impl InstalledPackage {
         };
         let version = versions.remove(NAME).ok_or_else(|| {
             malformed(
-                "the package's installation is incomplete. Make sure that no package manager is still \
+                "the package's installation is incomplete. Hint: Make sure that no package manager is still \
                  running on this node, then complete the installation yourself. On a node with apt, run \
                  `dpkg --configure -a`",
             )
@@ -134,8 +135,8 @@ impl InstalledPackage {
         let newer = found.filter(|version| compare(format, version, &self.version) == Ordering::Greater);
         if newer.is_some() && self.is_held().await? {
             return Err(malformed(
-                "there is a newer version, but the package is on hold. To allow the upgrade, run `apt-mark \
-                 unhold liftlock-agent` on the node",
+                "there is a newer version, but the package is on hold. Hint: To allow the upgrade, run \
+                 `apt-mark unhold liftlock-agent` on the node",
             ));
         }
         Ok(newer)

@@ -51,9 +51,9 @@ impl Apt {
         serde_json::from_slice(&note).map_err(|error| HostError::Malformed {
             what: format!("the file {} is damaged", self.pending_holds_path()),
             why: format!(
-                "{error}. The agent uses this file to remember which packages to put back on hold. If the \
-                 packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm kubelet kubectl`. In \
-                 any case, remove this file"
+                "{error}. The agent uses this file to remember which packages to put back on hold. Hint: If \
+                 the packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm kubelet \
+                 kubectl`. In any case, remove this file"
             ),
         })
     }
@@ -193,12 +193,12 @@ impl Manager for Apt {
         match expected.of_same_kind(self.machine.files.as_ref(), &path).await? {
             Some(found) if found == expected => Ok(path),
             Some(found) => Err(malformed(format!(
-                "the file is damaged. Its checksum is {found}, but the repository lists {expected}. Remove \
-                 the file. If the file is part of a local repository, replace it"
+                "the file is damaged. Its checksum is {found}, but the repository lists {expected}. \
+                 Hint: Remove the file. Hint: If the file is part of a local repository, replace it"
             ))),
             None => Err(malformed(
-                "the file is missing. Either apt did not download it, or a setting in /etc/apt/apt.conf.d \
-                 deletes packages after the download"
+                "the file is missing. Hint: Either apt did not download it, or a setting in \
+                 /etc/apt/apt.conf.d deletes packages after the download"
                     .to_owned(),
             )),
         }

@@ -217,7 +217,7 @@ impl Packages for NodePackages {
         let kubeadm = manager.unpack(&package, &scratch).await?;
         let map = self.kube.config_map("kubeadm-config").await?.ok_or_else(|| HostError::Malformed {
             what: "the ConfigMap kubeadm-config is missing".to_owned(),
-            why: "`kubeadm upgrade` needs it. Restore the ConfigMap from a backup".to_owned(),
+            why: "`kubeadm upgrade` needs it. Hint: Restore the ConfigMap from a backup".to_owned(),
         })?;
         let configuration =
             scratch.write("cluster-configuration.yaml", &image_configuration(&map, version)?)?;

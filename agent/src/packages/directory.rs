@@ -243,7 +243,8 @@ impl Directory {
             return Err(HostError::Malformed {
                 what: format!("cannot find {name} {version}"),
                 why: format!(
-                    "{} does not list this {}. Copy the file {} into the same folder and add it to the list",
+                    "{} does not list this {}. Hint: Copy the file {} into the same folder and add it to \
+                     the list",
                     self.path.join(LIST),
                     if self.format == PackageFormat::Program { "program" } else { "package" },
                     spelled(self.format, name, &version),
@@ -267,8 +268,8 @@ impl Directory {
         let sum = listed.get(file).ok_or_else(|| HostError::Malformed {
             what: format!("cannot use the file {path}"),
             why: format!(
-                "the file is no longer listed in {LIST}. Add it to the list, then run `liftlock retry` for \
-                 this node"
+                "the file is no longer listed in {LIST}. Hint: Add it to the list, then run `liftlock \
+                 retry` for this node"
             ),
         })?;
         self.take(file, sum).await
@@ -282,7 +283,7 @@ impl Directory {
         let refused = |why: String| HostError::Malformed { what: format!("cannot use the file {path}"), why };
         if self.path.starts_with(self.copies_folder()) {
             return Err(refused(format!(
-                "{} is the agent's own folder. Put packages and images into another folder, and set \
+                "{} is the agent's own folder. Hint: Put packages and images into another folder, and set \
                  `directory` in /etc/liftlock/agent.toml to that folder",
                 self.copies_folder()
             )));
@@ -290,13 +291,13 @@ impl Directory {
         self.check_permissions(file).await?;
         match self.files.take(&path, &copy).await? {
             None => Err(refused(format!(
-                "the file is missing, but {LIST} lists it with SHA-256 {expected}. Copy the file into the \
-                 folder"
+                "the file is missing, but {LIST} lists it with SHA-256 {expected}. Hint: Copy the file into \
+                 the folder"
             ))),
             Some(found) if found.sha256 != expected => {
                 self.files.discard(&copy).await?;
                 Err(refused(format!(
-                    "the file has the SHA-256 {}, but {LIST} lists {expected}. Replace the file",
+                    "the file has the SHA-256 {}, but {LIST} lists {expected}. Hint: Replace the file",
                     found.sha256
                 )))
             }
@@ -308,9 +309,10 @@ impl Directory {
 fn no_list(list: &Utf8Path) -> HostError {
     HostError::Malformed {
         what: format!("cannot read the list of checksums {list}"),
-        why: "the list is missing. Put the packages and images into the list's folder. Then create the list \
-              with `sha256sum`"
-            .to_owned(),
+        why:
+            "the list is missing. Hint: Put the packages and images into the list's folder. Then create the \
+             list with `sha256sum`"
+                .to_owned(),
     }
 }
 

@@ -35,9 +35,9 @@ fn admit(version: &str) -> HostResult<()> {
     Err(HostError::Malformed {
         what: "cannot use this node's dnf".to_owned(),
         why: format!(
-            "`dnf --version` prints {first_line:?}, but Liftlock supports only dnf 4 and 5. Create a link \
-             named `dnf` that points to dnf 4 or 5. Then make the link's folder the first entry of `path` in \
-             /etc/liftlock/agent.toml"
+            "`dnf --version` prints {first_line:?}, but Liftlock supports only dnf 4 and 5. Hint: Create a \
+             link named `dnf` that points to dnf 4 or 5. Then make the link's folder the first entry of \
+             `path` in /etc/liftlock/agent.toml"
         ),
     })
 }

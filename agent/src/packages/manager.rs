@@ -116,8 +116,9 @@ pub(super) struct Change<'a> {
 pub(super) fn no_directory() -> HostError {
     HostError::Malformed {
         what: "cannot upgrade the Kubernetes binaries on this node".to_owned(),
-        why: "they were not installed from packages, and no folder with newer versions is configured. Set \
-             `directory = \"…\"` under [packages] in /etc/liftlock/agent.toml and restart liftlock-agent"
+        why: "they were not installed from packages, and no folder with newer versions is configured. \
+              Hint: Set `directory = \"…\"` under [packages] in /etc/liftlock/agent.toml and restart \
+              liftlock-agent"
             .to_owned(),
     }
 }

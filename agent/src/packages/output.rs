@@ -160,7 +160,7 @@ pub(super) fn package_file(text: &str) -> HostResult<PackageFile> {
     let checksum = Checksum::from_apt(&sum).ok_or_else(|| {
         malformed(format!(
             "the repository's only checksum for {name} is {sum}, and apt does not trust this kind of \
-             checksum. Add SHA256 or SHA512 to the repository's index"
+             checksum. Hint: Add SHA256 or SHA512 to the repository's index"
         ))
     })?;
     Ok(PackageFile { local, name, checksum })

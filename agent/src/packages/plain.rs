@@ -61,9 +61,9 @@ impl PlainFiles {
                 return Err(HostError::Malformed {
                     what: format!("cannot replace the program {place}"),
                     why: format!(
-                        "it is a symbolic link to {target}, and the agent does not replace links. Make the \
-                         real program's folder the first entry of `path` in /etc/liftlock/agent.toml. Then \
-                         restart liftlock-agent"
+                        "it is a symbolic link to {target}, and the agent does not replace links. \
+                         Hint: Make the real program's folder the first entry of `path` in \
+                         /etc/liftlock/agent.toml. Then restart liftlock-agent"
                     ),
                 });
             }

@@ -55,9 +55,9 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
             let place = Place { root: cx.host.layout.at(tree.path.as_str()), path };
             let slice = pack.add(cx, &place, hash).await?.ok_or_else(|| {
                 StepFailure::Unproven(format!(
-                    "{} changed while the agent was copying it. Stop the program that writes to this \
-                     path. Or, if the path is allowed to change, add the line `except PATH` to a .conf \
-                     file in /etc/liftlock/protect.d. Then run `liftlock retry {}`",
+                    "{} changed while the agent was copying it. Hint: Stop the program that writes to this \
+                     path. Hint: Or, if the path is allowed to change, add the line `except PATH` to a \
+                     .conf file in /etc/liftlock/protect.d. Then run `liftlock retry {}`",
                     place.display(),
                     cx.node
                 ))
@@ -70,8 +70,8 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
     let path = folder.path().join(NAME);
     FileDigest::of_file(&cx.host, &path).await?.ok_or_else(|| {
         StepFailure::Unproven(format!(
-            "the agent wrote {path}, but then this file disappeared. Find out what removes files from its \
-             folder"
+            "the agent wrote {path}, but then this file disappeared. Hint: Find out what removes files from \
+             its folder"
         ))
     })
 }
@@ -86,8 +86,8 @@ impl Contents {
         let bytes = cx.host.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
             what: "cannot restore the protected files".to_owned(),
             why: format!(
-                "the file {path}, which holds their copies, is missing. Restore the changed files \
-                          by hand"
+                "the file {path}, which holds their copies, is missing. Hint: Restore the changed files by \
+                 hand"
             ),
         })?;
         Ok(Self(bytes))
@@ -124,8 +124,8 @@ async fn require_space(cx: &Context, folder: &Folder, manifest: &Manifest) -> Re
     }
     let mebibytes = |bytes: u64| bytes.div_ceil(1 << 20);
     Err(StepFailure::Refused(format!(
-        "the copies of the protected files need {} MiB in {}, but only {} MiB are free. Free some space, \
-         then run `liftlock retry {}`",
+        "the copies of the protected files need {} MiB in {}, but only {} MiB are free. Hint: Free some \
+         space, then run `liftlock retry {}`",
         mebibytes(need),
         folder.path(),
         mebibytes(free),

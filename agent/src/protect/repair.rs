@@ -62,8 +62,8 @@ fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
     }
     let kept = if restored.iter().any(Finding::is_kept_aside) {
         format!(
-            ". The changed files are in {aside} on {}. If a person or a network add-on made these changes on \
-             purpose, copy these files back",
+            ". The changed files are in {aside} on {}. Hint: If a person or a network add-on made these \
+             changes on purpose, copy these files back",
             cx.node
         )
     } else {
@@ -87,8 +87,8 @@ fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
         cx.reporter.line(cx.step, &format!("a protected path changed and cannot be restored: {finding}"));
     }
     Err(StepFailure::Unproven(format!(
-        "protected paths of {} changed and cannot be restored: {}. Correct them by hand. If another \
-         program is allowed to change a path, add the line `except PATH` to a .conf file in \
+        "protected paths of {} changed and cannot be restored: {}. Hint: Correct them by hand. Hint: If \
+         another program is allowed to change a path, add the line `except PATH` to a .conf file in \
          /etc/liftlock/protect.d on {}. Then run `liftlock retry {}`",
         cx.node,
         named(&left),
@@ -168,7 +168,7 @@ impl Repair<'_> {
             RepairAction::Content(entry, hash, slice) => {
                 let content = self.contents.get(*slice, *hash).ok_or_else(|| {
                     StepFailure::Unproven(format!(
-                        "cannot restore {0}: the copy in the backup is damaged. Restore {0} by hand",
+                        "cannot restore {0}: the copy in the backup is damaged. Hint: Restore {0} by hand",
                         finding.path
                     ))
                 })?;

@@ -85,7 +85,7 @@ impl Rules {
         Self::read(&state_dir, &[etcd, behind_links], redeploy.as_deref(), &files).map_err(|error| {
             HostError::Malformed {
                 what: "the list of protected paths is invalid".to_owned(),
-                why: format!("{error}. Correct this line, then try again"),
+                why: format!("{error}. Hint: Correct this line, then try again"),
             }
         })
     }
@@ -233,8 +233,8 @@ fn class(class_name: &str) -> Result<Class, String> {
              default"
         )),
         other => Err(format!(
-            "{other:?} is not a protection class. Write `sealed`, `live` or `except` before the path, or \
-             write only the path"
+            "{other:?} is not a protection class. Hint: Write `sealed`, `live` or `except` before the path, \
+             or write only the path"
         )),
     }
 }

@@ -45,8 +45,8 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     };
     if key.is_none() {
         let text = format!(
-            "the files that are saved in {store} contain this node's secrets and are not encrypted. To \
-             encrypt them, set `key-file` under [redeploy] in /etc/liftlock/agent.toml"
+            "the files that are saved in {store} contain this node's secrets and are not encrypted. \
+             Hint: To encrypt them, set `key-file` under [redeploy] in /etc/liftlock/agent.toml"
         );
         cx.reporter.warn(cx.step, &text);
     }
@@ -69,8 +69,8 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
                 cx.permit()?;
                 let slice = pack.add(cx, &place, hash).await?.ok_or_else(|| {
                     StepFailure::Unproven(format!(
-                        "{} changed while the agent was copying it. Stop the program that writes there, then \
-                         run `liftlock retry {}`",
+                        "{} changed while the agent was copying it. Hint: Stop the program that writes \
+                         there, then run `liftlock retry {}`",
                         place.display(),
                         cx.node
                     ))
@@ -151,9 +151,9 @@ async fn require_space(cx: &Context, store: &Utf8Path, index: &Index) -> Result<
         largest.iter().take(3).map(|(size, path)| format!("{path} ({} MiB)", mebibytes(*size))).collect();
     Err(StepFailure::Refused(format!(
         "the files that the agent must save need {} MiB in {store}, but only {} MiB are free. The largest \
-         folders to save are {}. Free some space, or move these folders to a file system that survives \
-         the replacement of this node's operating system. If you move them, list them under `keeps` in \
-         /etc/liftlock/agent.toml and restart liftlock-agent. Then run `liftlock retry {}`",
+         folders to save are {}. Hint: Free some space, or move these folders to a file system that \
+         survives the replacement of this node's operating system. If you move them, list them under \
+         `keeps` in /etc/liftlock/agent.toml and restart liftlock-agent. Then run `liftlock retry {}`",
         mebibytes(need),
         mebibytes(free),
         largest.join(", "),

@@ -71,15 +71,15 @@ pub enum ImportError {
     /// The folder for saved files is missing. So the agent cannot tell whether any files were saved
     /// before the host's system was replaced.
     #[error(
-        "the folder {0} is missing. Without it, the agent cannot tell whether this node saved files \
-         before its operating system was replaced. Nothing was changed. Mount the folder. Then run \
+        "the folder {0} is missing. Without it, the agent cannot tell whether this node saved files before \
+         its operating system was replaced. Nothing was changed. Hint: Mount the folder. Then run \
          `systemctl start liftlock-agent` to restore any saved files and start the agent"
     )]
     NoStore(Utf8PathBuf),
     /// The folder contains saved files of other nodes, but none of this node.
     #[error(
         "the folder {store} contains files saved by {others}, but no files saved by {node}. Nothing was \
-         changed. If this machine is {node}, find the folder that contains its saved files, and mount \
+         changed. Hint: If this machine is {node}, find the folder that contains its saved files, and mount \
          that folder at {store}. Otherwise specify this machine's name: `liftlock-agent redeploy import \
          --node NAME`"
     )]
@@ -95,10 +95,10 @@ pub enum ImportError {
     /// recover the token.
     #[error(
         "the agent cannot tell whether the saved files are outdated, because the record of this node's \
-         newest lease is damaged. Nothing was changed. If the operating system was just replaced and needs \
-         the saved files, remove the damaged record {fence}. If instead the node has been in use since the \
-         files were saved, move {saved} to another folder. In both cases, then run `systemctl start \
-         liftlock-agent`"
+         newest lease is damaged. Nothing was changed. Hint: If the operating system was just replaced and \
+         needs the saved files, remove the damaged record {fence}. Hint: If instead the node has been in \
+         use since the files were saved, move {saved} to another folder. In both cases, then run `systemctl \
+         start liftlock-agent`"
     )]
     Fence {
         /// The path of the damaged file.
@@ -115,14 +115,14 @@ pub enum ImportError {
     /// Data that should have survived the replacement of the node's system is missing.
     #[error(
         "{0} is missing or empty, but it should have survived the replacement of the operating system. \
-         Nothing was changed. Mount this path. Then run `systemctl start liftlock-agent` to restore the \
-         saved files and start the agent"
+         Nothing was changed. Hint: Mount this path. Then run `systemctl start liftlock-agent` to restore \
+         the saved files and start the agent"
     )]
     NotKept(Utf8PathBuf),
     /// The content of a file in the export is damaged or missing.
     #[error(
         "the saved files in {folder} are damaged: the content of {path} has changed or is missing. The \
-         import has stopped. Replace the folder with an intact copy. Then run `systemctl start \
+         import has stopped. Hint: Replace the folder with an intact copy. Then run `systemctl start \
          liftlock-agent` to repeat the import"
     )]
     Damaged {
@@ -185,7 +185,7 @@ pub async fn import(
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
             "the index in this folder belongs to a different set of saved files (lease {} on node {}). \
-             Replace the folder with an intact copy",
+             Hint: Replace the folder with an intact copy",
             index.token, index.node
         );
         return Err(HostError::Malformed {

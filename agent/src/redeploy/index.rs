@@ -106,7 +106,7 @@ impl Index {
                  agent refuses saved files that are not encrypted, because anybody could have written them"
             }
             None => {
-                "it is missing. If the saved files are encrypted, set `key-file` under [redeploy] in \
+                "it is missing. Hint: If the saved files are encrypted, set `key-file` under [redeploy] in \
                  /etc/liftlock/agent.toml"
             }
         };

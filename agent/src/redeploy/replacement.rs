@@ -65,7 +65,8 @@ impl TryFrom<RawSettings> for Replacement {
         let limit = |limit: Option<SignedDuration>, usual: Duration| {
             let limit = limit.map_or(Ok(usual), Duration::try_from).ok().filter(|limit| !limit.is_zero());
             limit.ok_or_else(|| {
-                "time-limit or silence-limit is zero or negative. Set a positive duration, such as '30m'"
+                "time-limit or silence-limit is zero or negative. Hint: Set a positive duration, such as \
+                 '30m'"
                     .to_owned()
             })
         };
@@ -132,21 +133,21 @@ impl Replacement {
         let program = Utf8Path::new(command.first().map(String::as_str).unwrap_or_default());
         if !files.exists(program).await? {
             return Ok(Some(format!(
-                "the program {program}, which replaces the system, is missing. Install the program"
+                "the program {program}, which replaces the system, is missing. Hint: Install the program"
             )));
         }
         if !files.exists(&store).await? {
             return Ok(Some(format!(
-                "the folder {store} for this node's saved files is missing. Mount or create the folder"
+                "the folder {store} for this node's saved files is missing. Hint: Mount or create the folder"
             )));
         }
         let root = files.space(&host.layout.root).await?.device;
         if files.space(&store).await?.device == root && !self.keeps(&self.store) {
             return Ok(Some(format!(
                 "the folder {store} for this node's saved files is on the root file system. The files would \
-                 be lost when the operating system is replaced. Put the folder on a separate file system. \
-                 Or, if your replacement command leaves the folder intact, add the folder to `keeps` in \
-                 /etc/liftlock/agent.toml"
+                 be lost when the operating system is replaced. Hint: Put the folder on a separate file \
+                 system. Hint: Or, if your replacement command leaves the folder intact, add the folder to \
+                 `keeps` in /etc/liftlock/agent.toml"
             )));
         }
         if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, &store).await? {
@@ -156,8 +157,8 @@ impl Replacement {
             if file.starts_with(&self.store) {
                 return Ok(Some(format!(
                     "the key {file} is in the folder for the saved files, so anybody who can read that \
-                     folder can decrypt the files. Put the key into the image of the new operating system, \
-                     or on another file system"
+                     folder can decrypt the files. Hint: Put the key into the image of the new operating \
+                     system, or on another file system"
                 )));
             }
             if let Err(error) = key::read(host, file).await {
@@ -168,9 +169,10 @@ impl Replacement {
         if self.outlives(host, &state).await? {
             return Ok(Some(format!(
                 "the agent's state folder {state} would survive the replacement of the operating system, so \
-                 the agent could not detect that the system was replaced. If the setting `keeps` in \
-                 /etc/liftlock/agent.toml lists {state}, remove that entry. If the state folder shares a \
-                 mount with the saved files in {store}, put the saved files on a separate file system"
+                 the agent could not detect that the system was replaced. Hint: If the setting `keeps` in \
+                 /etc/liftlock/agent.toml lists {state}, remove that entry. Hint: If the state folder \
+                 shares a mount with the saved files in {store}, put the saved files on a separate file \
+                 system"
             )));
         }
         Ok(None)

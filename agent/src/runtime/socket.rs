@@ -46,7 +46,7 @@ pub(super) async fn find(
     Err(HostError::Malformed {
         what: "cannot find the socket of the container runtime".to_owned(),
         why: format!(
-            "neither {FLAGS} nor {CONFIGURATION} names it, and no socket exists at {}. Set \
+            "neither {FLAGS} nor {CONFIGURATION} names it, and no socket exists at {}. Hint: Set \
              `runtime-endpoint` in /etc/liftlock/agent.toml",
             USUAL.join(" or ")
         ),

@@ -33,35 +33,36 @@ pub const PINNED_CA: &str = "cluster-ca.json";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
     #[error(
-        "this node runs only signed plans, but the coordinator sent no signature. Run `liftlock approve \
-         --sign KEY`"
+        "this node runs only signed plans, but the coordinator sent no signature. Hint: Run `liftlock \
+         approve --sign KEY`"
     )]
     NoApproval,
     #[error("{0}")]
     Unsigned(#[from] SignatureError),
     #[error(
-        "the coordinator's order differs from the signed plan: {0}. Check who has access to the coordinator's machine"
+        "the coordinator's order differs from the signed plan. Cause: {0}. Hint: Check who has access to \
+         the coordinator's machine"
     )]
     Differs(String),
     #[error(
-        "this plan is outdated: the node has already run a plan with a newer signature. Run `liftlock \
-         abort` and apply your plan again. If that other plan was signed on a machine with a wrong clock, \
-         first remove {LAST} from the agent's state folder (/var/lib/liftlock)"
+        "this plan is outdated: the node has already run a plan with a newer signature. Hint: Run `liftlock \
+         abort` and apply your plan again. Hint: If that other plan was signed on a machine with a wrong \
+         clock, first remove {LAST} from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
     #[error(
-        "the plan is signed for a cluster with the CA {signed}, but this machine belongs to the cluster with the CA {own}. \
-         To move the machine to another cluster, enrol it again"
+        "the plan is signed for a cluster with the CA {signed}, but this machine belongs to the cluster \
+         with the CA {own}. Hint: To move the machine to another cluster, enrol it again"
     )]
     OtherCluster { signed: String, own: String },
     #[error(
-        "this node refuses to run `kubeadm reset`, because {0}. Check who has access to the coordinator's \
-         machine"
+        "this node refuses to run `kubeadm reset`, because {0}. Hint: Check who has access to the \
+         coordinator's machine"
     )]
     BareReset(&'static str),
-    #[error("the key of the joining machine is invalid: {0}")]
+    #[error("the key of the joining machine is invalid. Cause: {0}")]
     InvitationKey(&'static str),
-    #[error("cannot use {path}: {source}")]
+    #[error("cannot use {path}. Cause: {source}")]
     File { path: Utf8PathBuf, source: io::Error },
     #[error(transparent)]
     Host(#[from] HostError),
@@ -295,8 +296,9 @@ fn pinned(place: &AgentContext, lease: &Header) -> Result<Vec<String>, Refused> 
 fn read<T: DeserializeOwned>(place: &AgentContext, name: &str) -> Result<Option<T>, Refused> {
     let path = place.host.layout.state_dir.join(name);
     let parse = |json: Vec<u8>| {
-        let damaged =
-            |error| io::Error::other(format!("the file is damaged ({error}). Remove it, and try again"));
+        let damaged = |error| {
+            io::Error::other(format!("the file is damaged ({error}). Hint: Remove it, and try again"))
+        };
         serde_json::from_slice(&json).map_err(damaged)
     };
     let read = place.disk.read(&path).and_then(|json| json.map(parse).transpose());

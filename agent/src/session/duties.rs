@@ -602,14 +602,14 @@ fn record_success(place: &AgentContext, token: FencingToken) {
 fn idle(turn: &WorkLock, held: Option<&Held>, unreadable: Option<&str>) -> Idleness {
     match (held, unreadable) {
         (Some(held), _) => {
-            Err(format!("this node holds lease {}. Wait until the lease has ended", held.token))
+            Err(format!("this node holds lease {}. Hint: Wait until the lease has ended", held.token))
         }
         (None, Some(why)) => {
-            Err(format!("the agent cannot find out whether this node still holds a lease. Reason: {why}"))
+            Err(format!("the agent cannot find out whether this node still holds a lease. Cause: {why}"))
         }
         (None, None) => turn.idle().ok_or_else(|| {
             "the agent on this node is busy with another task, such as testing a backup or finishing a \
-             lease. Try again later"
+             lease. Hint: Try again later"
                 .to_owned()
         }),
     }

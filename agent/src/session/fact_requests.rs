@@ -61,7 +61,7 @@ impl FactRequests {
             return std::future::pending().await;
         };
         let mut facts = under_way.await.unwrap_or_else(|error| NodeFacts {
-            errors: vec![format!("the agent failed while reading this node's facts: {error}")],
+            errors: vec![format!("the agent failed while reading this node's facts. Cause: {error}")],
             ..NodeFacts::default()
         });
         facts.answers = *number;

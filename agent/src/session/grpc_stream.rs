@@ -37,9 +37,9 @@ const CERTIFICATE_RETRY: Duration = Duration::from_mins(10);
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Broken {
-    #[error("cannot reach the coordinator at {coordinator}: {why}")]
+    #[error("cannot reach the coordinator at {coordinator}. Cause: {why}")]
     Unreachable { coordinator: CoordinatorUrl, why: String },
-    #[error("the coordinator at {coordinator} ended the connection: {why}")]
+    #[error("the coordinator at {coordinator} ended the connection. Cause: {why}")]
     Ended { coordinator: CoordinatorUrl, why: String },
     #[error("the coordinator at {0} accepted the connection but did not answer within {WELCOME:?}")]
     NoWelcome(CoordinatorUrl),

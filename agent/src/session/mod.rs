@@ -52,7 +52,7 @@ pub enum StartError {
     #[error(transparent)]
     Fence(#[from] FenceError),
     /// A thread of the agent failed.
-    #[error("a thread of the agent failed: {0}")]
+    #[error("a thread of the agent failed. Cause: {0}")]
     Thread(String),
     /// The engine failed while it was working on a lease.
     #[error("{0}")]

@@ -15,8 +15,8 @@ use crate::session::taint_requests;
 /// The error for a message that the agent cannot parse or accept.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the coordinator sent {what}, but this agent cannot use it. Reason: {why}. Install the same version of \
-     Liftlock on this node and on the coordinator"
+    "the coordinator sent {what}, but this agent cannot use it. Cause: {why}. Hint: Install the same \
+     version of Liftlock on this node and on the coordinator"
 )]
 pub(crate) struct Unreadable {
     what: &'static str,

@@ -51,8 +51,9 @@ impl Preparing {
             return std::future::pending().await;
         };
         let result = work.await;
-        let result = result
-            .unwrap_or_else(|error| Err(format!("the agent failed while it prepared the node: {error}")));
+        let result = result.unwrap_or_else(|error| {
+            Err(format!("the agent failed while it prepared the node. Cause: {error}"))
+        });
         match &result {
             Ok(()) => tracing::info!(%plan, "the node is prepared for the plan"),
             Err(failure) => tracing::warn!(%plan, failure, "could not prepare the node for the plan"),
@@ -87,7 +88,7 @@ async fn prepare(
             step: step.name(),
             reporter: Arc::clone(&reporter),
         };
-        let failed = |failure| format!("step {}: {failure}", step.name());
+        let failed = |failure| format!("step {} did not complete. Cause: {failure}", step.name());
         preparation.run(&cx).await.map_err(failed)?;
         signed_packages::after_preparation(&place.host, step, &steps, &digests).await.map_err(failed)?;
     }

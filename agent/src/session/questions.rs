@@ -85,16 +85,16 @@ impl Questions {
         let node = &place.node;
         let asked = match question.asked.and_then(|asked| asked.kind) {
             None => Err(NoReply::Refused(format!(
-                "the agent on {node} {UNKNOWN_QUESTION}. Install the same version of Liftlock on this node \
-                 and on the coordinator"
+                "the agent on {node} {UNKNOWN_QUESTION}. Hint: Install the same version of Liftlock on this \
+                 node and on the coordinator"
             ))),
             // The limit `MAX_CONCURRENT_QUESTIONS` does not apply to a request for join
             // credentials. A joining machine must not have to wait until the agent has answered
             // operators' questions.
             Some(kind) if self.0.len() >= MAX_CONCURRENT_QUESTIONS && !matches!(kind, Kind::Invite(_)) => {
                 Err(NoReply::Refused(format!(
-                    "the agent on {node} is already answering {MAX_CONCURRENT_QUESTIONS} other requests. Try \
-                     again later"
+                    "the agent on {node} is already answering {MAX_CONCURRENT_QUESTIONS} other requests. \
+                     Hint: Try again later"
                 )))
             }
             Some(kind) => Ok((needs_idleness(&kind).then(idle), kind)),
@@ -211,8 +211,8 @@ async fn commands(
             _ => format!("These steps have output: {}", Vec::from_iter(steps).join(", ")),
         };
         return Err(NoReply::Refused(format!(
-            "{node} has no output for the step {step}. Either the step never ran a command on this node, or \
-             the output was removed to make room for newer output. {others}"
+            "{node} has no output for the step {step}. Hint: Either the step never ran a command on this \
+             node, or the output was removed to make room for newer output. {others}"
         )));
     }
     let commands = commands.into_iter().map(Into::into).collect();
@@ -224,7 +224,7 @@ async fn output(host: &Host, node: &NodeName, wanted: &v1::ReadOutput) -> Result
     let page = outputs::page(host.files.as_ref(), &host.layout, wanted).await?;
     page.map(ReplyKind::Output).ok_or_else(|| {
         NoReply::Refused(format!(
-            "{node} no longer has the output of {}. To list the output that the node still has, run \
+            "{node} no longer has the output of {}. Hint: To list the output that the node still has, run \
              `liftlock logs {node}`",
             wanted.command
         ))
@@ -277,7 +277,7 @@ fn refused(error: &dyn std::error::Error) -> NoReply {
 fn idleness(idle: Option<Idleness>) -> Result<Idle, NoReply> {
     let asked = idle.unwrap_or_else(|| {
         Err("internal error: the agent has not checked whether it holds a lease, so it refuses this \
-            request. Please report this bug"
+             request. Hint: Please report this bug"
             .to_owned())
     });
     asked.map_err(NoReply::Refused)
@@ -290,7 +290,7 @@ async fn named(host: &Host, node: &NodeName, name: &str) -> Result<Vec<Stored>, 
         backups.retain(|backup| backup.name.to_string() == name);
         if backups.is_empty() {
             return Err(NoReply::Refused(format!(
-                "there is no backup {name} on {node}. See `liftlock backups list {node}`"
+                "there is no backup {name} on {node}. Hint: See `liftlock backups list {node}`"
             )));
         }
     }

@@ -22,7 +22,10 @@ where
         match ask().await {
             Err(error @ HostError::Api { transient: true, .. }) if clock.monotonic() < deadline => {
                 if !retry_logged {
-                    cx.reporter.line(cx.step, &format!("{error}; retrying"));
+                    cx.reporter.line(
+                        cx.step,
+                        &format!("a request failed, and the agent tries again. Cause: {error}"),
+                    );
                     retry_logged = true;
                 }
                 clock.sleep(RETRY_INTERVAL).await;

@@ -123,14 +123,14 @@ impl ApplyAddons {
             Some(Ok(set)) => changed_since(&set, &self.digest),
             Some(Err(why)) => why,
             None => format!(
-                "the plan needs add-ons for {}, but there are none in {}. Either make a new plan, or \
+                "the plan needs add-ons for {}, but there are none in {}. Hint: Either make a new plan, or \
                  restore the add-on files",
                 self.version, self.addons.directory
             ),
         };
         Err(StepFailure::Refused(format!(
-            "no add-on was applied: {why}. To keep the current plan, fix the problem and run `liftlock \
-             retry {}`",
+            "no add-on was applied. Cause: {why}. Hint: To keep the current plan, fix the problem and run \
+             `liftlock retry {}`",
             cx.node
         )))
     }
@@ -176,8 +176,8 @@ async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, S
             }
             None => {
                 return Err(StepFailure::Refused(format!(
-                    "cannot apply {file}: the API server does not know the kind {} in apiVersion {}. Correct \
-                     the apiVersion or remove the object, then make a new plan",
+                    "cannot apply {file}: the API server does not know the kind {} in apiVersion {}. \
+                     Hint: Correct the apiVersion or remove the object, then make a new plan",
                     name.kind, name.api_version
                 )));
             }
@@ -235,8 +235,8 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
             };
             if cx.host.clock.monotonic() >= started + ROLLOUT {
                 return Err(StepFailure::Unproven(format!(
-                    "the {name} was applied but was not ready within {} min: {missing}. Check this object \
-                     and its pods, then run `liftlock retry {}`",
+                    "the {name} was applied but was not ready within {} min: {missing}. Hint: Check this \
+                     object and its pods, then run `liftlock retry {}`",
                     ROLLOUT.as_secs() / 60,
                     cx.node
                 )));
@@ -259,8 +259,8 @@ async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), S
     };
     if is_never_deleted(&name.kind) {
         let line = format!(
-            "kept the {name}, because deleting it could also delete objects that Liftlock did not create. If \
-             nobody needs the {name}, delete it yourself"
+            "kept the {name}, because deleting it could also delete objects that Liftlock did not create. \
+             Hint: If nobody needs the {name}, delete it yourself"
         );
         cx.reporter.line(cx.step, &line);
         return Ok(());
@@ -283,8 +283,8 @@ async fn restore(cx: &Context, name: &ObjectName, object: &Value) -> Result<(), 
     match send(cx, &resource, name, object, true).await? {
         Applied::Is(_) => Ok(()),
         Applied::Refused { why, .. } => Err(StepFailure::Unproven(format!(
-            "cannot restore the {name}: {why}. Apply this object yourself from addons.json in this node's \
-             backup. Then run `liftlock retry {}`",
+            "cannot restore the {name}. Cause: {why}. Apply this object yourself from addons.json in this \
+             node's backup. Then run `liftlock retry {}`",
             cx.node
         ))),
     }

@@ -164,8 +164,8 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         cx.reporter.remark(
             cx.step,
             &format!(
-                "cannot check whether the static pod manifests on {} were edited: {why}. If the manifests \
-                 were edited, kubeadm will overwrite the edits",
+                "cannot check whether the static pod manifests on {} were edited. Cause: {why}. Hint: If \
+                 the manifests were edited, kubeadm will overwrite the edits",
                 cx.node
             ),
         );

@@ -67,12 +67,12 @@ impl Drain {
             Fate::Evicted
         } else if pod.controller.is_none() && !self.delete_unmanaged_pods {
             Fate::Refused(
-                "has no controller that would recreate it. To evict this pod anyway, use \
+                "has no controller that would recreate it. Hint: To evict this pod anyway, use \
                  --delete-unmanaged-pods",
             )
         } else if pod.empty_dir && !self.delete_empty_dir_data {
             Fate::Refused(
-                "would lose the data in its emptyDir volume. To evict this pod anyway, use \
+                "would lose the data in its emptyDir volume. Hint: To evict this pod anyway, use \
                  --delete-empty-dir-data",
             )
         } else {
@@ -96,8 +96,9 @@ impl Drain {
             return Ok(evicted);
         }
         Err(StepFailure::Refused(format!(
-            "{0} was not drained, and no pod was evicted. {1}. Move or delete the blocking pods and run \
-             `liftlock retry {0}`. Or run `liftlock abort` and apply a plan that allows their eviction",
+            "{0} was not drained, and no pod was evicted. {1}. Hint: Move or delete the blocking pods and \
+             run `liftlock retry {0}`. Hint: Or run `liftlock abort` and apply a plan that allows their \
+             eviction",
             cx.node,
             sentences(&refused)
         )))
@@ -116,8 +117,7 @@ impl Drain {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
                     "the agent cannot list Nodes, so it cannot check whether another node can take the \
-                     pods. The coordinator already made this check when it created the plan. The request \
-                     for the Nodes failed with \"{why}\""
+                     pods. The coordinator already made this check when it created the plan. Cause: {why}"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());
@@ -132,8 +132,8 @@ impl Drain {
         }
         Err(StepFailure::Refused(format!(
             "refusing to drain {0}: its pods would have nowhere to run, because every other node is \
-             cordoned, tainted or not Ready. Make another node available and run `liftlock retry {0}`. Or \
-             run `liftlock abort` and apply a plan with `--accept drain-only-node`",
+             cordoned, tainted or not Ready. Hint: Make another node available and run `liftlock retry \
+             {0}`. Hint: Or run `liftlock abort` and apply a plan with `--accept drain-only-node`",
             cx.node
         )))
     }
@@ -210,7 +210,7 @@ impl Drain {
         };
         let what = format!("the pods of {} to terminate", cx.node);
         let seen = format!(
-            "{}. {follows}. Fix what blocks the pods, then run `liftlock retry {}`",
+            "{}. {follows}. Hint: Fix what blocks the pods, then run `liftlock retry {}`",
             sentences(&seen),
             cx.node
         );

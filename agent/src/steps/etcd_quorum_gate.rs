@@ -71,18 +71,19 @@ impl EtcdQuorumGate {
         if !alarms.is_empty() {
             return Err(StepFailure::Refused(format!(
                 "etcd has an active alarm ({}). For NOSPACE, run `{etcdctl} endpoint status --cluster \
-                 --write-out=fields` and note the Revision. Then run etcdctl three more times with the same connection \
-                 options: first `compact REVISION`, then `defrag --cluster --command-timeout=5m`, then `alarm disarm`. \
-                 For CORRUPT, `liftlock etcd restore --node NODE` shows how to replace the damaged member. When the \
-                 alarm is gone, run `liftlock retry` for the failed node",
+                 --write-out=fields` and note the Revision. Then run etcdctl three more times with the same \
+                 connection options. Hint: First `compact REVISION`, then `defrag --cluster \
+                 --command-timeout=5m`, then `alarm disarm`. For CORRUPT, `liftlock etcd restore --node \
+                 NODE` shows how to replace the damaged member. When the alarm is gone, run `liftlock \
+                 retry` for the failed node",
                 alarms.join(", ")
             )));
         }
         if let Some(learner) = members.iter().find(|member| member.learner) {
             return Err(StepFailure::Refused(format!(
-                "etcd member {0} is a learner: it has no vote yet. The agent cannot continue while etcd \
-                 has a learner. To remove this member, run `{etcdctl} member remove {1:x}`. To give it a \
-                 vote instead, run the same command with `member promote {1:x}`. Then run `liftlock \
+                "etcd member {0} is a learner: it has no vote yet. The agent cannot continue while etcd has \
+                 a learner. Hint: To remove this member, run `{etcdctl} member remove {1:x}`. Hint: To give \
+                 it a vote instead, run the same command with `member promote {1:x}`. Then run `liftlock \
                  retry` for the failed node",
                 name(learner),
                 learner.id
@@ -91,9 +92,9 @@ impl EtcdQuorumGate {
         for member in members {
             if let Err(why) = healthy(member) {
                 return Err(StepFailure::Unproven(format!(
-                    "etcd member {} is not healthy: {why}. The member's log is in \
-                     /var/log/pods/kube-system_etcd-… on its node. Repair this member, then run `liftlock \
-                     retry` for the failed node",
+                    "etcd member {} is not healthy. Cause: {why}. The member's log is in \
+                     /var/log/pods/kube-system_etcd-… on its node. Hint: Repair this member, then run \
+                     `liftlock retry` for the failed node",
                     name(member)
                 )));
             }
@@ -105,12 +106,13 @@ impl EtcdQuorumGate {
         }
         Err(StepFailure::Refused(match members.len() {
             0 => format!(
-                "etcd reports no members, so the agent cannot check the quorum. See `{etcdctl} member list`"
+                "etcd reports no members, so the agent cannot check the quorum. Hint: See `{etcdctl} member \
+                 list`"
             ),
             n => format!(
                 "etcd has {n} member{}, so it would lose its quorum of {quorum} while this node's member \
-                 restarts. The Kubernetes API would be down during that time. Add members, or run `liftlock \
-                 abort` and apply a plan with `--accept api-outage`",
+                 restarts. The Kubernetes API would be down during that time. Hint: Add members, or run \
+                 `liftlock abort` and apply a plan with `--accept api-outage`",
                 if n == 1 { "" } else { "s" }
             ),
         }))
@@ -148,7 +150,7 @@ fn one_minor_apart(members: &[EtcdMember]) -> Result<(), StepFailure> {
     let all: Vec<&str> = versions.iter().map(|(_, _, version)| *version).collect();
     Err(StepFailure::Refused(format!(
         "etcd's members run these versions: {}. Liftlock allows at most two different versions, and they \
-         must be at most one minor version apart. First upgrade all members to the same version",
+         must be at most one minor version apart. Hint: First upgrade all members to the same version",
         all.join(", ")
     )))
 }

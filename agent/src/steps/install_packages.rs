@@ -59,7 +59,7 @@ impl StepRunner for InstallPackages {
                 return Ok(Observed::Done);
             }
             let reported = reported.map_or_else(
-                |error| format!("does not report its version. The error is \"{error}\""),
+                |error| format!("does not report its version. Cause: {error}"),
                 |reported| format!("reports {reported}"),
             );
             let line = format!(
@@ -96,8 +96,8 @@ impl StepRunner for InstallPackages {
         let (names, packages) = (self.present(&before), &cx.host.packages);
         if names.is_empty() {
             return Err(StepFailure::Refused(format!(
-                "on {}, the package {} is not installed, so the package manager cannot upgrade it. Install \
-                 the package, then make a new plan",
+                "on {}, the package {} is not installed, so the package manager cannot upgrade it. \
+                 Hint: Install the package, then make a new plan",
                 cx.node,
                 self.names.join(" or ")
             )));

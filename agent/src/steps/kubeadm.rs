@@ -90,7 +90,7 @@ impl Command {
     pub(super) async fn run(&self, cx: &Context) -> Result<(), StepFailure> {
         match self.run_to_completion(cx).await {
             Err(error @ HostError::CommandLimit { .. }) => {
-                Err(StepFailure::Unproven(format!("{error}. {}", diagnosis(cx).await)))
+                Err(StepFailure::Unproven(format!("{error}. Note: {}", diagnosis(cx).await)))
             }
             ended => Ok(ended?),
         }
@@ -186,14 +186,14 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
     } else {
         let held = mebibytes(held);
         format!(
-            ". Copies from earlier kubeadm runs use {held} MiB in that folder. Remove these copies if you \
-             do not need them: {}",
+            ". Copies from earlier kubeadm runs use {held} MiB in that folder. Hint: Remove these copies if \
+             you do not need them: {}",
             left.join(", ")
         )
     };
     Err(StepFailure::Refused(format!(
         "each run of kubeadm copies etcd's data to {backups}. The copy needs {} MiB, but only {} MiB are \
-         free. Free some space on that file system, then run `liftlock retry {}`{copies}",
+         free. Hint: Free some space on that file system, then run `liftlock retry {}`{copies}",
         mebibytes(need),
         mebibytes(free),
         cx.node

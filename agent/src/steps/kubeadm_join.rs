@@ -161,17 +161,18 @@ impl StepRunner for KubeadmJoin {
             let role = if has_member { Role::ControlPlane } else { Role::Worker };
             return Err(StepFailure::Refused(format!(
                 "{0} cannot join: it already belongs to a cluster, or has a cluster's files in \
-                 /etc/kubernetes. Check what this machine is used for. If that cluster no longer needs the \
-                 machine, run `{1}` on {0} to remove it. Then run `liftlock retry {0}`",
+                 /etc/kubernetes. Hint: Check what this machine is used for. Hint: If that cluster no \
+                 longer needs the machine, run `{1}` on {0} to remove it. Then run `liftlock retry {0}`",
                 cx.node,
                 argv::kubeadm_reset(role).join(" ")
             )));
         }
         if has_traces(cx, self.role).await? {
             return Err(StepFailure::Refused(format!(
-                "{0} cannot become a control plane: /var/lib/etcd already contains etcd data, and kubeadm needs this \
-                 folder for the new etcd member. If the data is still needed, run `liftlock abort` and choose another \
-                 machine. If not, empty the folder and run `liftlock retry {0}`",
+                "{0} cannot become a control plane: /var/lib/etcd already contains etcd data, and kubeadm \
+                 needs this folder for the new etcd member. Hint: If the data is still needed, run \
+                 `liftlock abort` and choose another machine. If not, empty the folder and run `liftlock \
+                 retry {0}`",
                 cx.node
             )));
         }
@@ -205,8 +206,9 @@ impl StepRunner for KubeadmJoin {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "{} has joined the cluster, and a join cannot be rolled back. Continue with `liftlock retry {}`. \
-             Or end the rollout with `liftlock abort` and remove the node from the cluster yourself",
+            "{} has joined the cluster, and a join cannot be rolled back. Hint: Continue with `liftlock \
+             retry {}`. Hint: Or end the rollout with `liftlock abort` and remove the node from the cluster \
+             yourself",
             cx.node, cx.node
         )))
     }

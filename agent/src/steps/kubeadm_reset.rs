@@ -49,8 +49,8 @@ pub(super) async fn reset(cx: &Context, role: Role) -> Result<(), StepFailure> {
         let folders =
             if role.is_control_plane() { "/etc/kubernetes or /var/lib/etcd" } else { "/etc/kubernetes" };
         return Err(StepFailure::Unproven(format!(
-            "`kubeadm reset` succeeded, but {0} still has cluster files in {folders}. See kubeadm's output \
-             with `liftlock logs {0}`",
+            "`kubeadm reset` succeeded, but {0} still has cluster files in {folders}. Hint: See kubeadm's \
+             output with `liftlock logs {0}`",
             cx.node
         )));
     }
@@ -85,7 +85,7 @@ impl StepRunner for KubeadmReset {
 
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Err(StepFailure::Refused(format!(
-            "cannot roll back: {} has already started to leave the cluster. Finish its removal with \
+            "cannot roll back: {} has already started to leave the cluster. Hint: Finish its removal with \
              `liftlock retry {}`. After that, you can add the machine to the cluster again with `liftlock \
              replace`",
             cx.node, cx.node

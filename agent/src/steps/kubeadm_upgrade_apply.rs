@@ -87,9 +87,9 @@ impl StepRunner for KubeadmUpgradeApply {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "kubeadm succeeded, but the version in kubeadm-config is {cluster} instead of {}. See kubeadm's \
-             output with `liftlock logs {}`. Check the ConfigMap with `kubectl -n kube-system get configmap \
-             kubeadm-config -o yaml`",
+            "kubeadm succeeded, but the version in kubeadm-config is {cluster} instead of {}. Hint: See \
+             kubeadm's output with `liftlock logs {}`. Check the ConfigMap with `kubectl -n kube-system get \
+             configmap kubeadm-config -o yaml`",
             self.version, cx.node
         )))
     }

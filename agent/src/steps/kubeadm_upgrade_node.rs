@@ -46,7 +46,7 @@ impl UpgradeNode {
         }
         Err(StepFailure::Refused(format!(
             "refusing to run `kubeadm upgrade node`: the target version is {0}, but kubeadm would use \
-             {cluster}, the version in kubeadm-config. Run `kubeadm upgrade apply {0}` on the first \
+             {cluster}, the version in kubeadm-config. Hint: Run `kubeadm upgrade apply {0}` on the first \
              control plane, then run `liftlock retry {1}`",
             self.version, cx.node
         )))
@@ -126,8 +126,8 @@ impl Worker {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "kubeadm succeeded, but {path} contains no KubeletConfiguration. See kubeadm's output with \
-             `liftlock logs {0}`, then run `liftlock retry {0}`",
+            "kubeadm succeeded, but {path} contains no KubeletConfiguration. Hint: See kubeadm's output \
+             with `liftlock logs {0}`, then run `liftlock retry {0}`",
             cx.node
         )))
     }

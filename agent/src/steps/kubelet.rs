@@ -37,7 +37,7 @@ pub(super) async fn restart(cx: &Context) -> Result<(), StepFailure> {
         return Ok(());
     }
     Err(StepFailure::Unproven(format!(
-        "kubelet.service is not running after its restart (its state is {}). See `journalctl -u \
+        "kubelet.service is not running after its restart (its state is {}). Hint: See `journalctl -u \
          kubelet.service` on {}",
         state.active, cx.node
     )))

@@ -125,7 +125,8 @@ pub(super) async fn require_space(
         return Ok(());
     }
     Err(StepFailure::Refused(format!(
-        "{0} does not have enough space to {action}: {1}. Free some space, then run `liftlock retry {0}`",
+        "{0} does not have enough space to {action}: {1}. Hint: Free some space, then run `liftlock retry \
+         {0}`",
         cx.node,
         findings.join("; ")
     )))
@@ -171,8 +172,8 @@ impl Preparation for MeasureSpace {
             if cx.host.files.space(&backups).await?.device != cx.host.files.space(&manifests).await?.device {
                 return Err(StepFailure::Refused(format!(
                     "{backups} and {manifests} are on different file systems, and kubeadm cannot rename \
-                     manifests between them (EXDEV, kubernetes/kubeadm issue 3023). Move both folders to one \
-                     file system, then run `liftlock retry {}`",
+                     manifests between them (EXDEV, kubernetes/kubeadm issue 3023). Hint: Move both folders \
+                     to one file system, then run `liftlock retry {}`",
                     cx.node
                 )));
             }

@@ -118,8 +118,8 @@ async fn replacement(
         return Ok(backup.folder.copy_of(&path_of(component)));
     }
     Err(StepFailure::Refused(format!(
-        "{0} has no valid manifest for {component} in {1} or in {backups}. Restore this manifest yourself, \
-         then run `liftlock retry {0}`",
+        "{0} has no valid manifest for {component} in {1} or in {backups}. Hint: Restore this manifest \
+         yourself, then run `liftlock retry {0}`",
         cx.node,
         cx.host.layout.manifests()
     )))

@@ -33,9 +33,7 @@ async fn find(cx: &Context, components: &[&str]) -> HostResult<Vec<String>> {
             Ok(None) => findings.push(format!("the mirror pod {name} is missing")),
             // The error may mean that the pod is missing: if a kubelet asks for a pod that does not
             // exist, the API server answers 403.
-            Err(error) => findings.push(format!(
-                "the mirror pod {name} may be missing. The request for it failed with \"{error}\""
-            )),
+            Err(error) => findings.push(format!("the mirror pod {name} may be missing. Cause: {error}")),
         }
     }
     Ok(findings)

@@ -88,7 +88,7 @@ async fn import(
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
         "{0} does not have these images: {1}. No image archive for {version} contains them. SHA256SUMS \
-         lists {2}. Put an archive with these images into the package folder (see [packages] in \
+         lists {2}. Hint: Put an archive with these images into the package folder (see [packages] in \
          /etc/liftlock/agent.toml). The archive's name must end in {version}.tar. Add its checksum to that \
          folder's SHA256SUMS. Then run `liftlock retry {0}`",
         cx.node,
@@ -172,8 +172,8 @@ pub(super) async fn fetch_missing(
     }
     failures.sort();
     Err(StepFailure::Unproven(format!(
-        "{0} could not pull all images of {version}, so the upgrade would fail later. {1}. Make the registry \
-         reachable or import the images, then run `liftlock retry {0}`",
+        "{0} could not pull all images of {version}, so the upgrade would fail later. {1}. Hint: Make the \
+         registry reachable or import the images, then run `liftlock retry {0}`",
         cx.node,
         failures.join(". ")
     )))

@@ -81,8 +81,8 @@ impl StepRunner for Redeploy {
                 return Ok(());
             }
             return Err(StepFailure::Refused(format!(
-                "the new operating system of {0} does not have Kubernetes {1}: {2}. Install the correct \
-                 version of {3} on the node yourself, then run `liftlock retry {0}`",
+                "the new operating system of {0} does not have Kubernetes {1}: {2}. Hint: Install the \
+                 correct version of {3} on the node yourself, then run `liftlock retry {0}`",
                 cx.node,
                 self.version,
                 wrong.join(", "),
@@ -103,8 +103,8 @@ impl StepRunner for Redeploy {
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         if is_replaced(cx).await? {
             return Err(StepFailure::Refused(format!(
-                "cannot roll back {}: its whole operating system was replaced, and the old system no \
-                 longer exists. Either continue with `liftlock retry {}`, or reinstall the old system \
+                "cannot roll back {}: its whole operating system was replaced, and the old system no longer \
+                 exists. Hint: Either continue with `liftlock retry {}`, or reinstall the old system \
                  yourself",
                 cx.node, cx.node
             )));
@@ -122,22 +122,22 @@ impl Redeploy {
     async fn replacement(&self, cx: &Context) -> Result<Replacement, StepFailure> {
         let refused = |why: String| {
             Err(StepFailure::Refused(format!(
-                "the operating system of {0} was not replaced: {why}. When this is fixed, run `liftlock \
-                 retry {0}`",
+                "the operating system of {0} was not replaced. Cause: {why}. Hint: When this is fixed, run \
+                 `liftlock retry {0}`",
                 cx.node
             )))
         };
         let Some(replacement) = &self.replacement else {
             return refused(
-                "/etc/liftlock/agent.toml no longer has the section [redeploy]. Add this section again with \
-                 `command` and `store`, and restart liftlock-agent"
+                "/etc/liftlock/agent.toml no longer has the section [redeploy]. Hint: Add this section \
+                 again with `command` and `store`, and restart liftlock-agent"
                     .to_owned(),
             );
         };
         if replacement.command != self.command {
             return refused(format!(
-                "the agent's configuration has the command `{}`, but the plan was made with `{}`. To use \
-                 the new command, run `liftlock abort` and make a new plan. Otherwise restore the \
+                "the agent's configuration has the command `{}`, but the plan was made with `{}`. Hint: To \
+                 use the new command, run `liftlock abort` and make a new plan. Otherwise restore the \
                  configuration and restart liftlock-agent",
                 replacement.command.join(" "),
                 self.command.join(" ")
@@ -222,8 +222,8 @@ impl Redeploy {
     fn not_replaced_error(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
             "`{1}` did not replace the operating system of {0}. Although {since}, the old operating system \
-             is still running. The agent still has a complete copy of the host's files. Check what the \
-             command did. Then run `liftlock retry {0}` to save the files again and rerun the command",
+             is still running. The agent still has a complete copy of the host's files. Hint: Check what \
+             the command did. Then run `liftlock retry {0}` to save the files again and rerun the command",
             cx.node,
             self.command.join(" ")
         ))

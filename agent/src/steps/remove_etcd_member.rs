@@ -35,8 +35,8 @@ impl RemoveEtcdMember {
     fn judge(&self, members: &[EtcdMember], leaver: &EtcdMember) -> Result<(), StepFailure> {
         if leaver.status.is_ok() {
             return Err(StepFailure::Refused(format!(
-                "cannot remove the etcd member {0}, because it is still running. Switch off {0}, or run \
-                 `kubeadm reset` on {0}. Then run `liftlock retry` for the failed node to remove the \
+                "cannot remove the etcd member {0}, because it is still running. Hint: Switch off {0}, or \
+                 run `kubeadm reset` on {0}. Then run `liftlock retry` for the failed node to remove the \
                  member",
                 self.member
             )));
@@ -49,8 +49,8 @@ impl RemoveEtcdMember {
         }
         Err(StepFailure::Unproven(format!(
             "cannot remove the etcd member {}, because etcd has no quorum. A quorum needs {quorum} healthy \
-             voting members, but etcd has only {well} of {}. Repair the other members, then run `liftlock \
-             retry` for the failed node",
+             voting members, but etcd has only {well} of {}. Hint: Repair the other members, then run \
+             `liftlock retry` for the failed node",
             self.member,
             voters.len()
         )))

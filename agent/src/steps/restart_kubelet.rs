@@ -43,7 +43,7 @@ impl StepRunner for RestartKubelet {
         if installed != self.version {
             return Err(StepFailure::Refused(format!(
                 "the agent did not restart the kubelet on {0}, because version {installed} is installed \
-                 instead of {1}. Run `liftlock retry {0}` to install {1} and restart the kubelet",
+                 instead of {1}. Hint: Run `liftlock retry {0}` to install {1} and restart the kubelet",
                 cx.node, self.version
             )));
         }

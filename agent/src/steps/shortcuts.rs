@@ -35,7 +35,7 @@ pub(super) async fn taken_during<T>(
         {
             let text = format!(
                 "cannot stop this node's old API server early. This failure is harmless, but kubeadm will \
-                 take longer. The error is \"{error}\""
+                 take longer. Cause: {error}"
             );
             cx.reporter.line(cx.step, &text);
         }
@@ -46,7 +46,7 @@ pub(super) async fn taken_during<T>(
         {
             let text = format!(
                 "cannot delete an outdated mirror pod. This failure is harmless, but kubeadm will take \
-                 longer. The error is \"{error}\""
+                 longer. Cause: {error}"
             );
             cx.reporter.line(cx.step, &text);
         }
@@ -57,7 +57,7 @@ pub(super) async fn taken_during<T>(
         {
             let text = format!(
                 "cannot set the phase of a mirror pod to Running. This failure is harmless, but kubeadm \
-                 will take longer. The error is \"{error}\""
+                 will take longer. Cause: {error}"
             );
             cx.reporter.line(cx.step, &text);
         }

@@ -34,8 +34,8 @@ pub(super) async fn check(
         let found = sha256_of(host.files.as_ref(), &file).await?.unwrap_or_default();
         if !digests.contains(&found) {
             return Err(StepFailure::Refused(format!(
-                "refusing to install the package {file}: the signed plan does not list its SHA-256 \
-                 {found}. Find out why the package has this checksum. If the package is genuine, run \
+                "refusing to install the package {file}: the signed plan does not list its SHA-256 {found}. \
+                 Hint: Find out why the package has this checksum. Hint: If the package is genuine, run \
                  `liftlock abort`. Then add the SHA-256 to the file that you give with --package-digests, \
                  and apply the plan again"
             )));

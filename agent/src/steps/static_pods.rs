@@ -273,9 +273,7 @@ async fn about_to_end(cx: &Context, running: &[RunningContainer], expected: &[&s
         // The request to the kubelet goes through an API server. The request may have failed
         // because the kubelet or the API server is still starting.
         Err(error) => {
-            return vec![format!(
-                "the kubelet has not listed its static pods. The request failed with \"{error}\""
-            )];
+            return vec![format!("the kubelet has not listed its static pods. Cause: {error}")];
         }
     };
     let unread = expected.iter().filter(|component| {
@@ -406,9 +404,10 @@ pub(super) async fn refuse_etcd_downgrade(cx: &Context, backup: &Backup) -> Resu
         return Ok(());
     }
     Err(StepFailure::Refused(format!(
-        "{0} cannot be rolled back: its etcd has changed from {1} to {2}, and etcd's data cannot return to an earlier \
-         minor version. Run `liftlock abort`. Then either upgrade again with `liftlock apply VERSION`, or restore the \
-         snapshot in {3} yourself. A restore loses everything that was written after the snapshot",
+        "{0} cannot be rolled back: its etcd has changed from {1} to {2}, and etcd's data cannot return to \
+         an earlier minor version. Hint: Run `liftlock abort`. Then either upgrade again with `liftlock \
+         apply VERSION`, or restore the snapshot in {3} yourself. A restore loses everything that was \
+         written after the snapshot",
         cx.node,
         before.image,
         now.image,

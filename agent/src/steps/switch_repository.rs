@@ -110,7 +110,7 @@ pub(super) async fn switch_to(cx: &Context, version: KubernetesVersion) -> Resul
         minors_of(&split(cx).await?).into_iter().map(|minor| format!("v1.{minor}")).collect();
     Err(StepFailure::Unproven(format!(
         "the package repositories of {0} were switched to {1}, but they do not offer kubeadm, kubelet and \
-         kubectl {version}. Read the package manager's output with `liftlock logs {0}`. Repair the \
+         kubectl {version}. Hint: Read the package manager's output with `liftlock logs {0}`. Repair the \
          repositories, then run `liftlock retry {0}`",
         cx.node,
         minors.join(", ")

@@ -56,18 +56,18 @@ impl UpgradeEtcd {
         let (planned, node) = (self.version, &cx.node);
         let why = if cluster != planned {
             format!(
-                "the plan is for Kubernetes {planned}, but kubeadm-config has {cluster}. Run `liftlock abort`, and make \
-                 a new plan"
+                "the plan is for Kubernetes {planned}, but kubeadm-config has {cluster}. Hint: Run \
+                 `liftlock abort`, and make a new plan"
             )
         } else if kubeadm.minor != planned.minor {
             format!(
-                "the plan is for Kubernetes {planned}, but {node} has kubeadm {kubeadm}. Install kubeadm \
-                 {planned}, then run `liftlock retry {node}`"
+                "the plan is for Kubernetes {planned}, but {node} has kubeadm {kubeadm}. Hint: Install \
+                 kubeadm {planned}, then run `liftlock retry {node}`"
             )
         } else {
             return Ok(());
         };
-        Err(StepFailure::Refused(format!("refusing to upgrade etcd: {why}")))
+        Err(StepFailure::Refused(format!("refusing to upgrade etcd. Cause: {why}")))
     }
 }
 
@@ -112,8 +112,8 @@ impl StepRunner for UpgradeEtcd {
         }
         let manifest = Manifest::read(cx, "etcd").await?;
         Err(StepFailure::Unproven(format!(
-            "kubeadm succeeded, but the image in etcd's manifest on {0} is {1} instead of {2}. See kubeadm's \
-             output with `liftlock logs {0}`",
+            "kubeadm succeeded, but the image in etcd's manifest on {0} is {1} instead of {2}. Hint: See \
+             kubeadm's output with `liftlock logs {0}`",
             cx.node,
             manifest.map_or_else(|| "missing".to_owned(), |manifest| manifest.image),
             self.release

@@ -139,7 +139,7 @@ async fn stop_api_server(cx: &Context, why: Useless, old: &RunningContainer) -> 
         ),
         Useless::Replaced => ("the new API server starts only after the old one has stopped", GRACE),
     };
-    cx.reporter.remark(cx.step, &format!("stopping this node's old API server early: {why}"));
+    cx.reporter.remark(cx.step, &format!("stopping this node's old API server early. Cause: {why}"));
     Ok(cx.host.runtime.stop(&cx.permit()?, &old.id, grace).await?)
 }
 

@@ -47,7 +47,7 @@ impl StepRunner for VerifyControlPlane {
         }
         Err(StepFailure::Unproven(format!(
             "`kubeadm upgrade apply` has not finished on {0}: the containers already run version {1}, but \
-             kubeadm-config still has version {cluster}. Run `liftlock retry {0}`",
+             kubeadm-config still has version {cluster}. Hint: Run `liftlock retry {0}`",
             cx.node, self.version
         )))
     }

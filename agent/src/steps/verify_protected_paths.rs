@@ -21,7 +21,7 @@ impl StepRunner for VerifyProtectedPaths {
         let Some(manifest) = Manifest::of(&cx.host, &backup).await? else {
             return Err(StepFailure::Refused(format!(
                 "the backup {} has no record of the protected paths, because the step seal-protected-paths \
-                 has not run. To run this step, use `liftlock retry {}`",
+                 has not run. Hint: To run this step, use `liftlock retry {}`",
                 backup.folder.path(),
                 cx.node
             )));

@@ -120,11 +120,13 @@ impl Backup {
             }
             (None, true, _) => {
                 return Err(undecrypted(
-                    "the file is encrypted and no key was given. Add --decrypt-with FILE".to_owned(),
+                    "the file is encrypted and no key was given. Hint: Add --decrypt-with FILE".to_owned(),
                 ));
             }
             (Some(_), _, true) => {
-                return Err(undecrypted("the file is not encrypted. Leave out --decrypt-with".to_owned()));
+                return Err(undecrypted(
+                    "the file is not encrypted. Hint: Leave out --decrypt-with".to_owned(),
+                ));
             }
             (_, false, false) => Vec::new(),
         };

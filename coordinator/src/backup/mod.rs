@@ -17,11 +17,12 @@ pub use settle::Stopped;
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The backup file does not exist.
-    #[error("there is no file {}: specify a file created by `liftlock backup --output FILE`", .0.display())]
+    #[error("there is no file {}. Hint: Specify a file created by `liftlock backup --output FILE`", .0.display())]
     Missing(PathBuf),
     /// The file is not a backup of a coordinator.
     #[error(
-        "{} is not a backup of a coordinator: specify a file created by `liftlock backup --output FILE`",
+        "{} is not a backup of a coordinator. Hint: Specify a file created by `liftlock backup --output \
+         FILE`",
         .0.display()
     )]
     Foreign(PathBuf),
@@ -34,13 +35,13 @@ pub enum BackupError {
         why: String,
     },
     /// The file's checksum is wrong or missing.
-    #[error("the checksum of the backup {} is wrong, so the file is incomplete or damaged. Use another \
-         backup", .0.display())]
+    #[error("the checksum of the backup {} is wrong, so the file is incomplete or damaged. Hint: Use \
+             another backup", .0.display())]
     Damaged(PathBuf),
     /// The backup has an unknown format, because it was made by a newer version of Liftlock.
     #[error(
-        "the backup {} was made by Liftlock {version}, and this older Liftlock cannot read it. Install \
-         Liftlock {version} or a newer version",
+        "the backup {} was made by Liftlock {version}, and this older Liftlock cannot read it. \
+         Hint: Install Liftlock {version} or a newer version",
         file.display()
     )]
     Newer {
@@ -51,40 +52,40 @@ pub enum BackupError {
     },
     /// The state folder has no CA.
     #[error(
-        "there is no CA in {}: run this command on the coordinator's machine, or name the coordinator's state folder \
-         with --state-dir",
+        "there is no CA in {}. Hint: Run this command on the coordinator's machine, or name the \
+         coordinator's state folder with --state-dir",
         .0.display()
     )]
     NoCa(PathBuf),
     /// The coordinator that answered does not use the CA that is in the state folder.
     #[error(
-        "the coordinator that answered does not use the state folder {}: run the command without \
+        "the coordinator that answered does not use the state folder {}. Hint: Run the command without \
          --coordinator and --identity",
         .0.display()
     )]
     OtherCoordinator(PathBuf),
     /// Another user owns the state folder.
-    #[error("only root and the folder's owner may use the coordinator's state folder {}: run the command \
-        as root", .0.display())]
+    #[error("only root and the folder's owner may use the coordinator's state folder {}. Hint: Run the \
+             command as root", .0.display())]
     NotOwner(PathBuf),
     /// A running coordinator uses the state folder.
     #[error(
-        "a coordinator is running with the state folder {}, so nothing was changed. Stop the coordinator \
-         with `systemctl stop liftlock`, then restore the backup",
+        "a coordinator is running with the state folder {}, so nothing was changed. Hint: Stop the \
+         coordinator with `systemctl stop liftlock`, then restore the backup",
         .0.display()
     )]
     Running(PathBuf),
     /// The state folder is not empty.
     #[error(
-        "{} already contains the state of a coordinator, so nothing was changed. To restore the backup \
-         anyway, give --replace, which moves the current state to another folder",
+        "{} already contains the state of a coordinator, so nothing was changed. Hint: To restore the \
+         backup anyway, give --replace, which moves the current state to another folder",
         .0.display()
     )]
     Occupied(PathBuf),
     /// The file system of the state folder is full. The existing store is unchanged.
     #[error(
-        "there is no space for the restored state in {}, so nothing was changed. Free some space on that \
-         file system, then restore the backup again",
+        "there is no space for the restored state in {}, so nothing was changed. Hint: Free some space on \
+         that file system, then restore the backup again",
         .0.display()
     )]
     NoSpace(PathBuf),

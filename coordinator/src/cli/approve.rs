@@ -104,8 +104,8 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
         args.digests.set_terms(&mut proposal)?;
     } else if args.digests.read()?.is_some_and(|digests| digests != proposal.terms.package_digests) {
         return Err(CliError::Refused(
-            "the plan was already signed with different package digests. Leave out --package-digests, or run \
-             `liftlock abort` and apply the plan again"
+            "the plan was already signed with different package digests. Hint: Leave out --package-digests, \
+             or run `liftlock abort` and apply the plan again"
                 .to_owned(),
         ));
     }
@@ -169,7 +169,7 @@ impl DigestArgs {
 
 fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
     let unusable =
-        |why: String| CliError::Usage(format!("cannot use the digests in {}: {why}", file.display()));
+        |why: String| CliError::Usage(format!("cannot use the digests in {}. Cause: {why}", file.display()));
     let text = files::read(file)?.ok_or_else(|| CliError::NoFile(file.to_owned()))?;
     let digests = checksums::digests(&text).map_err(unusable)?;
     if !(1..=MAX_DIGESTS).contains(&digests.len()) {
@@ -189,8 +189,8 @@ impl Signer {
             return self.key.check(desk.ssh_agent.as_deref()).await;
         }
         Err(CliError::Refused(format!(
-            "no connected agent accepts signatures made with your key {}. Add the public key to `keys` under \
-             [signing] in /etc/liftlock/agent.toml on the nodes. Then restart liftlock-agent",
+            "no connected agent accepts signatures made with your key {}. Hint: Add the public key to \
+             `keys` under [signing] in /etc/liftlock/agent.toml on the nodes. Then restart liftlock-agent",
             self.key.fingerprint
         )))
     }
@@ -230,11 +230,11 @@ impl Signer {
 /// of its first signature is in the future.
 pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
     let is_early = proposal.terms.is_from_the_future(SystemClock.unix_ms());
-    let early =
-        is_early.then(|| "the plan's first signature is dated in the future. Check the clocks".to_owned());
+    let early = is_early
+        .then(|| "the plan's first signature is dated in the future. Hint: Check the clocks".to_owned());
     match proposal.flaw().or(early) {
         None => Ok(()),
-        Some(why) => Err(CliError::Refused(format!("this plan cannot be signed: {why}"))),
+        Some(why) => Err(CliError::Refused(format!("this plan cannot be signed. Cause: {why}"))),
     }
 }
 

@@ -37,14 +37,15 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
     // Parse the keys here instead of in clap. clap's error message would print the invalid value,
     // which could be a private key.
     let encrypt_to: Result<Vec<Recipient>, _> = encrypt_to.iter().map(|key| key.parse()).collect();
-    let encrypt_to = encrypt_to.map_err(|why| CliError::Usage(format!("cannot use --encrypt-to: {why}")))?;
+    let encrypt_to =
+        encrypt_to.map_err(|why| CliError::Usage(format!("cannot use --encrypt-to. Cause: {why}")))?;
     let to_stdout = path == Path::new("-");
     if !to_stdout {
         output::check_file(&path)?;
     } else if stdout().is_terminal() {
         return Err(CliError::Usage(
             "refusing to print the backup on a terminal, because the backup contains the key of the CA. \
-             Redirect the output to a file or a program, or name a file with --output FILE"
+             Hint: Redirect the output to a file or a program, or name a file with --output FILE"
                 .to_owned(),
         ));
     }
@@ -65,7 +66,7 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
          anybody can act as an operator or as an agent."
     } else {
         bytes = encrypt(&encrypt_to, &bytes)
-            .map_err(|error| CliError::Usage(format!("cannot encrypt the backup: {error}")))?;
+            .map_err(|error| CliError::Usage(format!("cannot encrypt the backup. Cause: {error}")))?;
         "The backup is encrypted. To restore it, give the private key to `liftlock restore` with \
          --decrypt-with."
     };

@@ -65,7 +65,7 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
     become_owner(state_dir)?;
     let ca = state_dir.join("ca");
     let next = rotation::next_ca(&ca)?.ok_or_else(|| {
-        CliError::Refused("no CA rotation is in progress. Run `liftlock ca rotate` first".to_owned())
+        CliError::Refused("no CA rotation is in progress. Hint: Run `liftlock ca rotate` first".to_owned())
     })?;
     let mut whereabouts = desk.whereabouts.clone();
     whereabouts.identity.get_or_insert_with(|| state_dir.join("operator"));
@@ -75,15 +75,17 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
     let behind = state
         .ok_or_else(|| {
             CliError::Refused(
-                "the coordinator does not use the next CA yet. Run `systemctl restart liftlock`".to_owned(),
+                "the coordinator does not use the next CA yet. Hint: Run `systemctl restart liftlock`"
+                    .to_owned(),
             )
         })?
         .behind;
     if !behind.is_empty() && !force {
         return Err(CliError::Refused(format!(
             "cannot finish the rotation, because these agents and users would lose their access: {}. They \
-             have no certificate from the next CA yet. Agents get this certificate automatically if they are \
-             connected and up to date. Users get it with `liftlock login`. To finish anyway, add --force",
+             have no certificate from the next CA yet. Agents get this certificate automatically if they \
+             are connected and up to date. Users get it with `liftlock login`. Hint: To finish anyway, add \
+             --force",
             behind.join(", ")
         )));
     }

@@ -47,7 +47,7 @@ async fn compare(desk: &CliContext, spec: &Spec) -> Result<DiffView, CliError> {
     if nodes.is_empty() {
         return Err(CliError::NotFound(
             "cannot compare the UpgradePlan with the cluster, because the coordinator does not know of any \
-             node yet. See `liftlock nodes`"
+             node yet. Hint: See `liftlock nodes`"
                 .to_owned(),
         ));
     }

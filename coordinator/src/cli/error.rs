@@ -8,6 +8,7 @@ use liftlock_proto::causes::causes;
 use liftlock_proto::convert::MessageError;
 use liftlock_proto::enrollment::EnrollmentError;
 use liftlock_proto::join_token::JoinTokenError;
+use liftlock_proto::message;
 
 use rustls::CertificateError;
 use tonic::{Code, Status};
@@ -35,7 +36,8 @@ pub enum CliError {
     NoIdentity(Vec<String>),
     /// One of the client's credential files is missing.
     #[error(
-        "the identity in {} is incomplete, because its file {missing} is missing: run `liftlock login` again",
+        "the identity in {} is incomplete, because its file {missing} is missing. Hint: Run `liftlock \
+         login` again",
         folder.display()
     )]
     BrokenIdentity {
@@ -46,7 +48,7 @@ pub enum CliError {
     },
     /// The key, the certificate or the CA is invalid.
     #[error(
-        "the identity in {} cannot be used. Loading it failed with \"{why}\". Run `liftlock login` again",
+        "the identity in {} cannot be used. Cause: {why}. Hint: Run `liftlock login` again",
         folder.display()
     )]
     UnusableIdentity {
@@ -56,10 +58,12 @@ pub enum CliError {
         why: String,
     },
     /// The coordinator's address is unknown.
-    #[error("the coordinator's address is unknown: give --coordinator URL, such as https://10.0.0.5:7443")]
+    #[error(
+        "the coordinator's address is unknown. Hint: Give --coordinator URL, such as https://10.0.0.5:7443"
+    )]
     NoCoordinator,
     /// A file could not be read or written.
-    #[error("{} cannot be {}: {}", .0.path.display(), .0.what, .0.source)]
+    #[error("{} cannot be {}. Cause: {}", .0.path.display(), .0.what, .0.source)]
     File(#[from] FileError),
     /// The file that the operator named does not exist.
     #[error("there is no file {}", .0.display())]
@@ -71,7 +75,9 @@ pub enum CliError {
     #[error(transparent)]
     Configuration(#[from] ServeError),
     /// The document that describes the upgrade is invalid.
-    #[error("{name} is not an upgrade plan: {error}. `liftlock schema` prints the allowed fields")]
+    #[error(
+        "{name} is not an upgrade plan. Cause: {error}. Hint: `liftlock schema` prints the allowed fields"
+    )]
     Document {
         /// The file's name, or `standard input`.
         name: String,
@@ -79,7 +85,7 @@ pub enum CliError {
         error: DocumentError,
     },
     /// A document or a token could not be read from standard input.
-    #[error("cannot read standard input: {0}")]
+    #[error("cannot read standard input. Cause: {0}")]
     Stdin(std::io::Error),
     /// `liftlock diff` failed; the field holds the cause. The exit code is [`Exit::NotCompared`]
     /// instead of the usual 1, because `diff` exits with 1 when it finds differences.
@@ -87,8 +93,8 @@ pub enum CliError {
     NotCompared(Box<CliError>),
     /// The coordinator does not answer.
     #[error(
-        "cannot reach the coordinator at {coordinator}: {why}. Check that `liftlock serve` is running there, \
-         or give another address with --coordinator URL"
+        "cannot reach the coordinator at {coordinator}. Cause: {why}. Hint: Check that `liftlock serve` is \
+         running there, or give another address with --coordinator URL"
     )]
     Unreachable {
         /// The address to which `liftlock` tried to connect.
@@ -98,14 +104,15 @@ pub enum CliError {
     },
     /// The connection broke after it was established. The text is the network error.
     #[error(
-        "lost the connection to the coordinator: {0}. If `liftlock serve` has stopped, start it again. The \
-         rollout then continues. If the coordinator has rejected your certificate, run `liftlock login` with \
-         a new token"
+        "lost the connection to the coordinator. Cause: {0}. Hint: If `liftlock serve` has stopped, start \
+         it again. The rollout then continues. Hint: If the coordinator has rejected your certificate, run \
+         `liftlock login` with a new token"
     )]
     Lost(String),
     /// The coordinator's certificate is not trusted.
     #[error(
-        "cannot trust the certificate of the coordinator at {coordinator}. {}. The TLS error is `{why}`",
+        "cannot trust the certificate of the coordinator at {coordinator}. Cause: {}. Note: The TLS error \
+         is `{why}`",
         certificate_advice(why)
     )]
     CoordinatorNotTrusted {
@@ -116,7 +123,7 @@ pub enum CliError {
     },
     /// The identity's certificate has expired.
     #[error(
-        "the certificate in {} expired at {ended}. Get a new token from an operator and run `liftlock \
+        "the certificate in {} expired at {ended}. Hint: Get a new token from an operator and run `liftlock \
          login` again",
         folder.display()
     )]
@@ -140,8 +147,8 @@ pub enum CliError {
     Agent(String),
     /// The coordinator failed.
     #[error(
-        "the coordinator failed with the gRPC status {code:?}: {message}. For details, run `journalctl -u \
-         liftlock` on the coordinator's machine"
+        "the coordinator failed with the gRPC status {code:?}: {message}. Hint: For details, run \
+         `journalctl -u liftlock` on the coordinator's machine"
     )]
     Coordinator {
         /// The gRPC status code.
@@ -151,12 +158,14 @@ pub enum CliError {
     },
     /// The coordinator does not know the request, because it runs a different version of Liftlock.
     #[error(
-        "the coordinator does not know this command: install the same version of Liftlock on both machines"
+        "the coordinator does not know this command. Hint: Install the same version of Liftlock on both \
+         machines"
     )]
     OtherVersion,
     /// The coordinator sent an invalid plan or rollout.
     #[error(
-        "the coordinator's answer is invalid: {0}. Install the same version of Liftlock on both machines"
+        "the coordinator's answer is invalid. Cause: {0}. Hint: Install the same version of Liftlock on \
+         both machines"
     )]
     Rollout(#[from] MessageError),
     /// The join token is malformed.
@@ -173,19 +182,19 @@ pub enum CliError {
     #[error("not confirmed: nothing was changed")]
     NotConfirmed,
     /// Standard output or a file cannot be written.
-    #[error("cannot write the output: {0}")]
+    #[error("cannot write the output. Cause: {0}")]
     Unwritable(String),
     /// A value cannot be serialized as JSON.
-    #[error("cannot write the output: {0}")]
+    #[error("cannot write the output. Cause: {0}")]
     Json(#[from] serde_json::Error),
     /// A value cannot be serialized as YAML.
-    #[error("cannot write the output: {0}")]
+    #[error("cannot write the output. Cause: {0}")]
     Yaml(#[from] serde_saphyr::SerializeError),
     /// Standard output was closed by its reader, such as `head`. This error is never printed.
     #[error("standard output was closed")]
     ReaderGone,
     /// The terminal or a signal handler failed.
-    #[error("cannot use the terminal: {0}")]
+    #[error("cannot use the terminal. Cause: {0}")]
     Terminal(#[from] std::io::Error),
 }
 
@@ -193,9 +202,8 @@ impl CliError {
     /// The text to quote in another message, which has its own label and its own advice.
     pub(super) fn quotable(&self) -> String {
         match self {
-            Self::Refused(why) => why.clone(),
-            Self::Unreachable { coordinator, why } => format!("cannot reach {coordinator}: {why}"),
-            other => other.to_string(),
+            Self::Refused(why) => message::without_hints(why),
+            other => message::without_hints(&other.to_string()),
         }
     }
 
@@ -261,20 +269,21 @@ pub(crate) fn is_connection_lost(status: &Status) -> bool {
 fn certificate_advice(why: &CertificateError) -> &'static str {
     match why {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "The certificate is not valid for this address. To fix this, give --coordinator URL with one of \
-             the coordinator's names. The setting `names` in its /etc/liftlock/coordinator.toml lists them"
+            "the certificate is not valid for this address. Hint: Give --coordinator URL with one of the \
+             coordinator's names. The setting `names` in its /etc/liftlock/coordinator.toml lists them"
         }
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }
         | CertificateError::NotValidYet
         | CertificateError::NotValidYetContext { .. } => {
-            "The certificate has expired or is not valid yet. First check the clocks of your machine and of \
-             the coordinator. If both are right, restart the coordinator"
+            "the certificate has expired or is not valid yet. Hint: First check the clocks of your machine \
+             and of the coordinator. If both are right, restart the coordinator"
         }
-        _ => {
-            "The certificate is not from the CA that you trust. If the coordinator has a new CA, run \
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "the certificate is not from the CA that you trust. Hint: If the coordinator has a new CA, run \
              `liftlock login` with a new token. Otherwise check that the address is your coordinator's"
         }
+        _ => "the certificate is invalid. Hint: Check that the address is your coordinator's",
     }
 }
 
@@ -285,7 +294,8 @@ mod tests {
     #[test]
     fn advice_for_an_untrusted_coordinator_depends_on_the_cause() {
         for (why, advice) in [
-            (CertificateError::NotValidForName, "give --coordinator URL"),
+            (CertificateError::BadEncoding, "the certificate is invalid"),
+            (CertificateError::NotValidForName, "Give --coordinator URL"),
             (CertificateError::NotValidYet, "check the clocks"),
             (CertificateError::UnknownIssuer, "run `liftlock login`"),
         ] {

@@ -84,8 +84,8 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
         && !situation.members.iter().any(|member| member.node == *node)
     {
         return Err(CliError::NotFound(format!(
-            "{node} runs no etcd member. Give the name of a control plane. `liftlock nodes` shows the role \
-             of each node"
+            "{node} runs no etcd member. Hint: Give the name of a control plane. `liftlock nodes` shows the \
+             role of each node"
         )));
     }
     if let Some(node) = &args.scope.node
@@ -93,16 +93,16 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
     {
         if !situation.others_are_a_quorum(node) {
             return Err(CliError::Refused(format!(
-                "cannot restore only {node}. The other etcd members have no quorum, so {node} cannot \
-                 rejoin them. Restoring {node} alone from a snapshot would start a second etcd cluster. \
-                 Restore all members with --cluster"
+                "cannot restore only {node}. The other etcd members have no quorum, so {node} cannot rejoin \
+                 them. Restoring {node} alone from a snapshot would start a second etcd cluster. \
+                 Hint: Restore all members with --cluster"
             )));
         }
         let stages = situation.replace(node).unwrap_or_default();
         desk.show(&RestorationView::replacement(node, stages), args.output)?;
         let why = format!(
-            "the other members are healthy and have newer data. Remove the member on {node} and add it \
-             again with the printed commands. The new member then copies the data from the other members"
+            "the other members are healthy and have newer data. Hint: Remove the member on {node} and add \
+             it again with the printed commands. The new member then copies the data from the other members"
         );
         if args.from.is_some() || args.backup.is_some() || !args.accept.is_empty() {
             return Err(CliError::Refused(why));
@@ -182,12 +182,12 @@ async fn choose(client: &mut Client, situation: &Situation, args: &RestoreArgs) 
         let failures = failures.concat();
         CliError::NotFound(match &args.backup {
             Some(name) => format!(
-                "found no backup {name} on the control planes. `liftlock backups list NODE` shows the \
+                "found no backup {name} on the control planes. Hint: `liftlock backups list NODE` shows the \
                  backups of a node{failures}"
             ),
             None => format!(
-                "found no complete backup with a snapshot of etcd on the control planes. `liftlock backups \
-                 list NODE` shows the backups of a node{failures}"
+                "found no complete backup with a snapshot of etcd on the control planes. Hint: `liftlock \
+                 backups list NODE` shows the backups of a node{failures}"
             ),
         })
     })
@@ -242,7 +242,7 @@ async fn situation(client: &mut Client) -> Result<Situation, CliError> {
     }
     if situation.members.is_empty() {
         return Err(CliError::NotFound(
-            "the coordinator does not know of any control-plane node: see `liftlock nodes`".to_owned(),
+            "the coordinator does not know of any control-plane node. Hint: See `liftlock nodes`".to_owned(),
         ));
     }
     Ok(situation)

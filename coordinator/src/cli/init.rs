@@ -43,7 +43,8 @@ pub struct InitArgs {
 pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     if args.config.is_none() && !geteuid().is_root() {
         return Err(CliError::Failed(
-            "this command changes the configuration in /etc/liftlock and starts a service: run it as root"
+            "this command changes the configuration in /etc/liftlock and starts a service. Hint: Run it as \
+             root"
                 .to_owned(),
         ));
     }
@@ -67,13 +68,14 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
 /// already contains it. If an operator has edited the file, first shows the change and asks for
 /// confirmation. Returns whether the file was changed.
 async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
-    let invalid =
-        |error: toml::de::Error| CliError::Failed(format!("{} is not valid: {error}", config.display()));
+    let invalid = |error: toml::de::Error| {
+        CliError::Failed(format!("{} is not valid. Cause: {error}", config.display()))
+    };
     let folder = config.parent().unwrap_or(Path::new("/"));
     if files::metadata(folder)?.is_none() {
         return Err(CliError::Failed(format!(
-            "this machine has no folder {}: install the package liftlock. If you do not want to use the \
-             package, start the coordinator with `liftlock serve`",
+            "this machine has no folder {}. Hint: Install the package liftlock. Hint: If you do not want to \
+             use the package, start the coordinator with `liftlock serve`",
             folder.display()
         )));
     }
@@ -112,8 +114,8 @@ async fn choose(yes: bool) -> Result<String, CliError> {
     }
     if yes || !can_ask() {
         return Err(CliError::Usage(
-            "the agents need a DNS name or IP address to reach the coordinator: give --name NAME, such as \
-             liftlock.example"
+            "the agents need a DNS name or IP address to reach the coordinator. Hint: Give --name NAME, \
+             such as liftlock.example"
                 .to_owned(),
         ));
     }
@@ -155,8 +157,8 @@ async fn wait_for_coordinator(operator: &Path) -> Result<(), CliError> {
         let Err(error) = ping_coordinator(&whereabouts).await else { return Ok(()) };
         if Instant::now() >= end {
             return Err(CliError::Failed(format!(
-                "the service has started, but the coordinator has not answered within {} s. The last attempt \
-                 failed with \"{}\". `journalctl -u liftlock -n 30` shows the coordinator's log",
+                "the service has started, but the coordinator has not answered within {} s. Cause: {}. \
+                 Hint: `journalctl -u liftlock -n 30` shows the coordinator's log",
                 STARTUP_TIMEOUT.as_secs(),
                 error.quotable()
             )));

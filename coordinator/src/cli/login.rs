@@ -35,7 +35,8 @@ pub(crate) async fn run(desk: &CliContext, args: LoginArgs) -> Result<Exit, CliE
     let coordinator = whereabouts.coordinator.as_ref().ok_or(CliError::NoCoordinator)?;
     let folder = whereabouts.identity.as_ref().or(whereabouts.own_folder.as_ref()).ok_or_else(|| {
         CliError::Usage(
-            "cannot store the identity, because this user has no home folder: give --identity DIR".to_owned(),
+            "cannot store the identity, because this user has no home folder. Hint: Give --identity DIR"
+                .to_owned(),
         )
     })?;
     let token: JoinToken = read_token(&args.token_file)?.parse()?;

@@ -385,7 +385,7 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
         OperatorVerb::Restore(args) => restore::run(&args),
         OperatorVerb::Ca(args) => ca::run(&desk, args).await,
         OperatorVerb::RunHook => run_hook().await.map(|()| Exit::Done).map_err(|error| {
-            CliError::Failed(format!("cannot talk to the coordinator over standard input: {error}"))
+            CliError::Failed(format!("cannot talk to the coordinator over standard input. Cause: {error}"))
         }),
         OperatorVerb::History(args) => history::run(&desk, args).await,
         OperatorVerb::Logs(args) => logs::run(&desk, args).await,

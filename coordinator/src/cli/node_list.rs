@@ -33,7 +33,7 @@ pub(super) fn parse_comma_separated(text: &str) -> Result<NodeList, NameError> {
         return Err(NameError {
             text: text.to_owned(),
             what: "a list of nodes",
-            advice: "separate the names with commas, as in cp1,cp2,w1",
+            advice: "Separate the names with commas, as in cp1,cp2,w1",
         });
     }
     Ok(NodeList::of(nodes))
@@ -45,13 +45,14 @@ pub(super) fn read(path: &Path) -> Result<NodeList, CliError> {
     let content = document::content(path, MAX_FILE_BYTES, "a list of nodes")?;
     let list = parse(&content).map_err(|why| {
         CliError::Usage(format!(
-            "in {}, {why}. Write one name per line, as `kubectl get nodes -o name` prints them",
+            "in {}, {why}. Hint: Write one name per line, as `kubectl get nodes -o name` prints them",
             document::name(path)
         ))
     })?;
     if list.0.is_empty() {
         return Err(CliError::Usage(format!(
-            "{} contains no node name: write one name per line, as `kubectl get nodes -o name` prints them",
+            "{} contains no node name. Hint: Write one name per line, as `kubectl get nodes -o name` prints \
+             them",
             document::name(path)
         )));
     }

@@ -75,7 +75,7 @@ pub(crate) fn write_bytes(bytes: &[u8]) -> Result<(), CliError> {
 /// this function before you start slow work.
 pub(crate) fn check_file(path: &Path) -> Result<(), CliError> {
     if files::metadata(path)?.is_some() && !files::is_file(path)? {
-        let why = "is a folder, a link or a device: give the name of a file with --output";
+        let why = "is a folder, a link or a device. Hint: Give the name of a file with --output";
         return Err(CliError::Usage(format!("{} {why}", path.display())));
     }
     Ok(files::check_folder_of(path)?)

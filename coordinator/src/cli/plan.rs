@@ -70,7 +70,7 @@ pub(crate) fn reasons(what: &str, refusals: &[RefusalView], paint: Paint) -> Str
     let mut text = format!("{} {what}:\n", paint.paint(Tone::Bad, "refused:"));
     for refusal in refusals {
         let hint = if refusal.acceptable && !refusal.message.contains("--accept") {
-            format!(" (accept with --accept {})", refusal.rule)
+            format!(". Hint: To continue anyway, use --accept {}", refusal.rule)
         } else {
             String::new()
         };

@@ -49,7 +49,7 @@ pub fn plan(text: &str) -> Result<String, String> {
     }
     let id: Result<PlanId, NameError> = text.parse();
     id.map(String::from).map_err(|error| {
-        format!("{error}. `liftlock history` shows the plans, and `liftlock nodes` shows the nodes")
+        format!("{error}. Hint: `liftlock history` shows the plans, and `liftlock nodes` shows the nodes")
     })
 }
 

@@ -41,11 +41,12 @@ pub(crate) fn run(args: PlaygroundArgs) -> Result<Exit, CliError> {
     let error = Command::new(program()).args(options).exec();
     Err(CliError::Failed(if error.kind() == ErrorKind::NotFound {
         format!(
-            "the simulated cluster is not installed: install the packages {PROGRAM} and liftlock-agent. If \
-             you have Liftlock's source code, you can run `cargo demo --hold` instead"
+            "the simulated cluster is not installed. Hint: Install the packages {PROGRAM} and \
+             liftlock-agent. Hint: If you have Liftlock's source code, you can run `cargo demo --hold` \
+             instead"
         )
     } else {
-        format!("cannot start {PROGRAM}: {error}")
+        format!("cannot start {PROGRAM}. Cause: {error}")
     }))
 }
 

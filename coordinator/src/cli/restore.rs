@@ -82,8 +82,9 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
         && let Some(other) = configuration.and_then(state_dir_of).filter(|other| *other != state_dir)
     {
         return Err(CliError::Usage(format!(
-            "the backup's configuration uses the state folder {}, but this machine's configuration uses \
-             {}. Either restore the configuration first ({use_saved}), or choose a folder with --state-dir",
+            "the backup's configuration uses the state folder {}, but this machine's configuration uses {}. \
+             Hint: Either restore the configuration first ({use_saved}), or choose a folder with \
+             --state-dir",
             other.display(),
             state_dir.display()
         )));
@@ -95,7 +96,8 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
 
 fn read_keys(path: &Path) -> Result<Vec<SecretKey>, CliError> {
     let text = files::read(path)?.ok_or_else(|| CliError::NoFile(path.to_owned()))?;
-    SecretKey::all_in(&text).map_err(|why| CliError::Usage(format!("cannot use {}: {why}", path.display())))
+    SecretKey::all_in(&text)
+        .map_err(|why| CliError::Usage(format!("cannot use {}. Cause: {why}", path.display())))
 }
 
 /// Returns the message that `liftlock restore` prints: what was restored, what is lost, and what to

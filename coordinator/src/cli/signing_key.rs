@@ -34,14 +34,15 @@ pub(super) struct SigningKey {
 impl SigningKey {
     /// Reads a file with an OpenSSH private or public key.
     pub(super) fn read(file: &Path) -> Result<Self, CliError> {
-        let unusable = |why: &str| CliError::Usage(format!("cannot sign with {}: {why}", file.display()));
+        let unusable =
+            |why: &str| CliError::Usage(format!("cannot sign with {}. Cause: {why}", file.display()));
         let text = files::read(file)?.ok_or_else(|| CliError::NoFile(file.to_owned()))?;
         let private = PrivateKey::from_openssh(text.trim()).ok();
         let public = match &private {
             Some(private) => private.public_key().clone(),
             None => PublicKey::from_openssh(text.trim()).map_err(|_| {
                 unusable(
-                    "the file is not an Ed25519 key in OpenSSH's format. To create such a key, run \
+                    "the file is not an Ed25519 key in OpenSSH's format. Hint: To create such a key, run \
                      `ssh-keygen -t ed25519`",
                 )
             })?,
@@ -88,14 +89,14 @@ impl SigningKey {
         let socket = agent.ok_or_else(|| {
             self.failed(
                 "SSH_AUTH_SOCK is not set. Liftlock needs ssh-agent to sign with a .pub file, a \
-                 passphrase-protected key or a hardware token. Start ssh-agent, and add the private key with \
-                 `ssh-add`",
+                 passphrase-protected key or a hardware token. Hint: Start ssh-agent, and add the private \
+                 key with `ssh-add`",
             )
         })?;
         request(socket).await.map_err(|error| {
             self.failed(format!(
-                "ssh-agent cannot sign. The request failed with \"{error}\". Check that ssh-agent listens on \
-                 {} (SSH_AUTH_SOCK), and add the private key with `ssh-add`",
+                "ssh-agent cannot sign. Cause: {error}. Hint: Check that ssh-agent listens on {} \
+                 (SSH_AUTH_SOCK), and add the private key with `ssh-add`",
                 socket.display()
             ))
         })
@@ -117,7 +118,7 @@ impl SigningKey {
     }
 
     fn failed(&self, why: impl Display) -> CliError {
-        CliError::Failed(format!("cannot sign with {}: {why}", self.file.display()))
+        CliError::Failed(format!("cannot sign with {}. Cause: {why}", self.file.display()))
     }
 }
 

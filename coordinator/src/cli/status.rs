@@ -65,8 +65,8 @@ pub(crate) async fn run(desk: &CliContext, args: StatusArgs) -> Result<Exit, Cli
         && args.watch
     {
         return Err(CliError::Usage(format!(
-            "--watch follows the whole rollout, not a single node: leave out {node}, or run `liftlock logs {node} \
-             --follow`"
+            "--watch follows the whole rollout, not a single node. Hint: Leave out {node}, or run `liftlock \
+             logs {node} --follow`"
         )));
     }
     let mut client = desk.whereabouts.connect().await?;
@@ -97,6 +97,8 @@ async fn details(
     let request = HistoryRequest { plan_id: plan.clone(), node: node.to_string(), newest: 0 };
     let history = client.history(request).await?.into_inner();
     RolloutNodeDetails::new(rollout, node.as_str(), history.into()).ok_or_else(|| {
-        CliError::NotFound(format!("{node} is not in the newest rollout, {plan}: see `liftlock status`"))
+        CliError::NotFound(format!(
+            "{node} is not in the newest rollout, {plan}. Hint: See `liftlock status`"
+        ))
     })
 }

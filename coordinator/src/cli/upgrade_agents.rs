@@ -105,7 +105,7 @@ fn with_agents(known: &[NodeEntry]) -> Result<Vec<NodeName>, CliError> {
     let enrolled = known.iter().filter(|entry| entry.enrolled && !entry.revoked);
     let nodes: Vec<NodeName> = enrolled.filter_map(|entry| entry.name.parse().ok()).collect();
     if nodes.is_empty() {
-        return Err(CliError::NotFound("no node has an agent yet: see `liftlock nodes`".to_owned()));
+        return Err(CliError::NotFound("no node has an agent yet. Hint: See `liftlock nodes`".to_owned()));
     }
     Ok(nodes)
 }
@@ -149,17 +149,18 @@ async fn check_for_upgrade(mut client: Client, node: NodeName, wanted: String) -
         }
         Ok(package) => {
             let why = format!(
-                "the nodes' package repository offers no upgrade of the agent to version {wanted}. If the \
-                 repository lacks this version, add its package. If the agent already has a newer version, \
-                 Liftlock does not downgrade it"
+                "the nodes' package repository offers no upgrade of the agent to version {wanted}. Hint: If \
+                 the repository lacks this version, add its package. Hint: If the agent already has a newer \
+                 version, Liftlock does not downgrade it"
             );
             (package.installed, AgentState::Skipped(why))
         }
         Err(CliError::Refused(why) | CliError::Agent(why)) => {
             let why = if why.contains(UNKNOWN_QUESTION) {
                 format!(
-                    "the agent on {node} is too old to upgrade itself. Copy the new package to {node}. Then \
-                     run `apt install ./liftlock-agent_*.deb` or `dnf install ./liftlock-agent-*.rpm` there"
+                    "the agent on {node} is too old to upgrade itself. Hint: Copy the new package to \
+                     {node}. Then run `apt install ./liftlock-agent_*.deb` or `dnf install \
+                     ./liftlock-agent-*.rpm` there"
                 )
             } else {
                 why
@@ -210,7 +211,7 @@ async fn upgrade(
             seen = match ask(client, node, asked, answer!(AgentPackage)).await {
                 Ok(package) if package.installed == version => return,
                 Ok(package) => format!(". It still has version {}", package.installed),
-                Err(error) => format!(". The last attempt to reach it failed with \"{}\"", error.quotable()),
+                Err(error) => format!(". Cause: {}", error.quotable()),
             };
             sleep(PAUSE).await;
         }
@@ -218,7 +219,7 @@ async fn upgrade(
     let waited = timeout(limit, back).await;
     waited.map_err(|_elapsed| {
         CliError::Agent(format!(
-            "the agent did not connect with version {version} within {} s{seen}. To find out why, run \
+            "the agent did not connect with version {version} within {} s{seen}. Hint: To find out why, run \
              `journalctl -u liftlock-agent` on {node}. Then repair this agent, because no other agent can \
              be upgraded until this one is connected",
             limit.as_secs()

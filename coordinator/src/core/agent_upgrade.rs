@@ -54,18 +54,18 @@ pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
     match rollout.phase() {
         Phase::Raised | Phase::Aborted | Phase::RolledBack => None,
         Phase::Preparing | Phase::Running | Phase::BetweenStops => Some(format!(
-            "the rollout of plan {plan} is running. Wait until it has ended, or run `liftlock pause`. Then \
-             upgrade the agents"
+            "the rollout of plan {plan} is running. Hint: Wait until it has ended, or run `liftlock pause`. \
+             Then upgrade the agents"
         )),
         Phase::Aborting | Phase::RollingBack => Some(format!(
-            "the rollout of plan {plan} is still changing nodes. Wait until `liftlock status --watch` shows \
-             that it has ended. Then upgrade the agents"
+            "the rollout of plan {plan} is still changing nodes. Hint: Wait until `liftlock status --watch` \
+             shows that it has ended. Then upgrade the agents"
         )),
         Phase::Paused | Phase::Halted { .. } => {
             let holder = rollout.leased().next().map(|(holder, lease)| {
                 format!(
-                    "{} holds lease {}. Wait until `liftlock status` shows that the lease has ended. Then \
-                     upgrade the agents",
+                    "{} holds lease {}. Hint: Wait until `liftlock status` shows that the lease has ended. \
+                     Then upgrade the agents",
                     holder.name, lease.token
                 )
             });
@@ -73,8 +73,8 @@ pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
                 let is_pending = matches!(rollout.node(node), Some((_, NodeState::Pending)));
                 is_pending.then(|| {
                     format!(
-                        "{node} is still downloading packages for plan {plan}. Upgrade the node's agent when \
-                         the download has finished"
+                        "{node} is still downloading packages for plan {plan}. Hint: Upgrade the node's \
+                         agent when the download has finished"
                     )
                 })
             })

@@ -236,13 +236,13 @@ impl ClusterReport {
         };
         match self.nodes.iter().find_map(control_plane) {
             Some((name, errors)) => format!(
-                "{name}'s agent is connected, but cannot read the state of the cluster from the API server: \
-                 {errors}. The API server's log is in /var/log/pods/kube-system_kube-apiserver-… on \
+                "{name}'s agent is connected, but cannot read the state of the cluster from the API server. \
+                 Cause: {errors}. The API server's log is in /var/log/pods/kube-system_kube-apiserver-… on \
                  {name}"
             ),
             None => format!(
                 "no control plane has reported the state of the cluster yet. After a restart of the \
-                 coordinator, agents connect within {MAX_RECONNECT_S} s. If they do not, start \
+                 coordinator, agents connect within {MAX_RECONNECT_S} s. Hint: If they do not, start \
                  liftlock-agent on the control planes and see `liftlock nodes`"
             ),
         }

@@ -46,7 +46,7 @@ impl<T> Joined<T> {
     /// `. The same applies to w2, w3`. The suffix is empty if there are no other nodes.
     pub(super) fn others(&self) -> String {
         let others = listed_if_any(self.nodes.iter().skip(1));
-        others.map(|others| format!(". The same applies to {others}")).unwrap_or_default()
+        others.map(|others| format!(". Note: The same applies to {others}")).unwrap_or_default()
     }
 }
 

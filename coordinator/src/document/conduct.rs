@@ -57,7 +57,7 @@ fn label_values<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String
     let values = Vec::deserialize(deserializer)?;
     if values.is_empty() {
         return Err(de::Error::custom(
-            "the label has an empty list of values, so no alert would match. Give at least one value",
+            "the label has an empty list of values, so no alert would match. Hint: Give at least one value",
         ));
     }
     Ok(values)
@@ -78,7 +78,7 @@ fn some_days<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Day>, D::
     if days.is_empty() {
         let allowed = Day::ALL.map(Day::name).join(", ");
         let why = format!(
-            "the maintenance window has no days, so it would never open. Use at least one of {allowed}"
+            "the maintenance window has no days, so it would never open. Hint: Use at least one of {allowed}"
         );
         return Err(de::Error::custom(why));
     }

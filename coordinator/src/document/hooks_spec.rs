@@ -136,7 +136,7 @@ impl TryFrom<Vec<HookSpec>> for HookList {
             None => Ok(Self(coordinator)),
             Some(NodeHook { name, .. }) => Err(ValueError(format!(
                 "the hook {name} has `on: node`, but this works only in the lists beforeNode and afterNode. \
-                 Move the hook to one of these lists, or use `on: coordinator`"
+                 Hint: Move the hook to one of these lists, or use `on: coordinator`"
             ))),
         }
     }
@@ -164,7 +164,7 @@ impl TryFrom<Vec<HookSpec>> for NodeHookList {
             };
             if twice {
                 return Err(ValueError(format!(
-                    "the hook {what} is listed twice. Remove one of the entries"
+                    "the hook {what} is listed twice. Hint: Remove one of the entries"
                 )));
             }
         }
@@ -199,18 +199,20 @@ impl TryFrom<HookFields> for HookSpec {
             (None, Some(_)) if on.is_some() => {
                 return Err(ValueError(
                     "a hook with a `url` cannot have `on`, because URLs are always called by the \
-                     coordinator. Remove `on`"
+                     coordinator. Hint: Remove `on`"
                         .to_owned(),
                 ));
             }
             (None, Some(url)) => Target::Url(checked_url(url)?),
             (Some(_), Some(_)) => {
-                return Err(ValueError("the hook has both `name` and `url`. Remove one of them".to_owned()));
+                return Err(ValueError(
+                    "the hook has both `name` and `url`. Hint: Remove one of them".to_owned(),
+                ));
             }
             (None, None) => {
                 return Err(ValueError(
-                    "the hook has neither `name` nor `url`. Give one of them, such as {name: announce, on: \
-                     coordinator}"
+                    "the hook has neither `name` nor `url`. Hint: Give one of them, such as {name: \
+                     announce, on: coordinator}"
                         .to_owned(),
                 ));
             }
@@ -223,7 +225,7 @@ fn checked_name(name: String) -> Result<String, ValueError> {
     match check_name(&name) {
         Ok(()) => Ok(name),
         Err(why) => Err(ValueError(format!(
-            "{why}. Use the NAME of a [hooks.NAME] section in coordinator.toml or agent.toml"
+            "{why}. Hint: Use the NAME of a [hooks.NAME] section in coordinator.toml or agent.toml"
         ))),
     }
 }
@@ -236,8 +238,8 @@ fn checked_url(url: String) -> Result<String, ValueError> {
         return Ok(url);
     }
     Err(ValueError(
-        "the url is invalid. Use https://HOST/… without a user name (http://HOST/… also works, but is not \
-         encrypted)"
+        "the url is invalid. Hint: Use https://HOST/… without a user name (http://HOST/… also works, but is \
+         not encrypted)"
             .to_owned(),
     ))
 }

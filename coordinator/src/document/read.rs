@@ -122,14 +122,14 @@ fn describe_error(error: &Error, field: &str, value: Option<String>) -> String {
         // Liftlock's own validation has refused the value, and `msg` is its message.
         Error::Message { msg, .. } if !field.is_empty() => format!("{field}: {msg}"),
         Error::MultipleDocuments { .. } => {
-            "a second document starts here. Put each document into a file of its own".to_owned()
+            "a second document starts here. Hint: Put each document into a file of its own".to_owned()
         }
         Error::Eof { .. } => "found no document".to_owned(),
         Error::Budget { .. }
         | Error::AliasReplayLimitExceeded { .. }
         | Error::AliasExpansionLimitExceeded { .. }
         | Error::AliasReplayStackDepthExceeded { .. } => {
-            "the document is too large. Use fewer nested lists, mappings and aliases".to_owned()
+            "the document is too large. Hint: Use fewer nested lists, mappings and aliases".to_owned()
         }
         error if is_of_a_value(error) => {
             let allowed = allowed(field).map(|allowed| format!("; expected {allowed}")).unwrap_or_default();

@@ -117,8 +117,9 @@ impl TryFrom<String> for ObjectName {
             return Ok(Self(text));
         }
         Err(ValueError(format!(
-            "\"{text}\" is not a valid name. Use up to {LONGEST_NAME} lower-case letters, digits, dashes and \
-             dots. The name, and each part between dots, must start and end with a letter or a digit"
+            "\"{text}\" is not a valid name. Hint: Use up to {LONGEST_NAME} lower-case letters, digits, \
+             dashes and dots. The name, and each part between dots, must start and end with a letter or a \
+             digit"
         )))
     }
 }
@@ -151,8 +152,8 @@ fn preflight_check<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
         return Ok(text);
     }
     Err(de::Error::custom(format!(
-        "\"{text}\" is not the name of a kubeadm preflight check. Use letters, digits and dashes, such as \
-         CoreDNSMigration"
+        "\"{text}\" is not the name of a kubeadm preflight check. Hint: Use letters, digits and dashes, \
+         such as CoreDNSMigration"
     )))
 }
 

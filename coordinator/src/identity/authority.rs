@@ -48,9 +48,9 @@ pub enum IdentityError {
     File(#[from] FileError),
     /// The CA's key or certificate is missing or damaged.
     #[error(
-        "the CA in {} is damaged ({why}). Restore a backup with `liftlock restore FILE --replace`. The \
-         coordinator does not create a new CA by itself, because every agent would have to enrol again. If \
-         you do want a new CA and an empty state, move the whole state folder away", path.display()
+        "the CA in {} is damaged ({why}). Hint: Restore a backup with `liftlock restore FILE --replace`. \
+         The coordinator does not create a new CA by itself, because every agent would have to enrol again. \
+         Hint: If you do want a new CA and an empty state, move the whole state folder away", path.display()
     )]
     Damaged {
         /// The CA's folder.
@@ -66,18 +66,18 @@ pub enum IdentityError {
     Request(String),
     /// A name given for the coordinator is invalid: it must be a DNS name or an IP address.
     #[error(
-        "\"{0}\" is neither a DNS name nor an IP address. Set --name to the name or address at which the \
-         agents reach the coordinator"
+        "\"{0}\" is neither a DNS name nor an IP address. Hint: Set --name to the name or address at which \
+         the agents reach the coordinator"
     )]
     Name(String),
     /// The certificate could not be created.
-    #[error("the coordinator cannot create a certificate: {0}")]
+    #[error("the coordinator cannot create a certificate. Cause: {0}")]
     Signing(#[from] rcgen::Error),
     /// The operating system returned no random numbers.
-    #[error("the operating system of the coordinator's machine could not provide random numbers: {0}")]
+    #[error("the operating system of the coordinator's machine could not provide random numbers. Cause: {0}")]
     Random(getrandom::Error),
     /// The time on the coordinator's clock cannot be represented in an X.509 certificate.
-    #[error("the clock of the coordinator's machine is wrong. Correct the clock, then try again")]
+    #[error("the clock of the coordinator's machine is wrong. Hint: Correct the clock, then try again")]
     Clock,
 }
 

@@ -19,7 +19,7 @@ const GROUP: &str = "liftlock";
 
 /// A file or folder cannot be read or written.
 #[derive(Debug, thiserror::Error)]
-#[error("{} cannot be {what}: {source}. {}", path.display(), hint(source))]
+#[error("{} cannot be {what}. Cause: {source}{}", path.display(), hint(source))]
 pub struct FileError {
     /// The file or folder.
     pub path: PathBuf,
@@ -32,9 +32,12 @@ pub struct FileError {
 
 fn hint(source: &io::Error) -> &'static str {
     match source.kind() {
-        io::ErrorKind::InvalidData => "Save it as UTF-8",
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "Free some space on that disk",
-        _ => "The coordinator's user must own this path and have read and write access to it",
+        io::ErrorKind::InvalidData => ". Hint: Save it as UTF-8",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ". Hint: Free some space on that disk",
+        io::ErrorKind::PermissionDenied => {
+            ". Hint: Give the coordinator's user read and write access to this path"
+        }
+        _ => "",
     }
 }
 
@@ -102,7 +105,7 @@ pub fn untrusted_reason(path: &Path) -> Result<Option<String>, FileError> {
             if writable || (found.uid() != 0 && found.uid() != own) {
                 return Ok(Some(format!(
                     "{0} is writable by users other than root, who could change the commands that the \
-                     coordinator runs. Run `chown root {0}` and `chmod go-w {0}`",
+                     coordinator runs. Hint: Run `chown root {0}` and `chmod go-w {0}`",
                     part.display()
                 )));
             }

@@ -40,7 +40,8 @@ pub struct Subject {
 /// The error for a client certificate that names no valid role or owner.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the client certificate does not contain a valid role or owner ({why}). Enrol again with a join token"
+    "the client certificate does not contain a valid role or owner ({why}). Hint: Enrol again with a join \
+     token"
 )]
 pub struct ForeignCertificate {
     /// A description of the error in the certificate.
@@ -109,7 +110,7 @@ impl Subject {
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-' | b'@');
         if name.is_empty() || name.len() > 64 || !name.bytes().all(plain) {
             return Err(format!(
-                "\"{name}\" is not a valid name. Use 1 to 64 letters, digits, '.', '_', '-' and '@'"
+                "\"{name}\" is not a valid name. Hint: Use 1 to 64 letters, digits, '.', '_', '-' and '@'"
             ));
         }
         Ok(Self { kind, name: name.to_owned() })
@@ -161,8 +162,8 @@ impl Peer {
         }
         let noun = if missing.len() == 1 { "right" } else { "rights" };
         Err(format!(
-            "{} lacks the {noun} \"{}\", which this action requires. Ask an operator for a token with the \
-             missing {noun}",
+            "{} lacks the {noun} \"{}\", which this action requires. Hint: Ask an operator for a token with \
+             the missing {noun}",
             self.subject,
             Scope::Rights(missing)
         ))

@@ -57,20 +57,20 @@ pub enum TokenRefused {
     /// The token is unknown or was revoked, or its secret is wrong. All these cases have the same
     /// error, so that an unauthenticated client cannot find out which tokens exist.
     #[error(
-        "the join token is unknown, was revoked, or has a wrong secret. Create a new token with `liftlock \
-         token create`"
+        "the join token is unknown, was revoked, or has a wrong secret. Hint: Create a new token with \
+         `liftlock token create`"
     )]
     Unknown,
     /// The token has expired.
-    #[error("join token {id} has expired. Create a new one with `liftlock token create`")]
+    #[error("join token {id} has expired. Hint: Create a new one with `liftlock token create`")]
     Expired {
         /// The token's id.
         id: String,
     },
     /// The token was already used to get a certificate for another key.
     #[error(
-        "join token {id} was already used. Create a new one with `liftlock token create`. If someone other \
-         than {subject} used the old token, also run `liftlock token revoke {id}`"
+        "join token {id} was already used. Hint: Create a new one with `liftlock token create`. Hint: If \
+         someone other than {subject} used the old token, also run `liftlock token revoke {id}`"
     )]
     Used {
         /// The token's id.
@@ -80,9 +80,9 @@ pub enum TokenRefused {
     },
     /// The token is for an agent, but an operator tried to log in with it.
     #[error(
-        "join token {id} is for the agent of {wanted}, so you cannot log in with it. To log in, create a \
-         token with `liftlock token create --operator NAME`. Token {id} is still valid. To enrol the agent, \
-         write the token to /etc/liftlock/join-token on {wanted}"
+        "join token {id} is for the agent of {wanted}, so you cannot log in with it. Hint: To log in, \
+         create a token with `liftlock token create --operator NAME`. Token {id} is still valid. Hint: To \
+         enrol the agent, write the token to /etc/liftlock/join-token on {wanted}"
     )]
     Agents {
         /// The token's id.
@@ -92,8 +92,8 @@ pub enum TokenRefused {
     },
     /// The token was made for a different agent or user.
     #[error(
-        "join token {id} was made for {wanted}, not for {given}. Create another one with `liftlock token \
-         create`"
+        "join token {id} was made for {wanted}, not for {given}. Hint: Create another one with `liftlock \
+         token create`"
     )]
     Subject {
         /// The token's id.

@@ -35,8 +35,8 @@ impl Keeper {
             Ok(Some(Kind::Addons(preview))) => (preview.changes, String::new()),
             Ok(_) => {
                 let why = format!(
-                    "the agent on {0} sent an unexpected answer to a question about its add-ons. Install the \
-                     same version of Liftlock on {0} and on the coordinator",
+                    "the agent on {0} sent an unexpected answer to a question about its add-ons. \
+                     Hint: Install the same version of Liftlock on {0} and on the coordinator",
                     node.name
                 );
                 (Vec::new(), why)
@@ -64,8 +64,9 @@ pub fn refused(path: &Path, previews: &[v1::StopAddons]) -> Vec<Refusal> {
         rule: "addons-refused",
         message: format!(
             "the API server refuses the {}, which is part of the add-ons for {} (file {} on {}). The API \
-             server answered: {}. Correct the manifest on every control plane. If another tool owns the \
-             changed fields, make that tool release them, or set take-over = true in [addons] of agent.toml",
+             server answered: {}. Hint: Correct the manifest on every control plane. Hint: If another tool \
+             owns the changed fields, make that tool release them, or set take-over = true in [addons] of \
+             agent.toml",
             change.object, stop.to_version, change.file, stop.node, change.message
         ),
         acceptable: false,

@@ -108,8 +108,8 @@ impl State {
     fn may_upgrade_agent(&self, node: &NodeName) -> Result<()> {
         let other = self.sessions.keys().find(|node| self.upgrades_agent(node)).map(|node| {
             format!(
-                "the agent on {node} is being upgraded. Try again when `liftlock nodes` shows that this \
-                agent is connected"
+                "the agent on {node} is being upgraded. Hint: Try again when `liftlock nodes` shows that \
+                 this agent is connected"
             )
         });
         let why = other.or_else(|| self.lost_agent()).or_else(|| obstacle(self.rollout()?, node));
@@ -123,10 +123,10 @@ impl State {
         let mut away = self.saved.enrolled.keys().filter(|node| !self.sessions.contains_key(*node));
         let (node, version) = away.find_map(|node| Some((node, self.next_agent(node)?)))?;
         Some(format!(
-            "the agent on {node} has not connected with version {version} since its upgrade, so no other agent can be \
-             upgraded. To find the cause, run `journalctl -u liftlock-agent` on {node}. Repair the agent on {node}, \
-             then try again. If {node} is lost, revoke its join token (`liftlock token list`, `liftlock token revoke \
-             ID`)"
+            "the agent on {node} has not connected with version {version} since its upgrade, so no other \
+             agent can be upgraded. Hint: To find the cause, run `journalctl -u liftlock-agent` on {node}. \
+             Repair the agent on {node}, then try again. Hint: If {node} is lost, revoke its join token \
+             (`liftlock token list`, `liftlock token revoke ID`)"
         ))
     }
 

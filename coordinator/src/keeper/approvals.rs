@@ -75,7 +75,7 @@ impl Keeper {
             if terms.is_from_the_future(self.clock.unix_ms()) {
                 return Err(KeeperError::NotNow(
                     "the signature is refused, because your machine's clock is ahead of the coordinator's. \
-                     Correct whichever clock is wrong, and sign again"
+                     Hint: Correct whichever clock is wrong, and sign again"
                         .to_owned(),
                 ));
             }
@@ -83,15 +83,15 @@ impl Keeper {
         }
         let signed = signature.verify(&approved.root()).ok_or_else(|| {
             KeeperError::NotNow(
-                "the signature does not match the current rollout. This can happen if two operators sign the \
-                 rollout at the same time. Run `liftlock approve` again"
+                "the signature does not match the current rollout. This can happen if two operators sign \
+                 the rollout at the same time. Hint: Run `liftlock approve` again"
                     .to_owned(),
             )
         })?;
         if !state.signer_keys().contains(&signed.key) {
             return Err(KeeperError::NotNow(format!(
-                "no connected agent accepts signatures made with the key {}. Add this key to `keys` under \
-                 [signing] in /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
+                "no connected agent accepts signatures made with the key {}. Hint: Add this key to `keys` \
+                 under [signing] in /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
                 signed.key
             )));
         }

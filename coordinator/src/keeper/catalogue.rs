@@ -59,7 +59,7 @@ impl CatalogueSource {
             Self::Fetched(fetched) => {
                 let copy = fetched.read().map_err(|error| error.to_string())?;
                 copy.ok_or_else(|| {
-                    "it has not been fetched yet. `journalctl -u liftlock` shows why".to_owned()
+                    "it has not been fetched yet. Hint: `journalctl -u liftlock` shows why".to_owned()
                 })
             }
         };
@@ -78,7 +78,7 @@ fn text_of(path: &Path) -> Result<String, String> {
     }
     if found.mode() & 0o002 != 0 {
         return Err(format!(
-            "every user on this machine can write to the file. Run `chmod o-w {}`",
+            "every user on this machine can write to the file. Hint: Run `chmod o-w {}`",
             path.display()
         ));
     }
@@ -103,8 +103,8 @@ impl Fetched {
 /// because the catalogue might list the target version as bad.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the catalogue {source_name} cannot be read: {why}. Every plan is refused until the catalogue can be \
-     read. Fix the cause, or remove the catalogue from the coordinator's configuration"
+    "the catalogue {source_name} cannot be read. Cause: {why}. Every plan is refused until the catalogue \
+     can be read. Hint: Fix the cause, or remove the catalogue from the coordinator's configuration"
 )]
 pub(super) struct CatalogueUnread {
     source_name: String,

@@ -102,8 +102,8 @@ impl Keeper {
         let refused = || {
             KeeperError::Denied(
                 "this certificate cannot be replaced. It is too old, it was revoked, or its node has left \
-                 the cluster. Run `liftlock token create --nodes NAME` on the coordinator's machine, then \
-                 run the printed command on the node"
+                 the cluster. Hint: Run `liftlock token create --nodes NAME` on the coordinator's machine, \
+                 then run the printed command on the node"
                     .to_owned(),
             )
         };
@@ -200,8 +200,8 @@ impl Keeper {
                 format_timestamp(from_unix_ms(after_revocation.unsigned_abs().saturating_mul(1000)));
             return Err(KeeperError::NotNow(format!(
                 "{subject} cannot get a new certificate yet. Its certificates were revoked at {revoked}, \
-                 which is in the future according to the coordinator's clock. If the clock is wrong, correct \
-                 it. Otherwise wait until {revoked}, or create a token for a different name"
+                 which is in the future according to the coordinator's clock. Hint: If the clock is wrong, \
+                 correct it. Otherwise wait until {revoked}, or create a token for a different name"
             )));
         }
         let from_s = now_s.max(after_revocation);
@@ -230,7 +230,7 @@ impl Keeper {
         };
         let remedy = if peer.subject.kind == Role::Agent { "enrol again" } else { "log in again" };
         Err(KeeperError::Denied(format!(
-            "the certificate of {} {why}. Get a new join token, then {remedy}",
+            "the certificate of {} {why}. Hint: Get a new join token, then {remedy}",
             peer.subject
         )))
     }
@@ -300,8 +300,8 @@ impl Keeper {
         let Some(installation) = &self.installation else { return Ok(()) };
         if rotation::is_finished(&installation.state_dir.join("ca")).map_err(IdentityError::from)? {
             let why = "cannot create a join token now. `liftlock ca finish` has run, so the coordinator \
-                would revoke the token at its next restart. First run `systemctl restart liftlock` on the \
-                coordinator's machine";
+                       would revoke the token at its next restart. Hint: First run `systemctl restart \
+                       liftlock` on the coordinator's machine";
             return Err(KeeperError::NotNow(why.to_owned()));
         }
         Ok(())

@@ -77,7 +77,7 @@ impl Keeper {
             None => Check::passed("store", "the coordinator can store changes"),
             Some(why) => Check::failed(
                 "store",
-                format!("the coordinator can no longer store changes: {why}"),
+                format!("the coordinator can no longer store changes. Cause: {why}"),
                 "solve this problem, then run `systemctl restart liftlock` on the coordinator's machine",
             ),
         }

@@ -41,7 +41,7 @@ impl Keeper {
         let mut state = self.lock();
         let (number, rollout) = state.require_rollout()?;
         let found = differences(&wanted(rollout).spec, &document.spec).map_err(|error| {
-            KeeperError::Invalid(format!("cannot compare the document with the rollout: {error}"))
+            KeeperError::Invalid(format!("cannot compare the document with the rollout. Cause: {error}"))
         })?;
         // Hooks that run on nodes are steps of the plan, and the plan never changes. So these hooks
         // cannot be edited.
@@ -61,7 +61,7 @@ impl Keeper {
                 .collect();
             return Err(KeeperError::NotNow(format!(
                 "these fields cannot change during a rollout: {}. Only {windows}, {alerts} and {hooks} can \
-                 change. To change other fields, run `liftlock abort` and apply the new document",
+                 change. Hint: To change other fields, run `liftlock abort` and apply the new document",
                 fields.join(", "),
             )));
         }
@@ -81,7 +81,7 @@ impl Keeper {
         let refusals = state.conduct_refusals(&path, &conduct, self.clock.as_ref());
         if !refusals.is_empty() {
             let why = format!(
-                "the edit is refused, and the rollout continues unchanged. Reason: {}",
+                "the edit is refused, and the rollout continues unchanged. Cause: {}",
                 reasons(&refusals)
             );
             return Err(KeeperError::NotNow(why));

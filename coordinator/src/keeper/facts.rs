@@ -83,7 +83,7 @@ impl Keeper {
         let refusal = |node: &NodeName| Refusal {
             rule: "agent-silent",
             message: format!(
-                "{node}'s agent is connected but has sent no facts within {} s. Check `journalctl -u \
+                "{node}'s agent is connected but has sent no facts within {} s. Hint: Check `journalctl -u \
                  liftlock-agent` there",
                 LIMIT.as_secs()
             ),

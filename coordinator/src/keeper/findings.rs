@@ -78,8 +78,8 @@ fn addons(message: &v1::AddonFacts) -> BTreeMap<String, Addons> {
             _ if is_digest => Addons::Whole { digest: set.digest.clone() },
             _ => Addons::Refused {
                 why: format!(
-                    "the agent sent {:?} instead of the SHA-256 checksum of the add-ons. Install the same \
-                     version of Liftlock on this node and on the coordinator",
+                    "the agent sent {:?} instead of the SHA-256 checksum of the add-ons. Hint: Install the \
+                     same version of Liftlock on this node and on the coordinator",
                     set.digest
                 ),
             },

@@ -47,10 +47,11 @@ impl State {
         if !conduct.alerts.is_default() && self.alerts.is_none() {
             refusals.push(Refusal {
                 rule: "alerts-not-configured",
-                message: "spec.alerts is set, but no Prometheus is configured for this coordinator. Add \
-                    [alerts] with the url of your Prometheus to /etc/liftlock/coordinator.toml and restart \
-                    liftlock, or remove spec.alerts"
-                    .to_owned(),
+                message:
+                    "spec.alerts is set, but no Prometheus is configured for this coordinator. Hint: Add \
+                     [alerts] with the url of your Prometheus to /etc/liftlock/coordinator.toml and restart \
+                     liftlock, or remove spec.alerts"
+                        .to_owned(),
                 acceptable: false,
             });
         }

@@ -117,7 +117,7 @@ impl Keeper {
         let failure = failure.map(clipped);
         let record = match &failure {
             None => self.record(HistoryKind::HookSucceeded, format!("{} succeeded", order.call)),
-            Some(why) => self.record(HistoryKind::HookFailed, format!("{} failed: {why}", order.call)),
+            Some(why) => self.record(HistoryKind::HookFailed, format!("{} failed. Cause: {why}", order.call)),
         };
         let again = failure.is_some() && order.call.failure() == failure.as_deref();
         let history = if again { Vec::new() } else { vec![about(&order.call, record)] };
@@ -161,8 +161,8 @@ impl State {
                 refusals.push(of(
                     "hooks-without-pools",
                     format!(
-                        "spec.hooks.{field} needs pools, but this plan has none, because spec.workers is not \
-                         set. Use beforeNode or afterNode, or set spec.workers (docs/workers.md)"
+                        "spec.hooks.{field} needs pools, but this plan has none, because spec.workers is \
+                         not set. Hint: Use beforeNode or afterNode, or set spec.workers (docs/workers.md)"
                     ),
                 ));
             }
@@ -171,7 +171,10 @@ impl State {
                     Target::Name(name) => name,
                     Target::Url(url) => {
                         let refused = |why| {
-                            of("hook-url", format!("spec.hooks.{field}[{index}].url is refused: {why}"))
+                            of(
+                                "hook-url",
+                                format!("spec.hooks.{field}[{index}].url is refused. Cause: {why}"),
+                            )
                         };
                         refusals.extend(self.hook_urls.check(url).err().map(refused));
                         continue;
@@ -189,8 +192,8 @@ impl State {
                         "unknown-hook",
                         format!(
                             "spec.hooks.{field}[{index}].name is \"{name}\", but this coordinator has no \
-                             hook with that name ({allowed}). Add a section [hooks.{name}] with the hook's \
-                             command to /etc/liftlock/coordinator.toml and restart liftlock"
+                             hook with that name ({allowed}). Hint: Add a section [hooks.{name}] with the \
+                             hook's command to /etc/liftlock/coordinator.toml and restart liftlock"
                         ),
                     ));
                 }

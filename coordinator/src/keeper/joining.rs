@@ -46,7 +46,7 @@ impl State {
         let host = self.choose_credential_issuer(node).ok_or(
             "no control plane can create the credentials to join the cluster. They must come from a control \
              plane that stays in the cluster. Its agent must be connected, and its API server must answer. \
-             See `liftlock nodes`",
+             Hint: See `liftlock nodes`",
         )?;
         let invite = v1::Invite {
             node: node.to_string(),
@@ -110,8 +110,8 @@ impl State {
                 Joined::Invitation(invitation)
             }
             Outcome::Reply(_) => Joined::Failure(format!(
-                "the coordinator does not know the kind of answer that the agent on {host} sent. Install the \
-                 same version of Liftlock on {host} and on the coordinator"
+                "the coordinator does not know the kind of answer that the agent on {host} sent. \
+                 Hint: Install the same version of Liftlock on {host} and on the coordinator"
             )),
             Outcome::Refusal(why) | Outcome::Failure(why) => {
                 Joined::Failure(format!("{host}: {}", clipped(&why)))

@@ -183,7 +183,7 @@ impl State {
         let marks = self.marks.as_ref()?;
         if let Some((node, failure)) = &marks.trouble {
             return Some(format!(
-                "{node} could not update the taint {} and will try again: {failure}",
+                "{node} could not update the taint {} and will try again. Cause: {failure}",
                 not_raised::KEY
             ));
         }

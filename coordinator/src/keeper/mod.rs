@@ -341,7 +341,7 @@ impl Keeper {
             && let Some(failure) = &after.answered
         {
             let text = format!(
-                "{failure}; a rollback follows, because onFailure is {}",
+                "a rollback follows, because onFailure is {}. Cause: {failure}",
                 after.plan.policy.on_failure
             );
             change.history.push(self.record(HistoryKind::RollbackOrdered, text));
@@ -468,7 +468,7 @@ impl State {
     /// Returns the newest rollout and its number. Returns an error if no rollout exists.
     fn require_rollout(&self) -> Result<(u64, &Rollout)> {
         self.saved.newest().ok_or_else(|| {
-            let none = "there is no rollout yet: start one with `liftlock apply VERSION`";
+            let none = "there is no rollout yet. Hint: Start one with `liftlock apply VERSION`";
             let parts = std::iter::once(none).chain(self.plans.iter().map(String::as_str));
             KeeperError::NotFound(parts.collect::<Vec<_>>().join("; "))
         })

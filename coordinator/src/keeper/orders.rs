@@ -124,8 +124,8 @@ impl Keeper {
     ) -> Result<()> {
         if let Some(plan) = path.unsealed() {
             return Err(KeeperError::Invalid(format!(
-                "plan {} was changed after it was made, so its hash is wrong. Make a new plan with `liftlock \
-                 plan`",
+                "plan {} was changed after it was made, so its hash is wrong. Hint: Make a new plan with \
+                 `liftlock plan`",
                 plan.id
             )));
         }
@@ -148,16 +148,16 @@ impl Keeper {
         {
             if !present.is_raised() || followed {
                 return Err(KeeperError::NotNow(format!(
-                    "the rollout of plan {} has not ended, and only one rollout can be active at a time. See \
-                     `liftlock status`",
+                    "the rollout of plan {} has not ended, and only one rollout can be active at a time. \
+                     Hint: See `liftlock status`",
                     present.plan.id
                 )));
             }
             if let Some(emptied) = present.nodes_that_wait_emptied() {
                 return Err(KeeperError::NotNow(format!(
                     "cannot apply another plan now, because the active rollout has drained {emptied} and \
-                     will remove these nodes next. First undo the drain with `liftlock rollback --cluster`, \
-                     or end the rollout with `liftlock abort`. Then apply the other plan"
+                     will remove these nodes next. Hint: First undo the drain with `liftlock rollback \
+                     --cluster`, or end the rollout with `liftlock abort`. Then apply the other plan"
                 )));
             }
             // The current upgrade is waiting between two stops, so an operator may apply a new
@@ -175,8 +175,8 @@ impl Keeper {
             };
             return Err(KeeperError::NotNow(format!(
                 "the rollout of plan {} has ended, but no other rollout can start until its hooks have \
-                 finished. {hook}. See `liftlock status`. To stop waiting for the hook, remove it from \
-                 spec.hooks in the UpgradePlan and run `liftlock edit`",
+                 finished. {hook}. Hint: See `liftlock status`. Hint: To stop waiting for the hook, remove \
+                 it from spec.hooks in the UpgradePlan and run `liftlock edit`",
                 present.plan.id
             )));
         }
@@ -192,8 +192,8 @@ impl Keeper {
         }
         if !now.is(path) {
             return Err(KeeperError::NotNow(format!(
-                "plan {} is outdated, because the cluster has changed. The new plan is {}. Check it with \
-                 `liftlock plan {target}`, then apply it",
+                "plan {} is outdated, because the cluster has changed. The new plan is {}. Hint: Check it \
+                 with `liftlock plan {target}`, then apply it",
                 plan.id, now.first.id
             )));
         }

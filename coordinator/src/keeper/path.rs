@@ -174,9 +174,10 @@ impl Keeper {
         }
         let target = reached.path.onward.last().unwrap_or(next).to_version;
         let why = format!(
-            "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start. Reason: \
-             {against}. To try again, run `liftlock resume`. Alternatively, plan the rest of the upgrade \
-             again with `liftlock plan {target}`, then start it with `liftlock apply {target}`",
+            "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start. \
+             Cause: {against}. Hint: To try again, run `liftlock resume`. Hint: Alternatively, plan the \
+             rest of the upgrade again with `liftlock plan {target}`, then start it with `liftlock apply \
+             {target}`",
             reached.path.stop,
             reached.path.stops(),
             reached.plan.to_version,
@@ -233,6 +234,6 @@ impl State {
         };
         against
             .or_else(silent)
-            .map(|why| format!("the upgrade to {} has not started: {why}", next.to_version))
+            .map(|why| format!("the upgrade to {} has not started. Cause: {why}", next.to_version))
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_proto::left_running::LEFT_RUNNING;
+use liftlock_proto::message;
 use liftlock_proto::name::{NodeName, PlanId};
 use liftlock_proto::plan::Policy;
 use liftlock_proto::v1;
@@ -38,7 +39,9 @@ impl Keeper {
         let (number, rollout) = match plan {
             None => state.require_rollout()?,
             Some(id) => state.newest_of(id).ok_or_else(|| {
-                KeeperError::NotFound(format!("there is no rollout of plan {id}: see `liftlock history`"))
+                KeeperError::NotFound(format!(
+                    "there is no rollout of plan {id}. Hint: See `liftlock history`"
+                ))
             })?,
         };
         Ok(state.rollout_message(number, rollout, now_ms))
@@ -143,8 +146,8 @@ impl Keeper {
         let (_, rollout) = state.require_rollout()?;
         if rollout.is_final() {
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended. To see the forecast for a new rollout, run `liftlock \
-                 plan VERSION`",
+                "the rollout of plan {} has ended. Hint: To see the forecast for a new rollout, run \
+                 `liftlock plan VERSION`",
                 rollout.plan.id
             )));
         }
@@ -203,16 +206,16 @@ impl State {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {
             Phase::Paused => {
-                "is paused. Continue it with `liftlock resume` or end it with `liftlock abort`. Plan again \
-                 when the rollout has ended"
+                "is paused. Hint: Continue it with `liftlock resume` or end it with `liftlock abort`. Plan \
+                 again when the rollout has ended"
             }
             Phase::Halted { .. } => {
-                "is halted. `liftlock status` shows how to continue or end it. Plan again when the rollout \
-                 has ended"
+                "is halted. Hint: `liftlock status` shows how to continue or end it. Plan again when the \
+                 rollout has ended"
             }
             _ => {
-                "is still changing the cluster. Follow the rollout with `liftlock status --watch`, and plan \
-                 again when it has ended"
+                "is still changing the cluster. Hint: Follow the rollout with `liftlock status --watch`, \
+                 and plan again when it has ended"
             }
         };
         Some(format!("the rollout of plan {} {now}", rollout.plan.id))
@@ -222,7 +225,7 @@ impl State {
     /// [`State::soak_time_ms`].
     pub(super) fn rollout_message(&self, number: u64, rollout: &Rollout, now_ms: u64) -> v1::Rollout {
         let newest = self.saved.newest().is_some_and(|(newest, _)| newest == number);
-        let plans = if newest { self.plans.join("; ") } else { String::new() };
+        let plans = if newest { message::joined(&self.plans) } else { String::new() };
         let (cause, obstacle) = self.obstacle(newest, now_ms).unzip();
         let cause = cause.or_else(|| rollout.paused_after.as_ref().map(|_| Cause::Decision));
         let taint = self.taint_warning(now_ms).filter(|_| newest).unwrap_or_default();
@@ -324,8 +327,8 @@ impl State {
                 format!(
                     "{node} holds a lease that this coordinator never granted. This means that the \
                      coordinator's database was restored from an old backup. No other node is upgraded \
-                     until {node} has reported the end of this lease. If the machine is lost, switch it off \
-                     and revoke its join token (`liftlock token list`, `liftlock token revoke ID \
+                     until {node} has reported the end of this lease. Hint: If the machine is lost, switch \
+                     it off and revoke its join token (`liftlock token list`, `liftlock token revoke ID \
                      --fenced`){left}"
                 )
             })
@@ -344,9 +347,9 @@ impl State {
                 format!(
                     "this coordinator started more than {MAX_RECONNECT_S} s ago, and {node} has not \
                      connected since. {node} may hold a lease, so no node is upgraded until {node} has \
-                     connected. Check `systemctl status liftlock-agent` on {node}. If the machine is \
-                     lost, switch it off and revoke its join token (`liftlock token list`, `liftlock \
-                     token revoke ID --fenced`)"
+                     connected. Hint: Check `systemctl status liftlock-agent` on {node}. Hint: If the \
+                     machine is lost, switch it off and revoke its join token (`liftlock token list`, \
+                     `liftlock token revoke ID --fenced`)"
                 )
             })
         };

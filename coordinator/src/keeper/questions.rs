@@ -45,12 +45,13 @@ impl Keeper {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_ended)) => {
                 return Err(KeeperError::Unanswered(format!(
-                    "{node}'s agent disconnected before it answered. See `liftlock nodes`, then try again"
+                    "{node}'s agent disconnected before it answered. Hint: See `liftlock nodes`, then try \
+                     again"
                 )));
             }
             Err(_elapsed) => {
                 return Err(KeeperError::Unanswered(format!(
-                    "{node}'s agent is connected but did not answer within {} s. Check `journalctl -u \
+                    "{node}'s agent is connected but did not answer within {} s. Hint: Check `journalctl -u \
                      liftlock-agent` on {node}",
                     limit.as_secs()
                 )));
@@ -110,7 +111,7 @@ impl State {
             return Ok(());
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to remove backups, because {why}. A rollback could still need the backups. See \
+            "refusing to remove backups, because {why}. A rollback could still need the backups. Hint: See \
              `liftlock status`"
         )))
     }
@@ -149,16 +150,16 @@ impl State {
         let Some(unanswered) = self.unanswered_of(node) else {
             return Err(if revoked {
                 KeeperError::NotNow(format!(
-                    "the certificate of {node}'s agent was revoked. To enrol the agent again, {}",
+                    "the certificate of {node}'s agent was revoked. Hint: To enrol the agent again, {}",
                     enrol_again(node.as_str())
                 ))
             } else if known {
                 KeeperError::NotNow(format!(
-                    "{node}'s agent is not connected: check `systemctl status liftlock-agent` there"
+                    "{node}'s agent is not connected. Hint: Check `systemctl status liftlock-agent` there"
                 ))
             } else {
                 KeeperError::NotFound(format!(
-                    "there is no agent on a node named {node}: see `liftlock nodes`"
+                    "there is no agent on a node named {node}. Hint: See `liftlock nodes`"
                 ))
             });
         };
@@ -174,7 +175,7 @@ impl State {
     pub(super) fn answered(&mut self, node: &NodeName, answer: v1::Answer) -> Result<()> {
         let outcome = answer.outcome.ok_or_else(|| {
             KeeperError::Invalid(format!(
-                "the agent on {node} sent an answer that the coordinator does not understand. Install \
+                "the agent on {node} sent an answer that the coordinator does not understand. Hint: Install \
                  the same version of Liftlock on {node} and on the coordinator"
             ))
         })?;

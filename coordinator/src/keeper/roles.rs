@@ -62,8 +62,8 @@ impl State {
         };
         let mut errors = vec![format!(
             "{node} reports that it is a control plane, but {why}. So the coordinator ignores this node's \
-             report about the cluster. If {node} really is a control plane, enrol it again with `liftlock \
-             token create --nodes {node} --role control-plane`"
+             report about the cluster. Hint: If {node} really is a control plane, enrol it again with \
+             `liftlock token create --nodes {node} --role control-plane`"
         )];
         errors.extend(facts.errors);
         v1::NodeFacts {

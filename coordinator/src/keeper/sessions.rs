@@ -97,7 +97,7 @@ impl Keeper {
             return Err(KeeperError::NotNow(format!(
                 "the agent on {node} and the coordinator support different steps. The agent runs Liftlock \
                  {} (step list version {}), and the coordinator runs Liftlock {} (step list version \
-                 {STEP_LIST_VERSION}). Install the same version of Liftlock on both machines",
+                 {STEP_LIST_VERSION}). Hint: Install the same version of Liftlock on both machines",
                 clipped(&hello.agent_version),
                 hello.step_list_version,
                 liftlock_proto::VERSION,
@@ -106,7 +106,7 @@ impl Keeper {
         let mut state = self.lock();
         if state.stopping {
             return Err(KeeperError::NotNow(
-                "the coordinator is stopping. Connect again after it has restarted".to_owned(),
+                "the coordinator is stopping. Hint: Connect again after it has restarted".to_owned(),
             ));
         }
         let held = hello.held.as_ref().map_or(0, |held| held.fencing_token);
@@ -132,8 +132,9 @@ impl Keeper {
         };
         if let Some(earlier) = state.sessions.insert(node.clone(), session) {
             earlier.end(Status::aborted(format!(
-                "a newer connection from {node} has replaced this one. If this happens repeatedly, a second \
-                 machine uses the certificate of {node}. In that case, stop the agent on that machine"
+                "a newer connection from {node} has replaced this one. Hint: If this happens repeatedly, a \
+                 second machine uses the certificate of {node}. In that case, stop the agent on that \
+                 machine"
             )));
         }
         let (version, lease) = (clipped(&hello.agent_version), (held != 0).then_some(held));
@@ -255,9 +256,9 @@ impl Keeper {
         }
         if reported.0.saturating_sub(known.0) > MAX_FENCING_TOKEN_GAP {
             return Err(KeeperError::Invalid(format!(
-                "the agent on {node} reports fencing token {reported}, which is far above the \
-                 coordinator's highest token ({known}). The agent's state folder is damaged. Move the \
-                 folder away and enrol the agent again"
+                "the agent on {node} reports fencing token {reported}, which is far above the coordinator's \
+                 highest token ({known}). The agent's state folder is damaged. Hint: Move the folder away \
+                 and enrol the agent again"
             )));
         }
         let text = format!(
@@ -337,7 +338,7 @@ impl Keeper {
             None => (HistoryKind::NodePrepared, format!("{node} is prepared for the rollout")),
             Some(failure) => (
                 HistoryKind::NodeUnprepared,
-                format!("{node} could not be prepared for the rollout: {failure}"),
+                format!("{node} could not be prepared for the rollout. Cause: {failure}"),
             ),
         };
         let record = HistoryRecord { node: Some(node.clone()), ..self.record(kind, text) };
@@ -358,7 +359,7 @@ impl Keeper {
             v1::StepState::Undone => (HistoryKind::StepUndone, format!("{node} undid {step}")),
             v1::StepState::Unspecified => {
                 return Err(KeeperError::Invalid(format!(
-                    "{node} reports an unknown state for the step {step}. Install the same version of \
+                    "{node} reports an unknown state for the step {step}. Hint: Install the same version of \
                      Liftlock on {node} and on the coordinator"
                 )));
             }

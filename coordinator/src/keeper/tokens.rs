@@ -65,7 +65,7 @@ impl Keeper {
     /// epoch.
     fn expiry_ms(&self, ttl_seconds: u32) -> Result<u64> {
         if ttl_seconds == 0 || ttl_seconds > MAX_TTL_SECONDS {
-            let why = "the lifetime of a join token must be between 1 s and 7 days. Set another --ttl";
+            let why = "the lifetime of a join token must be between 1 s and 7 days. Hint: Set another --ttl";
             return Err(KeeperError::Invalid(why.to_owned()));
         }
         Ok(self.clock.unix_ms().saturating_add(u64::from(ttl_seconds) * 1000))
@@ -132,7 +132,7 @@ impl Keeper {
     pub fn revoke_token(&self, id: &str, fenced: bool, operator: &str) -> Result<Option<String>> {
         let mut state = self.lock();
         let token = state.saved.tokens.get(id).cloned().ok_or_else(|| {
-            KeeperError::NotFound(format!("there is no join token {id}: see `liftlock token list`"))
+            KeeperError::NotFound(format!("there is no join token {id}. Hint: See `liftlock token list`"))
         })?;
         let subject = token.subject.clone();
         let used = token.used_for.is_some();
@@ -282,8 +282,8 @@ impl State {
         if self.awaits_first_connection(node) && self.awaits_agents(now_ms) {
             return Err(KeeperError::NotNow(format!(
                 "cannot revoke the join token yet, because {node} {holds}. The coordinator has just started \
-                 and is waiting for {node}'s agent to reconnect. Try again when the coordinator has run for \
-                 {MAX_RECONNECT_S} s"
+                 and is waiting for {node}'s agent to reconnect. Hint: Try again when the coordinator has \
+                 run for {MAX_RECONNECT_S} s"
             )));
         }
         let heard = match self.last_seen_ms.get(node) {
@@ -294,12 +294,12 @@ impl State {
             None => "Its agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token, because {node} {holds}. {heard}. Revoking the token \
-             would end the lease, so the next node's upgrade could start while kubeadm still runs on {node}. \
-             If the machine is healthy, run `liftlock pause` and wait until the lease has ended. Otherwise \
-             switch the machine off or isolate it from the cluster, and confirm this with `liftlock token \
-             revoke {id} --fenced`. The node then counts as failed, and the rollout halts until you decide \
-             how to continue"
+            "refusing to revoke the join token, because {node} {holds}. {heard}. Revoking the token would \
+             end the lease, so the next node's upgrade could start while kubeadm still runs on {node}. \
+             Hint: If the machine is healthy, run `liftlock pause` and wait until the lease has ended. \
+             Otherwise switch the machine off or isolate it from the cluster, and confirm this with \
+             `liftlock token revoke {id} --fenced`. The node then counts as failed, and the rollout halts \
+             until you decide how to continue"
         )))
     }
 }

@@ -65,7 +65,7 @@ impl TryFrom<v1::Window> for Window {
     fn try_from(v1::Window { days, from, to, time_zone }: v1::Window) -> Result<Self, MessageError> {
         if days.is_empty() {
             return Err(MessageError::of(
-                "the maintenance window has no days, so it would never open. Use at least one of mon, \
+                "the maintenance window has no days, so it would never open. Hint: Use at least one of mon, \
                  tue, wed, thu, fri, sat, sun",
             ));
         }
@@ -80,6 +80,6 @@ impl TryFrom<v1::Window> for Window {
 
 impl From<WindowError> for MessageError {
     fn from(why: WindowError) -> Self {
-        Self::of(format!("invalid window: {why}"))
+        Self::of(format!("invalid window. Cause: {why}"))
     }
 }

@@ -20,13 +20,13 @@ pub(super) enum DeliveryError {
     NoFile(PathBuf),
     #[error("{} must contain exactly one line of text", .0.display())]
     NoLine(PathBuf),
-    #[error("{place} has no valid URL: {why}")]
+    #[error("{place} has no valid URL. Cause: {why}")]
     Address { place: String, why: String },
-    #[error("the request to {} failed: {source}", origin(.url))]
+    #[error("the request to {} failed. Cause: {source}", origin(.url))]
     Https { url: String, source: HttpsError },
     #[error("{} answered {status} instead of 2xx: {body}", origin(.url))]
     Status { url: String, status: StatusCode, body: String },
-    #[error("the mail server {server} did not accept the message: {why}")]
+    #[error("the mail server {server} did not accept the message. Cause: {why}")]
     Mail { server: String, why: String },
     #[error("the mail server {server} did not answer within {seconds} s")]
     MailTimeout { server: String, seconds: u64 },

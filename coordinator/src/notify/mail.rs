@@ -70,18 +70,16 @@ impl Mail {
     ) -> Result<Self, String> {
         let refused = || {
             format!(
-                "smtp = \"{smtp}\" is not valid. Use smtps://HOST. You can also use smtp://HOST if the \
-                 server encrypts with STARTTLS or runs on this machine. Add :PORT if the port is not the \
-                 usual one"
+                "smtp = \"{smtp}\" is not valid. Hint: Use smtps://HOST. You can also use smtp://HOST if \
+                 the server encrypts with STARTTLS or runs on this machine. Add :PORT if the port is not \
+                 the usual one"
             )
         };
         // Do not quote the value of `smtp` in this error, because it may contain a password.
         if smtp.contains('@') {
-            return Err(
-                "the URL in `smtp` has a user name. Remove the user name, and set `user` and `password-file` \
-                 instead"
-                    .to_owned(),
-            );
+            return Err("the URL in `smtp` has a user name. Hint: Remove the user name, and set `user` and \
+                        `password-file` instead"
+                .to_owned());
         }
         let url = smtp.parse::<Uri>().map_err(|_| refused())?;
         let host = url.host().ok_or_else(refused)?.trim_matches(['[', ']']).to_owned();
@@ -98,7 +96,7 @@ impl Mail {
         }
         let to: Vec<Address> = to.iter().map(|to| address("to", to)).collect::<Result<_, _>>()?;
         if to.is_empty() {
-            return Err("the list `to` is empty. Add the address that gets the mails".to_owned());
+            return Err("the list `to` is empty. Hint: Add the address that gets the mails".to_owned());
         }
         let port = url.port_u16().unwrap_or(usual_port);
         Ok(Self { host, port, encryption, from: address("from", from)?, to, login, ca_file })
@@ -184,8 +182,8 @@ impl Mail {
 fn address(setting: &str, text: &str) -> Result<Address, String> {
     let refused = |why: &str| {
         format!(
-            "the setting `{setting}` has the invalid address \"{text}\" ({why}). Use an address such as \
-             oncall@example.com"
+            "the setting `{setting}` has the invalid address \"{text}\" ({why}). Hint: Use an address such \
+             as oncall@example.com"
         )
     };
     let address = text.parse::<Address>().map_err(|error| refused(&error.to_string()))?;

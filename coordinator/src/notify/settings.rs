@@ -80,7 +80,8 @@ pub(crate) fn checked(tables: Vec<Table>) -> Result<Vec<Destination>, String> {
         let failed = |why: String| format!("in the [[notify]] section \"{name}\", {why}");
         if !names.insert(name.clone()) {
             return Err(failed(
-                "the name is already used by another section. Give each section a unique name".to_owned(),
+                "the name is already used by another section. Hint: Give each section a unique name"
+                    .to_owned(),
             ));
         }
         table.check().map_err(failed)
@@ -95,8 +96,10 @@ impl Table {
         }
         let topics = self.events.clone().unwrap_or_else(|| Topic::ALL.to_vec());
         if topics.is_empty() {
-            return Err("the list `events` is empty. Add an event, or remove this setting to get all events"
-                .to_owned());
+            return Err(
+                "the list `events` is empty. Hint: Add an event, or remove this setting to get all events"
+                    .to_owned(),
+            );
         }
         let minutes = self.blocked_minutes.map_or(BLOCKED_MINUTES, |minutes| minutes.get().into());
         let (name, patience_ms) = (self.name.clone(), minutes * 60_000);
@@ -123,7 +126,7 @@ impl Table {
         }
         let place = match (url, url_file) {
             (Some(url), None) => {
-                address(&url).map_err(|why| format!("`url` is invalid. Details: {why}"))?;
+                address(&url).map_err(|why| format!("`url` is invalid. Cause: {why}"))?;
                 Place::Url(url)
             }
             (None, Some(file)) => Place::File(file),

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use jiff::Timestamp;
+use liftlock_proto::message;
 use maud::{Markup, html};
 
 use crate::printable;
@@ -13,6 +14,7 @@ use crate::view::time::format_timestamp;
 
 /// Converts a text to HTML and keeps its line breaks. Each part that is enclosed in backticks
 /// becomes a `<code>` element.
+/// Each labelled part of a [`message`] starts a line.
 pub(crate) fn prose(text: &str) -> Markup {
     let text = printable::escape_except(text, &["\n"]);
     let parts: Vec<&str> = text.split('`').collect();
@@ -21,7 +23,7 @@ pub(crate) fn prose(text: &str) -> Markup {
     html! {
         @for (number, part) in parts.iter().enumerate() {
             @if number % 2 == 0 {
-                (part)
+                (message::parts(part).join("\n"))
             } @else if number < last {
                 code { (part) }
             } @else {
@@ -60,6 +62,11 @@ pub(crate) fn class(tone: Tone) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_part_of_a_message_starts_a_line() {
+        assert_eq!(prose("`a` failed. Hint: Retry").into_string(), "<code>a</code> failed\nHint: Retry");
+    }
 
     #[test]
     fn html_markup_and_invisible_characters_are_escaped() {

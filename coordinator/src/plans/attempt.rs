@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use liftlock_proto::message;
 use tokio::time::Instant;
 
 use crate::blocking::blocking;
@@ -35,7 +36,7 @@ impl fmt::Display for NotStarted {
             }
             Self::NotNow(why) => why.clone(),
         };
-        f.write_str(&why.join("; "))
+        f.write_str(&message::joined(&why))
     }
 }
 

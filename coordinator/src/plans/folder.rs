@@ -28,10 +28,10 @@ pub(super) enum FolderError {
     Elsewhere { path: PathBuf, folder: PathBuf },
     /// The file's name contains invisible characters or control characters. The field `name`
     /// contains the name with these characters escaped.
-    #[error("\"{name}\" in {} is not a valid name for a document. Use visible characters only", folder.display())]
+    #[error("\"{name}\" in {} is not a valid name for a document. Hint: Use visible characters only", folder.display())]
     Unseen { name: String, folder: PathBuf },
-    #[error("{} has more than {LARGEST} bytes. Keep only the UpgradePlan in this file, without its `status` \
-         field", path.display())]
+    #[error("{} has more than {LARGEST} bytes. Hint: Keep only the UpgradePlan in this file, without its \
+             `status` field", path.display())]
     TooLarge { path: PathBuf },
 }
 

@@ -77,10 +77,10 @@ impl Follower {
             let Wanted { file, document, hash } = &wanted;
             let edited = attempt::edit(&self.keeper, &followed, document, hash).await;
             return edited.map_err(|why| {
-                format!("{file} is not applied until the rollout of plan {plan} has ended. Reason: {why}")
+                format!("{file} is not applied until the rollout of plan {plan} has ended. Cause: {why}")
             });
         }
         let started = self.attempts.begin(&self.keeper, &followed, &wanted.document, &wanted.hash).await;
-        started.map_err(|why| format!("{} is refused: {why}", wanted.file))
+        started.map_err(|why| format!("{} is refused. Cause: {why}", wanted.file))
     }
 }

@@ -30,15 +30,15 @@ pub(super) fn only_one(folder: &Path, found: &[Found]) -> Result<Wanted, String>
                 folder.display()
             ),
             names => format!(
-                "{} has several documents ({}). Keep exactly one and remove the others",
+                "{} has several documents ({}). Hint: Keep exactly one and remove the others",
                 folder.display(),
                 names.join(", ")
             ),
         });
     };
-    let document =
-        document::parse_file(content).map_err(|error| format!("{name} is not an upgrade plan: {error}"))?;
-    let hash = hash(&document).map_err(|error| format!("cannot convert {name} to JSON: {error}"))?;
+    let document = document::parse_file(content)
+        .map_err(|error| format!("{name} is not an upgrade plan. Cause: {error}"))?;
+    let hash = hash(&document).map_err(|error| format!("cannot convert {name} to JSON. Cause: {error}"))?;
     Ok(Wanted { file: name.clone(), document, hash })
 }
 

@@ -146,14 +146,14 @@ impl Conversation {
     async fn listen(&mut self, outbox: &Outbox) -> Result<(), Status> {
         let first = timeout(HELLO_WITHIN, self.next()).await.map_err(|_| {
             Status::deadline_exceeded(format!(
-                "the agent did not send Hello within {} s. Connect again",
+                "the agent did not send Hello within {} s. Hint: Connect again",
                 HELLO_WITHIN.as_secs()
             ))
         })?;
         let Some(FromAgent::Hello(hello)) = first? else {
             return Err(Status::invalid_argument(
-                "the first message of an agent must be Hello. Install the same version of Liftlock on the \
-                 node and on the coordinator",
+                "the first message of an agent must be Hello. Hint: Install the same version of Liftlock on \
+                 the node and on the coordinator",
             ));
         };
         let (peer, node, answers) = (self.peer.clone(), self.node.clone(), outbox.clone());
@@ -194,8 +194,8 @@ impl Conversation {
         }
         match message {
             None => Err(Status::invalid_argument(
-                "the coordinator does not know the kind of message that the agent sent. Install the same \
-                 version of Liftlock on both machines",
+                "the coordinator does not know the kind of message that the agent sent. Hint: Install the \
+                 same version of Liftlock on both machines",
             )),
             known => Ok(known),
         }

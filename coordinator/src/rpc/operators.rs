@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use liftlock_proto::join_token::JoinToken;
+use liftlock_proto::message;
 use liftlock_proto::name::{NodeName, PlanId};
 use liftlock_proto::plan::{Plan, Policy};
 use liftlock_proto::v1;
@@ -195,7 +196,9 @@ impl OperatorService for Operators {
         let name = Some(document).filter(|name| !name.is_empty()).map(ObjectName::try_from);
         let name = name.transpose().map_err(invalid)?;
         let plan = plan.ok_or_else(|| {
-            Status::invalid_argument("the request has no plan: send the plan that MakePlan has returned")
+            Status::invalid_argument(
+                "the request has no plan. Hint: Send the plan that MakePlan has returned",
+            )
         })?;
         let read = |plan| Plan::try_from(plan).map_err(invalid);
         let path =
@@ -308,8 +311,8 @@ impl OperatorService for Operators {
             Some(Previewed::Rollback(rollback)) => Order::Rollback(optional(&rollback.node)?),
             None => {
                 return Err(Status::invalid_argument(
-                    "the coordinator does not know this command: install the same version of Liftlock on your machine and on \
-                     the coordinator",
+                    "the coordinator does not know this command. Hint: Install the same version of Liftlock \
+                     on your machine and on the coordinator",
                 ));
             }
         };
@@ -439,8 +442,8 @@ impl OperatorService for Operators {
         let kind = request.get_ref().asked.as_ref().and_then(|asked| asked.kind.as_ref());
         let kind = kind.ok_or_else(|| {
             Status::unimplemented(
-                "the coordinator does not support this request: install the same version of Liftlock on \
-                 your machine and on the coordinator",
+                "the coordinator does not support this request. Hint: Install the same version of Liftlock \
+                 on your machine and on the coordinator",
             )
         })?;
         let operator = match kind {
@@ -514,8 +517,8 @@ impl OperatorService for Operators {
         let opened = opened.map_err(|error| status(&KeeperError::from(error)))?;
         opened.map(Response::new).ok_or_else(|| {
             Status::failed_precondition(
-                "the coordinator could not start its web page yet, and keeps trying. To see what is wrong, \
-                 run `journalctl -u liftlock` on the coordinator's machine",
+                "the coordinator could not start its web page yet, and keeps trying. Hint: To see what is \
+                 wrong, run `journalctl -u liftlock` on the coordinator's machine",
             )
         })
     }
@@ -527,7 +530,7 @@ fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
     if !refreshed && refusal.rule == "version-not-offered" {
         refusal.message.push_str(
             ". The nodes' package lists may be outdated, and you do not have permission to update them. \
-             Ask an operator to run `liftlock versions`, which updates the lists",
+             Hint: Ask an operator to run `liftlock versions`, which updates the lists",
         );
     }
     refusal
@@ -615,7 +618,7 @@ async fn require_fresh_facts(keeper: &Arc<Keeper>, refresh_packages: bool) -> Re
         return Ok(());
     }
     let why: Vec<String> = silent.into_iter().map(|refusal| refusal.message).collect();
-    Err(Status::failed_precondition(why.join("; ")))
+    Err(Status::failed_precondition(message::joined(&why)))
 }
 
 /// Keeps as many of the newest events as fit into the size limit `bytes`. Returns them oldest
@@ -640,7 +643,7 @@ fn read_conduct(message: Option<v1::Conduct>) -> Result<Conduct, Status> {
     // The error may say that a newer version of Liftlock is needed. Name the coordinator in the
     // message, so that the operator knows which machine to update.
     Conduct::try_from(message.unwrap_or_default()).map_err(|error| {
-        Status::invalid_argument(format!("the coordinator cannot use this request: {error}"))
+        Status::invalid_argument(format!("the coordinator cannot use this request. Cause: {error}"))
     })
 }
 

@@ -51,7 +51,7 @@ impl Prometheus {
     pub(super) fn checked(self) -> Result<Self, String> {
         if self.url.contains('@') {
             return Err(
-                "the url in [alerts] has a user name. Remove the user name, and use bearer-token-file"
+                "the url in [alerts] has a user name. Hint: Remove the user name, and use bearer-token-file"
                     .to_owned(),
             );
         }
@@ -59,8 +59,8 @@ impl Prometheus {
             self.address().map_err(|why| format!("[alerts] url = \"{}\" is invalid. {why}", self.url))?;
         if self.bearer_token_file.is_some() && url.scheme() != Some(&Scheme::HTTPS) {
             return Err(format!(
-                "[alerts] url = \"{}\" would send the token unencrypted. Start the URL with https://, or \
-                 remove bearer-token-file",
+                "[alerts] url = \"{}\" would send the token unencrypted. Hint: Start the URL with https://, \
+                 or remove bearer-token-file",
                 self.url
             ));
         }
@@ -107,7 +107,8 @@ pub(super) async fn ask(keeper: Arc<Keeper>, prometheus: Option<Prometheus>) {
     loop {
         if keeper.wants_alerts() {
             let answer = prometheus.ask().await;
-            let answer = answer.map_err(|error| format!("the request to {} failed: {error}", prometheus.url));
+            let answer =
+                answer.map_err(|error| format!("the request to {} failed. Cause: {error}", prometheus.url));
             let keeper = Arc::clone(&keeper);
             blocking(move || keeper.set_alerts(answer)).await;
         }

@@ -25,11 +25,13 @@ const MAX_BYTES: usize = 1024 * 1024;
 enum FetchError {
     #[error(transparent)]
     Https(#[from] HttpsError),
-    #[error("the server answered {0} instead of 200. Check that `catalogue` is the URL of the file itself")]
+    #[error(
+        "the server answered {0} instead of 200. Hint: Check that `catalogue` is the URL of the file itself"
+    )]
     Status(StatusCode),
     #[error(
-        "the fetched file has the SHA-256 {0}, which is not the one in catalogue-sha256. Check the file, or \
-         correct the setting and run `systemctl restart liftlock`"
+        "the fetched file has the SHA-256 {0}, which is not the one in catalogue-sha256. Hint: Check the \
+         file, or correct the setting and run `systemctl restart liftlock`"
     )]
     OtherContent(Checksum),
     #[error(transparent)]

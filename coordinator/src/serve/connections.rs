@@ -225,7 +225,7 @@ impl Interceptor for CallLimiter {
         } else if !self.connections.allows_call(address) {
             return Err(Status::resource_exhausted(format!(
                 "without a valid certificate, a client may make only {MAX_UNAUTHENTICATED_CALLS} calls per \
-                 connection. Enrol with a join token to get a certificate"
+                 connection. Hint: Enrol with a join token to get a certificate"
             )));
         }
         Ok(request)

@@ -100,7 +100,7 @@ struct HookTarget {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HookError {
     #[error(
-        "the coordinator's configuration no longer has [hooks.{0}]. Add this section again, and run \
+        "the coordinator's configuration no longer has [hooks.{0}]. Hint: Add this section again, and run \
          `systemctl restart liftlock`"
     )]
     Unknown(String),
@@ -110,17 +110,17 @@ pub(super) enum HookError {
     /// answer. The text gives the reason.
     #[error("{0}")]
     Elsewhere(String),
-    #[error("the URL of the hook is invalid. Reason: {0}")]
+    #[error("the URL of the hook is invalid. Cause: {0}")]
     Address(String),
-    #[error("`{}` cannot be started: {source}", argv.join(" "))]
+    #[error("`{}` cannot be started. Cause: {source}", argv.join(" "))]
     Start { argv: Vec<String>, source: io::Error },
-    #[error("`{}` has started, but its exit status cannot be read. Reason: {source}", argv.join(" "))]
+    #[error("`{}` has started, but its exit status cannot be read. Cause: {source}", argv.join(" "))]
     Wait { argv: Vec<String>, source: io::Error },
     #[error("`{}` ended with {status}{}", argv.join(" "), output_suffix(.output))]
     Ended { argv: Vec<String>, status: ExitStatus, output: String },
     #[error("`{}` did not end within {} s and was killed{}", argv.join(" "), limit.as_secs(), output_suffix(.output))]
     Slow { argv: Vec<String>, limit: Duration, output: String },
-    #[error("the request to {} failed: {source}", origin(.url))]
+    #[error("the request to {} failed. Cause: {source}", origin(.url))]
     Https { url: String, source: HttpsError },
     #[error("{} answered {status} instead of 2xx: {body}", origin(.url))]
     Status { url: String, status: StatusCode, body: String },
@@ -198,7 +198,7 @@ impl HookTarget {
                 if self.bearer_token_file.is_some() || self.ca_file.is_some() {
                     return Err(
                         "the settings `bearer-token-file` and `ca-file` work only with `url`, not with \
-                         `command`. Remove these settings"
+                         `command`. Hint: Remove these settings"
                             .to_owned(),
                     );
                 }
@@ -212,10 +212,10 @@ impl HookTarget {
                 Ok(())
             }
             (None, Some(url)) => {
-                let uri = address(url).map_err(|why| format!("`url` is invalid. Details: {why}"))?;
+                let uri = address(url).map_err(|why| format!("`url` is invalid. Cause: {why}"))?;
                 if self.bearer_token_file.is_some() && uri.scheme() != Some(&Scheme::HTTPS) {
                     return Err(
-                        "the token would be sent unencrypted. Start the URL with https://, or remove \
+                        "the token would be sent unencrypted. Hint: Start the URL with https://, or remove \
                          bearer-token-file"
                             .to_owned(),
                     );

@@ -27,7 +27,7 @@ pub(super) async fn call(socket: &Path, invocation: &impl Serialize) -> Result<(
     };
     exchange.await.unwrap_or_else(|error: io::Error| {
         Err(format!(
-            "cannot start the hook through the socket {}. Reason: {error}. See `systemctl status \
+            "cannot start the hook through the socket {}. Cause: {error}. Hint: See `systemctl status \
              liftlock-hook.socket`",
             socket.display()
         ))

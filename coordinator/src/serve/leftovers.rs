@@ -35,13 +35,13 @@ pub(super) enum LeftoverError {
     #[error("cannot check whether an earlier call of this hook has left processes running. {0}")]
     Unseen(#[from] FileError),
     #[error(
-        "cannot call this hook again, because process {pid} from an earlier call still runs. The coordinator \
-         could not kill it: {why}. End this process"
+        "cannot call this hook again, because process {pid} from an earlier call still runs. The \
+         coordinator could not kill it. Cause: {why}. Hint: End this process"
     )]
     Runs { pid: i32, why: io::Error },
     #[error(
-        "cannot call this hook again, because an earlier call keeps starting new processes. End these \
-        processes"
+        "cannot call this hook again, because an earlier call keeps starting new processes. Hint: End these \
+         processes"
     )]
     Multiplies,
 }

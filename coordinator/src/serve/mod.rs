@@ -75,7 +75,7 @@ const GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The configuration file is invalid.
-    #[error("the coordinator's configuration {} is invalid: {why}", path.display())]
+    #[error("the coordinator's configuration {} is invalid. Cause: {why}", path.display())]
     Config {
         /// The path of the configuration file.
         path: PathBuf,
@@ -83,7 +83,7 @@ pub enum ServeError {
         why: String,
     },
     /// The catalogue's address or checksum is invalid.
-    #[error("the setting catalogue = \"{named}\" is invalid: {why}")]
+    #[error("the setting catalogue = \"{named}\" is invalid. Cause: {why}")]
     Catalogue {
         /// The configured address of the catalogue.
         named: String,
@@ -93,14 +93,14 @@ pub enum ServeError {
     },
     /// The setting `catalogue-sha256` is set, but `catalogue` is not.
     #[error(
-        "catalogue-sha256 is set, but catalogue is not set. Set catalogue to an https URL, or remove \
+        "catalogue-sha256 is set, but catalogue is not set. Hint: Set catalogue to an https URL, or remove \
          catalogue-sha256"
     )]
     NoCatalogue,
     /// Both a folder and a cluster are set as the source of `UpgradePlan`s.
     #[error(
         "the settings `plans` (the folder {}) and `plans-kubeconfig` (the file {}) are both set, but \
-         UpgradePlans can come from only one place. Remove one of the settings",
+         UpgradePlans can come from only one place. Hint: Remove one of the settings",
         folder.display(),
         kubeconfig.display()
     )]
@@ -120,7 +120,7 @@ pub enum ServeError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The coordinator cannot listen on its address, for example because another process uses it.
-    #[error("cannot listen on {address}: {source}. To fix this, {}", listen_hint(source))]
+    #[error("cannot listen on {address}. Cause: {source}. Hint: To fix this, {}", listen_hint(source))]
     Listen {
         /// The address on which the coordinator cannot listen.
         address: SocketAddr,
@@ -128,19 +128,23 @@ pub enum ServeError {
         source: io::Error,
     },
     /// The coordinator cannot install its handlers for signals such as SIGTERM.
-    #[error("the coordinator cannot receive signals such as SIGTERM: {0}")]
+    #[error("the coordinator cannot receive signals such as SIGTERM. Cause: {0}")]
     Signals(io::Error),
     /// TLS or the server has failed.
-    #[error("the gRPC server failed: {0}")]
+    #[error("the gRPC server failed. Cause: {0}")]
     Server(#[from] tonic::transport::Error),
     /// gRPC reflection cannot be set up, because the descriptors of the services are invalid.
-    #[error("cannot set up gRPC reflection because of an internal error: {0}. Please report this error")]
+    #[error(
+        "cannot set up gRPC reflection because of an internal error. Cause: {0}. Hint: Please report this \
+         error"
+    )]
     Reflection(#[from] tonic_reflection::server::Error),
     /// A background task of the coordinator has panicked. The coordinator stops, because a rollout
     /// might make no progress without this task.
     #[error(
-        "an internal task of the coordinator failed ({0}), so the coordinator stops. systemd will restart the \
-         coordinator, and the rollout will continue. Please report this message and the log lines before it"
+        "an internal task of the coordinator failed ({0}), so the coordinator stops. systemd will restart \
+         the coordinator, and the rollout will continue. Hint: Please report this message and the log lines \
+         before it"
     )]
     Broken(JoinError),
 }

@@ -28,7 +28,7 @@ pub(crate) fn parse_name(text: &str) -> Result<String, String> {
     if let Ok(address) = name.parse::<IpAddr>() {
         return if address.is_unspecified() {
             Err(format!(
-                "{name} cannot be used, because it is a wildcard address: give the address that the \
+                "{name} cannot be used, because it is a wildcard address. Hint: Give the address that the \
                  agents use to reach the coordinator"
             ))
         } else {
@@ -39,7 +39,7 @@ pub(crate) fn parse_name(text: &str) -> Result<String, String> {
     // number. So report the text as an invalid IP address.
     if !name.is_empty() && name.chars().all(|letter| letter.is_ascii_digit() || letter == '.') {
         return Err(format!(
-            "\"{text}\" is not an IP address: write four numbers from 0 to 255, such as 10.0.0.5"
+            "\"{text}\" is not an IP address. Hint: Write four numbers from 0 to 255, such as 10.0.0.5"
         ));
     }
     // Check the DNS name with the parser for node names, because both have the same syntax.
@@ -47,8 +47,8 @@ pub(crate) fn parse_name(text: &str) -> Result<String, String> {
         return Ok(name);
     }
     Err(format!(
-        "\"{text}\" is neither a DNS name nor an IP address: write it without https:// and without a port, such as \
-         liftlock.example"
+        "\"{text}\" is neither a DNS name nor an IP address. Hint: Write it without https:// and without a \
+         port, such as liftlock.example"
     ))
 }
 

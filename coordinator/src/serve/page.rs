@@ -64,13 +64,13 @@ pub(super) struct CertificateFiles {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PageError {
     #[error(
-        "cannot listen on {address} for the web page: {source}. Free this port, or change the setting \
-         `page-listen` and run `systemctl restart liftlock`"
+        "cannot listen on {address} for the web page. Cause: {source}. Hint: Free this port, or change the \
+         setting `page-listen` and run `systemctl restart liftlock`"
     )]
     Listen { address: SocketAddr, source: io::Error },
     #[error(
-        "cannot use the web page's certificate: {0}. Correct the file, or set page-certificate to another \
-         file and run `systemctl restart liftlock`"
+        "cannot use the web page's certificate. Cause: {0}. Hint: Correct the file, or set page-certificate \
+         to another file and run `systemctl restart liftlock`"
     )]
     Certificate(String),
 }
@@ -102,20 +102,23 @@ impl PageSettings {
         let certificate = match (certificate, key) {
             (Some(certificate), Some(key)) => Some(CertificateFiles { certificate, key }),
             (None, None) => None,
-            _ => return Err("only one of page-certificate and page-key is set. Set both or none".to_owned()),
+            _ => {
+                return Err(
+                    "only one of page-certificate and page-key is set. Hint: Set both or none".to_owned()
+                );
+            }
         };
         let Some(listen) = listen else {
             return match (url, certificate) {
                 (None, None) => Ok(None),
-                _ => {
-                    Err("there are settings for the web page, but page-listen is not set. Set page-listen, \
-                         or remove these settings"
-                        .to_owned())
-                }
+                _ => Err("there are settings for the web page, but page-listen is not set. Hint: Set \
+                          page-listen, or remove these settings"
+                    .to_owned()),
             };
         };
-        let invalid =
-            |url: String| format!("page-url is \"{url}\". Write it as https://HOST:PORT, without a path");
+        let invalid = |url: String| {
+            format!("page-url is \"{url}\". Hint: Write it as https://HOST:PORT, without a path")
+        };
         let url = url.map(|url| origin(&url).ok_or_else(|| invalid(url))).transpose()?;
         Ok(Some(Self { listen, url, certificate }))
     }
@@ -167,7 +170,7 @@ fn text(path: &Path) -> Result<String, String> {
 }
 
 fn invalid(path: &Path, error: &dyn Error) -> String {
-    format!("{} is not valid. Reason: {error}", path.display())
+    format!("{} is not valid. Cause: {error}", path.display())
 }
 
 impl Page {

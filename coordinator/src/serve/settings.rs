@@ -148,7 +148,10 @@ struct ConfigFile {
 }
 
 fn destinations<'de, D: Deserializer<'de>>(sections: D) -> Result<Vec<notify::Table>, D::Error> {
-    list(sections, "a list of destinations. Write [[notify]], with double brackets, above each destination")
+    list(
+        sections,
+        "a list of destinations. Hint: Write [[notify]], with double brackets, above each destination",
+    )
 }
 
 /// The source of `UpgradePlan`s.
@@ -315,12 +318,12 @@ fn catalogue_source(
     match sha256 {
         None if is_path => Ok(Some(CatalogueSource::File(named.into()))),
         Some(_) if is_path => refused(
-            "catalogue-sha256 works only with an https URL. If the catalogue is a local file, remove \
+            "catalogue-sha256 works only with an https URL. Hint: If the catalogue is a local file, remove \
              catalogue-sha256",
         ),
         None => refused(
-            "a catalogue from a URL needs a checksum. Set catalogue-sha256 to the 64 digits that `sha256sum` \
-             prints",
+            "a catalogue from a URL needs a checksum. Hint: Set catalogue-sha256 to the 64 digits that \
+             `sha256sum` prints",
         ),
         Some(sha256) => match named.parse::<Uri>() {
             Ok(url) if url.scheme() == Some(&Scheme::HTTPS) => {

@@ -221,7 +221,7 @@ fn verify_commit_count(folder: &Path, db: &sled::Db, witness: &CommitCountFile) 
     let known = read_counter(folder, db, COMMITS)?.unwrap_or(0);
     let file = folder.join("witness");
     let file = file.display();
-    let unreadable = |error| corrupt(format!("its commit counter {file} cannot be read. Reason: {error}"));
+    let unreadable = |error| corrupt(format!("its commit counter {file} cannot be read. Cause: {error}"));
     match witness.read().map_err(unreadable)? {
         None if known == 0 => Ok(0),
         None => Err(corrupt(format!("its commit counter {file} is missing or empty"))),

@@ -74,7 +74,7 @@ pub enum StoreError {
     /// Another process has opened the store.
     #[error(
         "the coordinator's database {} is open in another process. Only one coordinator may use a state \
-         folder. Stop the other coordinator, or start this coordinator with a different --state-dir",
+         folder. Hint: Stop the other coordinator, or start this coordinator with a different --state-dir",
         path.display()
     )]
     Locked {
@@ -82,7 +82,7 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// A file operation failed with an I/O error.
-    #[error("the coordinator's database {} cannot be {what}: {source}. {}", path.display(), hint(source))]
+    #[error("the coordinator's database {} cannot be {what}. Cause: {source}. {}", path.display(), hint(source))]
     Io {
         /// The file or folder that the system failed to read or write.
         path: PathBuf,
@@ -94,11 +94,11 @@ pub enum StoreError {
     },
     /// The data on the disk is not what was written.
     #[error(
-        "the coordinator's database {} is damaged: {why}. Restore a backup with `liftlock restore FILE \
-         --replace`. If you have no backup, move the database's folder away and start the coordinator. The \
-         agents then reconnect, but the current upgrade and the history are lost. With or without a backup, \
-         revoked certificates may become valid again. Check these certificates, and revoke them again if \
-         necessary", path.display()
+        "the coordinator's database {} is damaged. Cause: {why}. Hint: Restore a backup with `liftlock \
+         restore FILE --replace`. Hint: If you have no backup, move the database's folder away and start \
+         the coordinator. The agents then reconnect, but the current upgrade and the history are lost. With \
+         or without a backup, revoked certificates may become valid again. Check these certificates, and \
+         revoke them again if necessary", path.display()
     )]
     Corrupt {
         /// The store's folder.
@@ -108,8 +108,9 @@ pub enum StoreError {
     },
     /// A record cannot be parsed.
     #[error(
-        "the record {key} in the coordinator's database cannot be read: {why}. Install the version of \
-         Liftlock that last used this database, or restore a backup with `liftlock restore FILE --replace`"
+        "the record {key} in the coordinator's database cannot be read. Cause: {why}. Hint: Install the \
+         version of Liftlock that last used this database, or restore a backup with `liftlock restore FILE \
+         --replace`"
     )]
     Unreadable {
         /// The record's key.
@@ -120,7 +121,7 @@ pub enum StoreError {
     /// The store was written by a newer version of Liftlock.
     #[error(
         "the coordinator's database has format {found}, but this version of Liftlock knows only format \
-         {known}: install the newer version of Liftlock that wrote this database"
+         {known}. Hint: Install the newer version of Liftlock that wrote this database"
     )]
     Format {
         /// The version number of the store's format.
@@ -130,8 +131,7 @@ pub enum StoreError {
     },
     /// An earlier write to the database failed.
     #[error(
-        "the coordinator's database accepts no more changes, because an earlier change failed. \
-         Reason: {why}"
+        "the coordinator's database accepts no more changes, because an earlier change failed. Cause: {why}"
     )]
     Failed {
         /// The error of the first batch that failed.

@@ -71,7 +71,7 @@ impl AddonsView {
         let title = format!("Add-ons of {}, which {} will apply:", self.to_version, self.node);
         let title = paint.paint(Tone::Strong, &title);
         if let Some(unknown) = &self.unknown {
-            return format!("{title} the changes are unknown. Reason: {unknown}\n");
+            return format!("{title} the changes are unknown. Cause: {unknown}\n");
         }
         let kinds = ["refused", "unknown", "created", "changed", "pruned", "left", "unchanged"];
         let counts: Vec<String> = kinds

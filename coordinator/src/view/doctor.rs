@@ -7,6 +7,7 @@ use liftlock_proto::v1::{Check, CheckResult};
 use serde::Serialize;
 
 use crate::view::paint::{Paint, Tone};
+use crate::view::rollout::sentence;
 use crate::view::{View, counted, non_empty};
 
 /// All checks, in the order in which problems should be solved.
@@ -100,7 +101,7 @@ impl CheckView {
     fn text(&self) -> String {
         let finding = self.finding.replace('\n', " ");
         match &self.fix {
-            Some(fix) => format!("{finding}. Next step: {fix}"),
+            Some(fix) => format!("{finding}. Hint: {}", sentence(fix)),
             None => finding,
         }
     }

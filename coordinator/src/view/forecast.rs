@@ -181,7 +181,7 @@ impl ForecastView {
     pub fn table(&self, paint: Paint) -> String {
         let halts = self.findings.iter().any(FindingView::halts);
         let (tone, verdict) = match &self.unknown {
-            Some(why) => (Tone::Notice, format!("the effect of the drains is unknown. Reason: {why}")),
+            Some(why) => (Tone::Notice, format!("the effect of the drains is unknown. Cause: {why}")),
             None if halts => (Tone::Bad, "the rollout will halt at a drain".to_owned()),
             None if self.findings.is_empty() => (
                 Tone::Strong,

@@ -4,6 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 use liftlock_proto::blocked::NOT_EVICTED;
 use liftlock_proto::left_running::LEFT_RUNNING;
+use liftlock_proto::message;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 
 use crate::core::rollout::absent::enrol_again;
@@ -47,7 +48,7 @@ impl Standstill {
     /// Describes in one line why the rollout makes no progress.
     pub fn line(&self, now: Timestamp, paint: Paint) -> String {
         let Self { stuck, since, why, help, .. } = self;
-        let help = if help.is_empty() { String::new() } else { format!(". {help}") };
+        let help = if help.is_empty() { String::new() } else { format!(". Hint: {help}") };
         if *stuck {
             let since = since.map(|since| {
                 format!(
@@ -60,9 +61,7 @@ impl Standstill {
             format!("{} {why}{help}", paint.paint(Tone::Bad, &stuck))
         } else {
             let since = since.map(|since| format!(" (since {})", format_timestamp(Some(since))));
-            // The message about a leftover command ends with advice. The time belongs before it.
-            let end = why.find(". ").filter(|_| self.cause == Cause::CommandRuns).unwrap_or(why.len());
-            let (why, advice) = why.split_at(end);
+            let (why, advice) = message::split_summary(why);
             let since = since.unwrap_or_default();
             format!("{} {why}{since}{advice}{help}", paint.paint(Tone::Notice, "On hold:"))
         }

@@ -70,13 +70,13 @@ impl Cell {
         words.max().unwrap_or(0).max(MIN_TEXT_WIDTH.min(self.width()))
     }
 
-    /// Fits the text into a column of this width. A text that is too wide is wrapped if the cell is
-    /// marked as `full`, and shortened otherwise.
-    fn lines(&self, width: usize) -> Vec<Cow<'_, str>> {
-        if self.width() <= width {
-            vec![Cow::Borrowed(&self.text)]
-        } else if self.full {
+    /// Fits the text into a column of this width. If the cell is marked as `full` and `may_wrap` is
+    /// set, the text is wrapped. Otherwise a text that is too wide is shortened.
+    fn lines(&self, width: usize, may_wrap: bool) -> Vec<Cow<'_, str>> {
+        if self.full && may_wrap {
             in_column(&self.text, width)
+        } else if self.width() <= width {
+            vec![Cow::Borrowed(&self.text)]
         } else {
             vec![Cow::Owned(self.text.chars().take(width.saturating_sub(1)).chain(['…']).collect())]
         }
@@ -143,11 +143,14 @@ impl Table {
     /// The table as text. It fits into the terminal, unless the user asked for all columns. Each
     /// line ends with a newline; the last column has no padding.
     pub fn render(&self, paint: Paint) -> String {
-        let columns = self.columns(paint.columns().filter(|_| !paint.is_wide()).unwrap_or(usize::MAX));
+        let terminal = paint.columns().filter(|_| !paint.is_wide());
+        let columns = self.columns(terminal.unwrap_or(usize::MAX));
         let mut text = String::new();
         for line in self.lines() {
             let cells = columns.iter().filter_map(|column| Some((column.width, line.get(column.position)?)));
-            let cells: Vec<_> = cells.map(|(width, cell)| (width, cell.tone, cell.lines(width))).collect();
+            let cells: Vec<_> = cells
+                .map(|(width, cell)| (width, cell.tone, cell.lines(width, terminal.is_some())))
+                .collect();
             let height = cells.iter().map(|(.., lines)| lines.len()).max().unwrap_or(0);
             for number in 0..height {
                 let mut spaces = 0;
@@ -176,6 +179,17 @@ mod tests {
         table.row(vec![Cell::plain("a-long-name"), Cell::new(Tone::Good, "raised")]);
         table.row(vec![Cell::plain("b"), Cell::plain("")]);
         table
+    }
+
+    #[test]
+    fn message_has_one_line_per_part_on_a_terminal_and_one_line_in_a_pipe() {
+        let mut table = Table::new(&["NO", "TEXT"]);
+        table.row(vec![Cell::plain("1"), Cell::plain("failed. Hint: Retry").full()]);
+        assert_eq!(
+            table.render(Paint::OFF.with_columns(Some(80))),
+            "NO  TEXT\n1   failed\n    Hint: Retry\n"
+        );
+        assert_eq!(table.render(Paint::OFF), "NO  TEXT\n1   failed. Hint: Retry\n");
     }
 
     #[test]

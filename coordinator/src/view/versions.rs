@@ -129,7 +129,7 @@ impl View for VersionsView {
             (Some(path), None) => writeln!(text, "\nThe catalogue is {path}."),
             (Some(path), Some(flaw)) => writeln!(
                 text,
-                "\n{} cannot read the catalogue {path}, so no upgrade is planned. Reason: {flaw}",
+                "\n{} cannot read the catalogue {path}, so no upgrade is planned. Cause: {flaw}",
                 paint.paint(Tone::Bad, "catalogue-unread:")
             ),
         };

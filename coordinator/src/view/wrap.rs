@@ -2,38 +2,42 @@
 
 use std::borrow::Cow;
 
+use liftlock_proto::message;
 use textwrap::core::display_width;
 use textwrap::{Options, WordSeparator, WordSplitter};
 
 /// A no-break space. [`wrapped`] prints it as an ordinary space, but never breaks a line there.
 pub(super) const NO_BREAK: &str = "\u{a0}";
 
-/// Wraps all lines that are wider than the terminal. Each continuation line is indented two spaces
-/// more than the original line. A command in backquotes stays on one line, so that it can be
-/// copied.
+/// Lays out a text for a terminal. Each labelled part of a [`message`] starts an indented line.
+/// Lines that are wider than the terminal are wrapped, and continue with two more spaces of
+/// indentation. A command in backquotes stays on one line, so that it can be copied.
 pub(crate) fn wrapped(text: &str, columns: usize) -> String {
-    let mut wrapped = String::with_capacity(text.len());
-    for line in text.split_inclusive('\n') {
-        let (line, end) = line.strip_suffix('\n').map_or((line, ""), |line| (line, "\n"));
-        if display_width(line) <= columns {
-            wrapped.push_str(line);
-        } else {
-            let words = line.trim_start_matches(' ');
-            let indent = " ".repeat(line.len() - words.len());
-            let further = format!("{indent}  ");
-            let options = wrap_options(columns).initial_indent(&indent).subsequent_indent(&further);
-            let words = with_unbreakable_commands(words);
-            wrapped.push_str(&textwrap::wrap(&words, options.break_words(false)).join("\n"));
+    let mut lines = Vec::new();
+    for line in text.split('\n') {
+        let words = line.trim_start_matches(' ');
+        let indent = line.len() - words.len();
+        for (number, part) in message::parts(&with_unbreakable_commands(words)).into_iter().enumerate() {
+            lines.push(indented(part, if number == 0 { indent } else { indent + 2 }, columns));
         }
-        wrapped.push_str(end);
     }
-    wrapped.replace(NO_BREAK, " ")
+    lines.join("\n").replace(NO_BREAK, " ")
 }
 
-/// Wraps a text for a column of this width. A word that is wider than the column is split across
-/// lines.
+fn indented(words: &str, indent: usize, columns: usize) -> String {
+    let first = " ".repeat(indent);
+    if indent + display_width(words) <= columns {
+        return first + words;
+    }
+    let further = format!("{first}  ");
+    let options = wrap_options(columns).initial_indent(&first).subsequent_indent(&further);
+    textwrap::wrap(words, options.break_words(false)).join("\n")
+}
+
+/// Wraps a text for a column of this width. Each part of a [`message`] starts a line. A word that
+/// is wider than the column is split across lines.
 pub(super) fn in_column(text: &str, width: usize) -> Vec<Cow<'_, str>> {
-    textwrap::wrap(text, wrap_options(width))
+    message::parts(text).into_iter().flat_map(|part| textwrap::wrap(part, wrap_options(width))).collect()
 }
 
 fn wrap_options<'a>(width: usize) -> Options<'a> {
@@ -63,6 +67,14 @@ mod tests {
             "w1 has no agent:\n  install\n  kube-system: pods\n    are not ready\n\nshort  line \n";
         assert_eq!(wrapped(text, 20), expected);
         assert_eq!(wrapped(text, 80), text);
+    }
+
+    #[test]
+    fn each_part_of_a_message_starts_an_indented_line() {
+        let text = "  w1 failed. Cause: the disk is full. Hint: Run `echo a. Hint: b`\n";
+        let expected = "  w1 failed\n    Cause: the disk is full\n    Hint: Run `echo a. Hint: b`\n";
+        assert_eq!(wrapped(text, 200), expected);
+        assert_eq!(wrapped("failed. Cause: the disk is full", 18), "failed\n  Cause: the disk\n    is full");
     }
 
     #[test]

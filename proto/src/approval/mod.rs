@@ -112,7 +112,7 @@ pub enum SignatureError {
     /// Too few operators have signed the upgrade.
     #[error(
         "the plan has too few valid signatures{}. It has {valid}, and the node's agent.toml requires \
-         {required}. To sign the plan, run `liftlock approve --sign KEY`",
+         {required}. Hint: To sign the plan, run `liftlock approve --sign KEY`",
         if *expired { ", because a signature has expired" } else { "" }
     )]
     Upgrade {
@@ -124,7 +124,7 @@ pub enum SignatureError {
         expired: bool,
     },
     /// No operator has signed the rollback.
-    #[error("the rollback needs a valid signature. Run `liftlock approve --rollback --sign KEY`")]
+    #[error("the rollback needs a valid signature. Hint: Run `liftlock approve --rollback --sign KEY`")]
     Rollback,
 }
 

@@ -56,8 +56,9 @@ pub fn fingerprint(key: &PublicKey) -> Result<String, String> {
     match key.algorithm() {
         Algorithm::Ed25519 | Algorithm::SkEd25519 => Ok(key.fingerprint(HashAlg::Sha256).to_string()),
         other => Err(format!(
-            "the key has the type {other}, but plans can be signed only with Ed25519 keys. Create such a \
-             key with `ssh-keygen -t ed25519`, or with `ssh-keygen -t ed25519-sk` on a hardware token"
+            "the key has the type {other}, but plans can be signed only with Ed25519 keys. Hint: Create \
+             such a key with `ssh-keygen -t ed25519`, or with `ssh-keygen -t ed25519-sk` on a hardware \
+             token"
         )),
     }
 }

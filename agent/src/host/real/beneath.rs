@@ -86,7 +86,7 @@ pub(super) fn folder_above<'a>(top: &Utf8Path, path: &'a Utf8Path) -> HostResult
         Err(Errno::NOENT) => Ok(None),
         Err(Errno::LOOP | Errno::NOTDIR) => Err(HostError::Malformed {
             what: format!("cannot use the path {path}"),
-            why: "a component of this path is a symbolic link or is not a folder. Use the real path"
+            why: "a component of this path is a symbolic link or is not a folder. Hint: Use the real path"
                 .to_owned(),
         }),
         Err(error) => Err(failed("cannot open the folder of", path)(error)),

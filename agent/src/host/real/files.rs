@@ -372,7 +372,7 @@ fn take(from: &Utf8Path, to: &Utf8Path) -> HostResult<Option<CopiedFile>> {
     if FileType::from_raw_mode(status.st_mode) != FileType::RegularFile {
         return Err(HostError::Malformed {
             what: format!("cannot copy {from}"),
-            why: "it is not a regular file. Replace it with a regular file".to_owned(),
+            why: "it is not a regular file. Hint: Replace it with a regular file".to_owned(),
         });
     }
     if let Some(folder) = to.parent() {

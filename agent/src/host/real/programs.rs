@@ -58,7 +58,8 @@ impl Programs {
         };
         found.ok_or_else(|| {
             let folders: Vec<&str> = self.path.iter().map(|folder| folder.as_str()).collect();
-            let why = format!("there is no program {name:?} in {}. Install this program", folders.join(", "));
+            let why =
+                format!("there is no program {name:?} in {}. Hint: Install this program", folders.join(", "));
             not_started(argv, &why)
         })
     }
@@ -115,7 +116,7 @@ fn executable(path: &Utf8Path) -> bool {
 fn not_started(argv: &Argv, why: &str) -> HostError {
     HostError::Command {
         argv: argv.clone(),
-        status: format!("it was not started. Reason: {why}"),
+        status: format!("it was not started. Cause: {why}"),
         output: String::new(),
     }
 }

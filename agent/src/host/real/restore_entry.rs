@@ -132,7 +132,7 @@ fn move_over(
         _ => {
             return Err(HostError::Malformed {
                 what: format!("cannot move the folder or device {from} to {to}"),
-                why: "the destination is on another file system. Move the folder or device by hand"
+                why: "the destination is on another file system. Hint: Move the folder or device by hand"
                     .to_owned(),
             });
         }

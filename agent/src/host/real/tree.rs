@@ -155,7 +155,7 @@ fn empty_out(path: &Utf8Path) -> HostResult<()> {
 fn mounted(path: &Utf8Path) -> HostError {
     HostError::Malformed {
         what: format!("cannot remove the folder {path}"),
-        why: format!("something is mounted there. Run `umount {path}` first"),
+        why: format!("something is mounted there. Hint: Run `umount {path}` first"),
     }
 }
 
@@ -392,7 +392,7 @@ pub(super) fn names(folder: impl AsFd, path: &Utf8Path) -> HostResult<Vec<String
 fn non_utf8_name_error(folder: &Utf8Path, name: &CStr) -> HostError {
     HostError::Malformed {
         what: format!("cannot use the name {name:?} in {folder}"),
-        why: "this name is not valid UTF-8. Rename the file or move it away".to_owned(),
+        why: "this name is not valid UTF-8. Hint: Rename the file or move it away".to_owned(),
     }
 }
 

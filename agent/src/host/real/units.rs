@@ -217,8 +217,8 @@ impl Units {
             return Err(HostError::Malformed {
                 what: format!("cannot start a command in the unit {unit}"),
                 why: format!(
-                    "this unit already runs another command ({}). To inspect that command, run `systemctl \
-                     status {unit}`. If nobody needs it, run `systemctl stop {unit}`",
+                    "this unit already runs another command ({}). Hint: To inspect that command, run \
+                     `systemctl status {unit}`. If nobody needs it, run `systemctl stop {unit}`",
                     there.description
                 ),
             });

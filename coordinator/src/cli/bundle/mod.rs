@@ -81,11 +81,11 @@ pub(crate) async fn run(desk: &CliContext, args: BundleArgs) -> Result<Exit, Cli
 /// `liftlock bundle`.
 fn why_no_log(is_root: bool) -> &'static str {
     if is_root {
-        "the systemd journal of this machine has no log of the service liftlock. If the coordinator runs on \
-         another machine, run `liftlock bundle` there as root"
+        "the systemd journal of this machine has no log of the service liftlock. Hint: If the coordinator \
+         runs on another machine, run `liftlock bundle` there as root"
     } else {
-        "this user cannot read the coordinator's log on this machine. Run `liftlock bundle` as root on the \
-         coordinator's machine"
+        "this user cannot read the coordinator's log on this machine. Hint: Run `liftlock bundle` as root \
+         on the coordinator's machine"
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) async fn check() -> Vec<CheckView> {
     let coordinator = |_: &str| check_configuration().map_err(|error| error.to_string());
     let agent = |text: &str| match toml::from_str::<AgentSettings>(text) {
         Ok(_) => Ok(()),
-        Err(error) => Err(format!("{AGENT_CONFIG} is invalid: {error}")),
+        Err(error) => Err(format!("{AGENT_CONFIG} is invalid. Cause: {error}")),
     };
     checks.extend(check_file(DEFAULT_CONFIG, "liftlock", coordinator));
     checks.extend(check_file(AGENT_CONFIG, "liftlock-agent", agent));

@@ -92,7 +92,7 @@ pub(super) async fn examine(
     if let Some(node) = node {
         entries.retain(|entry| entry.name == node.as_str());
         if entries.is_empty() {
-            return Err(CliError::NotFound(format!("there is no node {node}: see `liftlock nodes`")));
+            return Err(CliError::NotFound(format!("there is no node {node}. Hint: See `liftlock nodes`")));
         }
     } else {
         checks.push(Component::Coordinator.checked(nodes::check_report(is_reported)));

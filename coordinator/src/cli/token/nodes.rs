@@ -36,8 +36,8 @@ pub(super) async fn invite(
 ) -> Result<Exit, CliError> {
     if nodes.len() > MAX_AT_ONCE {
         return Err(CliError::Usage(format!(
-            "the list has {} nodes, but one command creates at most {MAX_AT_ONCE} tokens: split the list, \
-             and run the command for each part",
+            "the list has {} nodes, but one command creates at most {MAX_AT_ONCE} tokens. Hint: Split the \
+             list, and run the command for each part",
             nodes.len()
         )));
     }
@@ -139,16 +139,17 @@ async fn revoke(client: &mut Client, created: &[CreateTokenResponse]) {
 fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommandView, CliError> {
     if created.coordinator.is_empty() {
         return Err(CliError::Failed(
-            "the coordinator runs an older version of Liftlock and does not report its own address. Install \
-             the same version on both machines, or create a token for a single node with --node"
+            "the coordinator runs an older version of Liftlock and does not report its own address. \
+             Hint: Install the same version on both machines, or create a token for a single node with \
+             --node"
                 .to_owned(),
         ));
     }
     let token: JoinToken = created.token.parse()?;
     let coordinator = created.coordinator.parse::<CoordinatorUrl>().map_err(|_invalid| {
         CliError::Failed(format!(
-            "the coordinator has no usable name: it reports the invalid address \"{}\". To set a name, run \
-             `liftlock init --name NAME` on the coordinator's machine",
+            "the coordinator has no usable name: it reports the invalid address \"{}\". Hint: To set a \
+             name, run `liftlock init --name NAME` on the coordinator's machine",
             created.coordinator
         ))
     })?;
@@ -159,8 +160,8 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
 pub(super) async fn without_agent(desk: &CliContext, kubeconfig: &Path) -> Result<NodeList, CliError> {
     let nodes = resource::nodes(kubeconfig).await.map_err(|why| {
         CliError::Failed(format!(
-            "cannot list the Nodes of the cluster: {why}. Give another file with --kubeconfig, or run `kubectl get nodes \
-             -o name | liftlock token create --nodes-file -`"
+            "cannot list the Nodes of the cluster. Cause: {why}. Hint: Give another file with --kubeconfig, \
+             or run `kubectl get nodes -o name | liftlock token create --nodes-file -`"
         ))
     })?;
     let mut client = desk.whereabouts.connect().await?;

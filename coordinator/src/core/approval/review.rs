@@ -28,8 +28,8 @@ impl Proposal {
                 || !(plan.from_version..=last.to_version).contains(&plan.to_version)
             {
                 return Some(format!(
-                    "plan {} does not fit into the upgrade path. Either its options differ from those of the \
-                     path's first plan, or its target version is outside the path",
+                    "plan {} does not fit into the upgrade path. Hint: Either its options differ from those \
+                     of the path's first plan, or its target version is outside the path",
                     plan.id
                 ));
             }
@@ -47,7 +47,7 @@ impl Proposal {
         }
         if self.terms.cluster_ca.is_empty() {
             return Some(
-                "no control plane has reported the cluster's CA. Upgrade the agents first".to_owned(),
+                "no control plane has reported the cluster's CA. Hint: Upgrade the agents first".to_owned(),
             );
         }
         let has_key = |node: &&NodeName| {
@@ -55,8 +55,8 @@ impl Proposal {
         };
         let keyless = self.joining().find(|node| !has_key(node))?;
         Some(format!(
-            "{keyless} will join the cluster, but has not reported its public key. Check that its agent is \
-             connected and up to date"
+            "{keyless} will join the cluster, but has not reported its public key. Hint: Check that its \
+             agent is connected and up to date"
         ))
     }
 }

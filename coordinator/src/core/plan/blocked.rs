@@ -59,11 +59,15 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
     let (mut refusals, mut seen) = (Vec::new(), BTreeSet::new());
     for NodePolicy { name, .. } in &policy.workers.nodes {
         let why = match situation.nodes().find(|node| node.name.as_str() == name) {
-            _ if !seen.insert(name) => "has two entries in workers.nodes. Remove one of them".to_owned(),
+            _ if !seen.insert(name) => {
+                "has two entries in workers.nodes. Hint: Remove one of them".to_owned()
+            }
             Some(node) if !node.control_plane() => continue,
-            Some(_) => "is a control plane. Set onBlocked only for workers, because Liftlock never skips a \
+            Some(_) => {
+                "is a control plane. Hint: Set onBlocked only for workers, because Liftlock never skips a \
                  control plane or force-deletes its pods"
-                .to_owned(),
+                    .to_owned()
+            }
             None => {
                 let workers = situation.nodes().filter(|node| !node.control_plane());
                 format!(

@@ -86,7 +86,7 @@ pub struct Checksum(String);
 
 /// The error for a text that is not a SHA-256.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{text}\" is not a SHA-256 checksum. Use the 64 hexadecimal digits that `sha256sum` prints")]
+#[error("\"{text}\" is not a SHA-256 checksum. Hint: Use the 64 hexadecimal digits that `sha256sum` prints")]
 pub struct ChecksumError {
     text: String,
 }
@@ -138,8 +138,8 @@ struct File {
 fn sections<'de, D: Deserializer<'de>, T: Deserialize<'de>>(sections: D) -> Result<Vec<T>, D::Error> {
     list(
         sections,
-        "a list of sections. Write one section per version, and put the section's name in double brackets, \
-         such as [[approved]]",
+        "a list of sections. Hint: Write one section per version, and put the section's name in double \
+         brackets, such as [[approved]]",
     )
 }
 
@@ -184,7 +184,7 @@ impl Catalogue {
                 Some(minor) => {
                     let message = format!(
                         "before the upgrade to etcd {}, every member must run {} or a later patch release. \
-                         Set `release` to such a version",
+                         Hint: Set `release` to such a version",
                         minor.name(),
                         minor.wants
                     );
@@ -193,8 +193,8 @@ impl Catalogue {
                 None => Err(error_at(
                     text,
                     release.span(),
-                    "this entry has no effect, because Liftlock knows no etcd minor version after the one in \
-                     `release`. Remove the entry",
+                    "this entry has no effect, because Liftlock knows no etcd minor version after the one \
+                     in `release`. Hint: Remove the entry",
                 )),
             }
         });
@@ -206,7 +206,8 @@ impl Catalogue {
         let known_bad = file.known_bad.into_iter().map(|KnownBad { version, why }| {
             if why.get_ref().trim().is_empty() {
                 let message = format!(
-                    "`why` is empty. Write why {} is bad. Liftlock shows this text when it refuses a plan",
+                    "`why` is empty. Hint: Write why {} is bad. Liftlock shows this text when it refuses a \
+                     plan",
                     version.get_ref().0
                 );
                 return Err(error_at(text, why.span(), &message));
@@ -218,7 +219,7 @@ impl Catalogue {
             let (typed, entry) = entry?;
             let LenientVersion(version) = *typed.get_ref();
             if entries.insert(version, entry).is_some() {
-                let message = format!("{version} is listed twice. Remove one of the entries");
+                let message = format!("{version} is listed twice. Hint: Remove one of the entries");
                 return Err(error_at(text, typed.span(), &message));
             }
         }

@@ -132,7 +132,7 @@ pub fn pin_that_breaks(cluster: &ControlPlaneReport, target: KubernetesVersion) 
     let minor = MINORS.iter().find(refuses)?;
     Some(format!(
         "kubeadm-config pins etcd to {pinned} (etcd.local.imageTag), but kubeadm {} starts etcd with a flag \
-         that needs etcd {} or later. Remove imageTag with `kubectl -n kube-system edit configmap \
+         that needs etcd {} or later. Hint: Remove imageTag with `kubectl -n kube-system edit configmap \
          kubeadm-config`. The next upgrade then also upgrades etcd",
         target.minor_name(),
         minor.name()

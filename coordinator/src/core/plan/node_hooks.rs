@@ -50,7 +50,7 @@ fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) 
         Some(None) => None,
         Some(Some(why)) => Some(refusal!(
             "hook-refused",
-            "the hook {name} in spec.hooks.{field} cannot be run on {}: {why}",
+            "the hook {name} in spec.hooks.{field} cannot be run on {}. Cause: {why}",
             node.name
         )),
         None => {
@@ -61,8 +61,8 @@ fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) 
             Some(refusal!(
                 "unknown-hook",
                 "spec.hooks.{field} names \"{name}\", which is not a hook in the configuration of {}. \
-                 {allowed}. Add a section [hooks.{name}] with the hook's command to /etc/liftlock/agent.toml \
-                 on that node. Then restart liftlock-agent",
+                 {allowed}. Hint: Add a section [hooks.{name}] with the hook's command to \
+                 /etc/liftlock/agent.toml on that node. Then restart liftlock-agent",
                 node.name
             ))
         }

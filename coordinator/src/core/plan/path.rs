@@ -516,13 +516,13 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     if let Some(without) = listed_if_any(without.map(|(name, _)| name)) {
         return format!(
             "the package repositories of {without} do not offer kubeadm, kubelet and kubectl at \
-             {minor_name}. Add the repository of {minor_name} on {without}"
+             {minor_name}. Hint: Add the repository of {minor_name} on {without}"
         );
     }
     let each: Vec<String> =
         offers.iter().map(|(name, offered)| format!("{name} has {}", listed(offered))).collect();
     format!(
-        "the nodes' package repositories have no release of {minor_name} in common ({}). Add the same \
+        "the nodes' package repositories have no release of {minor_name} in common ({}). Hint: Add the same \
          repository on every node",
         each.join("; ")
     )
@@ -538,7 +538,7 @@ fn not_approved(
     let what_to_do = match listed_if_any(catalogue.approved().filter(|version| version.minor == minor.minor))
     {
         None => format!(
-            "The catalogue approves no release of {} at all. Add one of the available releases to the \
+            "The catalogue approves no release of {} at all. Hint: Add one of the available releases to the \
              catalogue",
             minor.minor_name()
         ),

@@ -154,7 +154,7 @@ pub fn plan_for_etcd(
         refusals.push(refusal!(
             "etcd-version",
             "etcd must run {release} before the upgrade to the next Kubernetes minor version. But Liftlock \
-             cannot tell which etcd release is set in kubeadm-config. Reason: {why}. The agents may be too \
+             cannot tell which etcd release is set in kubeadm-config. Cause: {why}. The agents may be too \
              old to report this setting. On every control plane, install the same version of Liftlock as on \
              the coordinator"
         ));
@@ -200,8 +200,8 @@ pub(in crate::core) fn seal(
     let unreadable = |error: String| {
         vec![refusal!(
             "unreadable-plan",
-            "the plan cannot be applied, because Liftlock cannot compute its ID: {error}. Please report this \
-             error"
+            "the plan cannot be applied, because Liftlock cannot compute its ID. Cause: {error}. \
+             Hint: Please report this error"
         )]
     };
     let content = Content { from_version, to_version, nodes: &nodes, policy, pools: &pools };
@@ -219,12 +219,12 @@ fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
         None => Err(refusal!(
             "redeploy-not-configured",
             "{name} cannot be redeployed, because its agent has no settings for replacing the operating \
-             system. Add the section [redeploy] with the settings `command` and `store` to \
-             /etc/liftlock/agent.toml on {name}. Then restart liftlock-agent. Alternatively, plan without \
-             --redeploy"
+             system. Hint: Add the section [redeploy] with the settings `command` and `store` to \
+             /etc/liftlock/agent.toml on {name}. Then restart liftlock-agent. Hint: Alternatively, plan \
+             without --redeploy"
         )),
         Some(Redeploy { refusal: Some(why), .. }) => {
-            Err(refusal!("redeploy-refused", "{name} cannot be redeployed: {why}"))
+            Err(refusal!("redeploy-refused", "{name} cannot be redeployed. Cause: {why}"))
         }
         Some(Redeploy { command, refusal: None }) => Ok(command),
     }
@@ -238,8 +238,8 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         .map(|name| {
             refusal!(
                 "preflight-name",
-                "\"{name}\" is not the name of a kubeadm preflight check: use only letters, digits and \
-                 dashes, such as CoreDNSMigration"
+                "\"{name}\" is not the name of a kubeadm preflight check. Hint: Use only letters, digits \
+                 and dashes, such as CoreDNSMigration"
             )
         })
         .collect();
@@ -249,7 +249,7 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if policy.drain_timeout_seconds == 0 {
         refusals.push(Refusal::of(
             "drain-timeout",
-            "a drain time limit of 0 s can never be met: use at least 1 s",
+            "a drain time limit of 0 s can never be met. Hint: Use at least 1 s",
         ));
     }
     refusals
@@ -277,13 +277,13 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
         refusals.push(refusal!(
             gates::DOWNGRADE.name,
             "{target} is older than {present}, the cluster's current version. kubeadm does not support \
-             downgrades. Use {present} or later. To undo a rollout that has not ended, run `liftlock \
-             rollback`"
+             downgrades. Hint: Use {present} or later. Hint: To undo a rollout that has not ended, run \
+             `liftlock rollback`"
         ));
     } else if target.minor > present.minor + 1 {
         refusals.push(refusal!(
             "skipped-minor",
-            "the cluster runs {present} and kubeadm upgrades one minor version at a time. Upgrade the \
+            "the cluster runs {present} and kubeadm upgrades one minor version at a time. Hint: Upgrade the \
              cluster to {} first",
             KubernetesVersion::new(1, present.minor + 1, 0).minor_name()
         ));
@@ -291,8 +291,8 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     if situation.control_planes().next().is_none() {
         refusals.push(Refusal::of(
             gates::NO_CONTROL_PLANE.name,
-            "no node is known to be a control plane. Start liftlock-agent on the control planes. Then check \
-             with `liftlock nodes`",
+            "no node is known to be a control plane. Hint: Start liftlock-agent on the control planes. Then \
+             check with `liftlock nodes`",
         ));
     }
     refusals

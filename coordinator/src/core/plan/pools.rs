@@ -178,7 +178,8 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     for share in shares.flatten().filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
             "max-unavailable",
-            "maxUnavailable is {share}, so no worker can be upgraded: use 1 or more, or \"1%\" to \"100%\""
+            "maxUnavailable is {share}, so no worker can be upgraded. Hint: Use 1 or more, or \"1%\" to \
+             \"100%\""
         ));
     }
     let mut names = BTreeSet::new();
@@ -187,7 +188,11 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
             refusals.push(Refusal::of("pool-name", bad_pool_name(&pool.name)));
         }
         if !names.insert(&pool.name) {
-            refusals.push(refusal!("pool-name", "two pools are named {}: rename one of them", pool.name));
+            refusals.push(refusal!(
+                "pool-name",
+                "two pools are named {}. Hint: Rename one of them",
+                pool.name
+            ));
         }
         if let Err(error) = pool.selector.parse::<Selector>() {
             refusals.push(refusal!("pool-selector", "in pool {}, {error}", pool.name));
@@ -197,8 +202,8 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         refusals.push(refusal!(
             "failure-budget",
             "failureBudget and onFailure conflict. failureBudget is {}, which lets the rollout continue \
-             after a worker has failed. But onFailure is {}, which starts a rollback. Set only one of the \
-             two",
+             after a worker has failed. But onFailure is {}, which starts a rollback. Hint: Set only one of \
+             the two",
             workers.failure_budget,
             policy.on_failure
         ));
@@ -209,8 +214,8 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
 /// The error message for an invalid pool name.
 pub fn bad_pool_name(name: &str) -> String {
     format!(
-        "\"{name}\" is not a valid name for a pool. Use up to {LONGEST_NAME} lower-case letters, digits and \
-         dashes. The name \"{OTHERS}\" is reserved for the workers that no other pool selects"
+        "\"{name}\" is not a valid name for a pool. Hint: Use up to {LONGEST_NAME} lower-case letters, \
+         digits and dashes. The name \"{OTHERS}\" is reserved for the workers that no other pool selects"
     )
 }
 
@@ -242,8 +247,8 @@ fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal
         refusal!(
             "max-unavailable",
             "with this maxUnavailable, Liftlock could drain all nodes that accept pods ({}) at the same \
-             time, so the evicted pods could not run anywhere. Set maxUnavailable to at most {}, or accept \
-             the risk with --accept {DRAIN_ONLY_NODE}",
+             time, so the evicted pods could not run anywhere. Hint: Set maxUnavailable to at most {}, or \
+             accept the risk with --accept {DRAIN_ONLY_NODE}",
             listed(takers.iter().map(|node| node.name)),
             others.len()
         )
@@ -262,7 +267,8 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
         return vec![refusal!(
             "labels-unknown",
             "workers cannot be assigned to pools, because the labels of {names} are unknown. These labels \
-             are too large for the report that a control plane's agent sends. Make the plan without pools"
+             are too large for the report that a control plane's agent sends. Hint: Make the plan without \
+             pools"
         )];
     }
     let selectors = Selectors::of(workers);
@@ -270,11 +276,11 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     let empty = workers.pools.iter().enumerate().filter(|(position, _)| !taken.contains(position));
     let refusal = |(position, Pool { name, selector, .. }): (usize, &Pool)| {
         let why = if candidates().any(|node| selectors.selects(position, node)) {
-            "selects only workers that already belong to earlier pools. Move this pool up in the list of \
-             pools, or remove it"
+            "selects only workers that already belong to earlier pools. Hint: Move this pool up in the list \
+             of pools, or remove it"
         } else {
-            "selects no worker of this cluster. To see the labels, run `kubectl get nodes --show-labels`. \
-             Then fix the selector, or remove the pool"
+            "selects no worker of this cluster. Hint: To see the labels, run `kubectl get nodes \
+             --show-labels`. Then fix the selector, or remove the pool"
         };
         refusal!("pool-empty", "the selector \"{selector}\" of pool {name} {why}")
     };

@@ -32,8 +32,8 @@ pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy
     refusal!(
         RULE,
         "the catalogue requires a stop at {version} for every node. But workers.strategy is {}, so the \
-         workers are replaced only after the last stop. The workers would skip the required version. Upgrade \
-         the cluster to {version} first",
+         workers are replaced only after the last stop. The workers would skip the required version. \
+         Hint: Upgrade the cluster to {version} first",
         policy.workers.strategy
     )
 }
@@ -46,8 +46,8 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let without = |field: &str, allowed: &str| {
         refusal!(
             RULE,
-            "workers.{field} has no effect, because workers.strategy is {strategy}. Remove {field}, or use \
-             {allowed}"
+            "workers.{field} has no effect, because workers.strategy is {strategy}. Hint: Remove {field}, \
+             or use {allowed}"
         )
     };
     let mut refusals = control_plane_rules(policy);
@@ -57,7 +57,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if let Some(share) = workers.max_surge.filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
             RULE,
-            "maxSurge is {share}, so no machine can join. Use 1 or more, or \"1%\" to \"100%\""
+            "maxSurge is {share}, so no machine can join. Hint: Use 1 or more, or \"1%\" to \"100%\""
         ));
     }
     if workers.soak_seconds.is_some() && strategy != Strategy::BlueGreen {
@@ -94,12 +94,12 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         refusal!(
             RULE,
             "the setting {setting} {why}. This conflicts with workers.strategy {strategy}, which removes \
-             the old workers. Remove {setting}, or use strategy in-place"
+             the old workers. Hint: Remove {setting}, or use strategy in-place"
         )
     }));
     let mut named = BTreeSet::new();
     if let Some(twice) = workers.with.iter().find(|name| !named.insert(name.as_str())) {
-        refusals.push(refusal!(RULE, "workers.with names {twice} twice: name each machine once"));
+        refusals.push(refusal!(RULE, "workers.with names {twice} twice. Hint: Name each machine once"));
     }
     refusals
 }
@@ -111,46 +111,46 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     match strategy {
         Strategy::InPlace if nodes.is_empty() => {}
         Strategy::InPlace => refuse(
-            "controlPlanes.nodes has no effect, because controlPlanes.strategy is in-place. Remove \
+            "controlPlanes.nodes has no effect, because controlPlanes.strategy is in-place. Hint: Remove \
              controlPlanes.nodes, or use strategy surge",
         ),
         Strategy::BlueGreen => refuse(
             "controlPlanes.strategy cannot be blue-green, because blue-green needs two sets of etcd \
-             members, and a cluster has only one set. Use in-place or surge (surge replaces one control \
-             plane after the other)",
+             members, and a cluster has only one set. Hint: Use in-place or surge (surge replaces one \
+             control plane after the other)",
         ),
         Strategy::Surge if nodes.is_empty() => refuse(
-            "controlPlanes.strategy is surge, but controlPlanes.nodes is empty. List every control plane \
-             that the cluster will have at the end. Include the control planes that stay and the new \
+            "controlPlanes.strategy is surge, but controlPlanes.nodes is empty. Hint: List every control \
+             plane that the cluster will have at the end. Include the control planes that stay and the new \
              machines that will join",
         ),
         Strategy::Surge => {}
     }
     let mut named = BTreeSet::new();
     if let Some(twice) = nodes.iter().find(|name| !named.insert(name.as_str())) {
-        refuse(&format!("controlPlanes.nodes names {twice} twice: name each control plane once"));
+        refuse(&format!("controlPlanes.nodes names {twice} twice. Hint: Name each control plane once"));
     }
     let workers = &policy.workers;
     if let Some(both) = workers.with.iter().find(|name| named.contains(name.as_str())) {
         refuse(&format!(
-            "{both} is in controlPlanes.nodes and in workers.with, but a machine can join only once. Remove \
-             {both} from one of the two lists"
+            "{both} is in controlPlanes.nodes and in workers.with, but a machine can join only once. \
+             Hint: Remove {both} from one of the two lists"
         ));
     }
     // The operator must list the machines that will join as workers. Otherwise the machine of an
     // old control plane could rejoin the cluster as a worker.
     if strategy == Strategy::Surge && replaces_workers(policy) && workers.with.is_empty() {
         refuse(&format!(
-            "controlPlanes.strategy is surge and workers.strategy is {}, but workers.with is empty. List the \
-             machines that join as workers",
+            "controlPlanes.strategy is surge and workers.strategy is {}, but workers.with is empty. \
+             Hint: List the machines that join as workers",
             workers.strategy
         ));
     }
     if strategy == Strategy::Surge && policy.redeploy {
         refuse(
             "the setting redeploy keeps a control plane in the cluster and replaces its operating system. \
-             But controlPlanes.strategy is surge, which replaces control planes with new machines. Remove \
-             redeploy, or use strategy in-place",
+             But controlPlanes.strategy is surge, which replaces control planes with new machines. \
+             Hint: Remove redeploy, or use strategy in-place",
         );
     }
     refusals

@@ -33,10 +33,10 @@ impl Rollout {
         if let Some((holder, lease)) = self.leased().find(|(holder, _)| absent(holder)) {
             return Some(format!(
                 "{} holds lease {} and its agent is not connected. The node keeps the lease until the agent \
-                 reports the end of its work. See `systemctl status liftlock-agent` on the node. If the node \
-                 is lost permanently, first switch the machine off. Then find the ID of its join token with \
-                 `liftlock token list`, and run `liftlock token revoke ID --fenced`. The upgrade of this \
-                 node then counts as failed, and the rollout halts",
+                 reports the end of its work. Hint: See `systemctl status liftlock-agent` on the node. \
+                 Hint: If the node is lost permanently, first switch the machine off. Then find the ID of \
+                 its join token with `liftlock token list`, and run `liftlock token revoke ID --fenced`. \
+                 The upgrade of this node then counts as failed, and the rollout halts",
                 holder.name, lease.token
             ));
         }
@@ -125,17 +125,18 @@ fn not_connected_message<'a>(
     } else {
         let (need, place) = if names.len() > 1 { (several, "these nodes") } else { (one, "that node") };
         format!(
-            "{} {need}, but no agent is connected there. Run `systemctl status liftlock-agent` on {place}",
+            "{} {need}, but no agent is connected there. Hint: Run `systemctl status liftlock-agent` on \
+             {place}",
             named(&names)?
         )
     };
     if nodes.iter().any(|planned| planned.role == Role::Worker) {
-        message += ". If a worker is lost permanently, run `kubectl delete node NAME`. The rollout then \
-            continues without it";
+        message += ". Hint: If a worker is lost permanently, run `kubectl delete node NAME`. The rollout \
+                    then continues without it";
     }
     if nodes.iter().any(|planned| planned.role != Role::Worker) {
-        message += ". If a control plane is lost permanently, run `liftlock abort` and `kubectl delete node \
-                    NAME`, then plan again";
+        message += ". Hint: If a control plane is lost permanently, run `liftlock abort` and `kubectl \
+                    delete node NAME`, then plan again";
     }
     Some(message)
 }

@@ -60,7 +60,7 @@ impl Rollout {
         let why = if self.intent == Intent::Abort {
             "it is being aborted, and ends when the node upgrades in progress have finished"
         } else if wanted != Intent::Run && self.phase() == Phase::RollingBack {
-            "its nodes are being rolled back, and a rollback must not stop halfway. `liftlock status \
+            "its nodes are being rolled back, and a rollback must not stop halfway. Hint: `liftlock status \
              --watch` shows the progress of the rollback"
         } else {
             return Ok(());
@@ -115,9 +115,9 @@ impl Rollout {
     pub(super) fn why_not_to_resume(&self) -> String {
         match (self.phase(), self.to_retry()) {
             (Phase::Halted { .. }, Some((node, what))) => {
-                format!("{node} {what}. Run `liftlock retry {node}`")
+                format!("{node} {what}. Hint: Run `liftlock retry {node}`")
             }
-            _ => "it is not paused. `liftlock status` shows what it waits for".to_owned(),
+            _ => "it is not paused. Hint: `liftlock status` shows what it waits for".to_owned(),
         }
     }
 

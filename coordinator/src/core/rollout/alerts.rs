@@ -156,16 +156,16 @@ impl fmt::Display for Alarm {
                 let verb = if alerts.len() == 1 { "an alert fires" } else { "alerts fire" };
                 write!(
                     f,
-                    "no other node is upgraded while {verb}: {}{more}. To ignore some alerts, list them in \
-                     spec.alerts.ignore. To ignore all alerts, use --accept {ALERTS_GATE}",
+                    "no other node is upgraded while {verb}: {}{more}. Hint: To ignore some alerts, list \
+                     them in spec.alerts.ignore. Hint: To ignore all alerts, use --accept {ALERTS_GATE}",
                     listed(alerts)
                 )
             }
             Self::Unknown(why) => write!(
                 f,
                 "no other node is upgraded until the coordinator can check for alerts. The last check \
-                 failed: {why}. Fix Prometheus, or correct the section [alerts] in the coordinator's \
-                 configuration"
+                 failed. Cause: {why}. Hint: Fix Prometheus, or correct the section [alerts] in the \
+                 coordinator's configuration"
             ),
         }
     }

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 
+use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Purpose};
 use liftlock_proto::strategy::Part;
@@ -340,7 +341,7 @@ impl Rollout {
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> = self
             .budgeted_failures()
-            .map(|(planned, failure)| format!("{}: {failure}", planned.name))
+            .map(|(planned, failure)| format!("{} failed: {failure}", planned.name))
             .collect();
         let goes_on = self.leased().next().is_some() || self.has_pending_rollbacks();
         if failures.is_empty() || goes_on || self.nodes.contains(&NodeState::Pending) {
@@ -348,11 +349,9 @@ impl Rollout {
         }
         failures.extend(self.passed_over());
         let waits = self.nodes.iter().any(NodeState::waits_to_be_raised);
-        match self.within_budget() {
-            Ok(_) => None,
-            Err(why) if waits => Some(format!("{}; {why}", failures.join("; "))),
-            Err(_) => Some(failures.join("; ")),
-        }
+        let why = self.within_budget().err()?;
+        failures.extend(waits.then(|| why.to_string()));
+        Some(message::joined(&failures))
     }
 
     /// Whether the rollout continues without this node. This happens if the Node no longer exists,

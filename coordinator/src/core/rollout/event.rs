@@ -179,7 +179,7 @@ pub enum Event {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransitionError {
     /// The plan does not contain the node.
-    #[error("node {node} is not in plan {plan}. `liftlock status` lists the plan's nodes")]
+    #[error("node {node} is not in plan {plan}. Hint: `liftlock status` lists the plan's nodes")]
     UnknownNode {
         /// The node name that the plan does not contain.
         node: NodeName,
@@ -199,7 +199,7 @@ pub enum TransitionError {
     },
     /// The node cannot get a lease now, for example because too many nodes of its pool are already
     /// unavailable.
-    #[error("node {node} cannot get a lease now: {why}")]
+    #[error("node {node} cannot get a lease now. Cause: {why}")]
     NotLeasable {
         /// The node's name.
         node: NodeName,
@@ -209,7 +209,7 @@ pub enum TransitionError {
     /// A Node that the rollout needs no longer exists.
     #[error(
         "the rollout cannot continue, because the Node {node} was deleted. Its state in the rollout was \
-         \"{state}\". See `liftlock status`"
+         \"{state}\". Hint: See `liftlock status`"
     )]
     Needed {
         /// The node's name.
@@ -220,7 +220,7 @@ pub enum TransitionError {
     /// Only a node that failed or was rolled back can be retried.
     #[error(
         "node {node} cannot be retried, because its state is {state}. Only a node that failed or was rolled \
-         back can be retried. `liftlock status` shows the state of each node"
+         back can be retried. Hint: `liftlock status` shows the state of each node"
     )]
     NotFailed {
         /// The node's name.
@@ -230,7 +230,7 @@ pub enum TransitionError {
     },
     /// A rollback is impossible, for example because nothing was changed or because later nodes
     /// depend on this node.
-    #[error("{what} cannot be rolled back: {why}")]
+    #[error("{what} cannot be rolled back. Cause: {why}")]
     NotToRollBack {
         /// What cannot be rolled back: `node w1`, or `the cluster`.
         what: String,
@@ -238,14 +238,14 @@ pub enum TransitionError {
         why: String,
     },
     /// The rollout has ended and accepts no more events.
-    #[error("the rollout of plan {plan} has ended. Start another with `liftlock apply`")]
+    #[error("the rollout of plan {plan} has ended. Hint: Start another with `liftlock apply`")]
     Final {
         /// The plan's ID.
         plan: String,
     },
     /// The current state of the rollout does not allow this event. For example, a rollout cannot
     /// resume if it is not paused.
-    #[error("cannot {what}: {why}")]
+    #[error("cannot {what}. Cause: {why}")]
     NotNow {
         /// The action that is refused, such as `pause this rollout`.
         what: &'static str,

@@ -131,14 +131,14 @@ impl Hold {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
                 "{node} {what}, because its agent cannot read files that kubeadm overwrites. The agent \
-                 reported \"{}\". Repair these files on {node}. The rollout then continues by itself",
+                 reported \"{}\". Hint: Repair these files on {node}. The rollout then continues by itself",
                 listed(errors)
             )),
             Self::LateEdits { node, lost } => Some(format!(
-                "{node} {what}, because kubeadm would overwrite settings that were changed after the rollout \
-                 had started: {}. To keep these settings, add them to the ConfigMap kubeadm-config or \
-                 kubelet-config. The rollout then continues by itself. To let kubeadm overwrite the settings \
-                 instead, run `liftlock retry {node}`",
+                "{node} {what}, because kubeadm would overwrite settings that were changed after the \
+                 rollout had started: {}. Hint: To keep these settings, add them to the ConfigMap \
+                 kubeadm-config or kubelet-config. The rollout then continues by itself. Hint: To let \
+                 kubeadm overwrite the settings instead, run `liftlock retry {node}`",
                 listed(lost)
             )),
             _ => None,
@@ -164,10 +164,10 @@ impl fmt::Display for Hold {
             }
             Self::NodeGone(name) => write!(
                 f,
-                "{name} cannot be upgraded, because the cluster no longer has a Node of that name. To bring \
-                 the Node back, run `systemctl restart kubelet` on {name}. If the node is a worker that you \
-                 want to remove permanently, run `systemctl disable --now liftlock-agent` on it. The rollout \
-                 then continues without it"
+                "{name} cannot be upgraded, because the cluster no longer has a Node of that name. Hint: To \
+                 bring the Node back, run `systemctl restart kubelet` on {name}. Hint: If the node is a \
+                 worker that you want to remove permanently, run `systemctl disable --now liftlock-agent` \
+                 on it. The rollout then continues without it"
             ),
             Self::AgentUpgrade(name) => write!(
                 f,
@@ -180,15 +180,15 @@ impl fmt::Display for Hold {
             Self::Budget(found) | Self::Hook(found) => f.write_str(found),
             Self::Silent(names) if names.is_empty() => f.write_str(
                 "no control plane has a connected agent. No other node is upgraded until a control plane \
-                 reports the state of the cluster. See `systemctl status liftlock-agent` on the control \
-                 planes",
+                 reports the state of the cluster. Hint: See `systemctl status liftlock-agent` on the \
+                 control planes",
             ),
             Self::Silent(names) => write!(
                 f,
                 "no other node is upgraded until every connected control plane reports the state of the \
-                 cluster. No report has come from {} for more than a minute. Run `journalctl -u \
-                 liftlock-agent` there to see why. To make the agent report again, run `systemctl restart \
-                 liftlock-agent`",
+                 cluster. No report has come from {} for more than a minute. Hint: Run `journalctl -u \
+                 liftlock-agent` there to see why. Hint: To make the agent report again, run `systemctl \
+                 restart liftlock-agent`",
                 listed(names)
             ),
             Self::Replacement(found) => {
@@ -220,14 +220,14 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         };
         let longest = longest.as_ref().map_or_else(
             || {
-                "But no window in spec.windows opens in the next two weeks. Set a window that opens sooner \
-                and is long enough"
+                "But no window in spec.windows opens in the next two weeks. Hint: Set a window that opens \
+                 sooner and is long enough"
                     .to_owned()
             },
             |opening| {
                 format!(
                     "But no window in spec.windows is that long: the longest window opens {} and lasts {}. \
-                     Set a longer window",
+                     Hint: Set a longer window",
                     opening.zone.format_time(opening.opens),
                     minutes(opening.lasts())
                 )

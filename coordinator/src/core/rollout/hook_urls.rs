@@ -35,7 +35,10 @@ impl HookUrls {
             let is_web =
                 |uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
             parsed.filter(is_web).ok_or_else(|| {
-                format!("{url:?} is not a valid URL prefix: use an http or https URL without a query, such as \"https://chat.example/hooks/\"")
+                format!(
+                    "{url:?} is not a valid URL prefix. Hint: Use an http or https URL without a query, \
+                     such as \"https://chat.example/hooks/\""
+                )
             })
         };
         urls.into_iter().map(|url| read(url.as_ref())).collect::<Result<_, _>>().map(Self)
@@ -48,8 +51,9 @@ impl HookUrls {
             return Ok(());
         }
         Err(format!(
-            "this URL (starting with {}) is not allowed by the coordinator's configuration. Add the URL, \
-             or a prefix of it, to `hook-urls` in /etc/liftlock/coordinator.toml. Then restart liftlock",
+            "this URL (starting with {}) is not allowed by the coordinator's configuration. Hint: Add the \
+             URL, or a prefix of it, to `hook-urls` in /etc/liftlock/coordinator.toml. Then restart \
+             liftlock",
             origin(url)
         ))
     }

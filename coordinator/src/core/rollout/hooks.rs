@@ -137,7 +137,7 @@ pub struct Call {
 
 /// The error for a text that cannot be parsed as a [`Moment`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{0}\" is not a valid moment for a hook: use a moment such as before-plan or after-node:w1")]
+#[error("\"{0}\" is not a valid moment for a hook. Hint: Use a moment such as before-plan or after-node:w1")]
 pub struct MomentError(String);
 
 impl Hooks {
@@ -286,11 +286,12 @@ impl Call {
         match self.failure() {
             None => format!("waits for {self}"),
             Some(why) => format!(
-                "{self} {}: {why}. The coordinator retries the hook every minute. No other node is upgraded \
-                 until the hook succeeds. Fix the hook, or remove it from spec.hooks (`liftlock edit`)",
+                "{self} {}. Cause: {why}. Note: The coordinator retries the hook every minute. No other \
+                 node is upgraded until the hook succeeds. Hint: Fix the hook, or remove it from spec.hooks \
+                 with `liftlock edit`",
                 match self.last.as_ref().map_or(1, |last| last.failures) {
                     0 | 1 => "has failed".to_owned(),
-                    failures => format!("has failed {failures} times, most recently with this error"),
+                    failures => format!("has failed {failures} times"),
                 }
             ),
         }

@@ -67,9 +67,9 @@ impl Rollout {
                 String::new()
             } else {
                 format!(
-                    " and may already run some components of {target}. To upgrade the other components, run \
-                     `liftlock apply {target}`. If a control plane already has kubeadm {target} but still \
-                     runs the old API server, add --accept drift to that command"
+                    " and may already run some components of {target}. Hint: To upgrade the other \
+                     components, run `liftlock apply {target}`. Hint: If a control plane already has \
+                     kubeadm {target} but still runs the old API server, add --accept drift to that command"
                 )
             };
             let listed = listed_if_any(&names)?;
@@ -121,8 +121,8 @@ impl Rollout {
                  and may now need more healthy members for a quorum. {leave}"
             )),
             (false, true) => Some(format!(
-                "{name} may have joined only partly. If its etcd member was added but does not answer, etcd \
-                 is closer to losing its quorum. {leave}"
+                "{name} may have joined only partly. Hint: If its etcd member was added but does not \
+                 answer, etcd is closer to losing its quorum. {leave}"
             )),
             (false, false) => Some(format!("{name} may have joined only partly. {leave}")),
         }
@@ -135,8 +135,8 @@ impl Rollout {
         (state.is_started() && !state.is_raised() && !state.is_rolled_back()).then(|| {
             format!(
                 "the upgrade of etcd on {name} was started and is not complete. kubeadm-config may still \
-                 pin the etcd release (etcd.local.imageTag). To complete the upgrade, run `liftlock apply \
-                 {}`",
+                 pin the etcd release (etcd.local.imageTag). Hint: To complete the upgrade, run `liftlock \
+                 apply {}`",
                 self.plan.to_version
             )
         })
@@ -151,7 +151,7 @@ impl Rollout {
         }
         if may_be_past(planned, state, |step| matches!(step, Step::KubeadmReset { .. })) {
             return Some(format!(
-                "{name} has started to leave the cluster. To finish its removal, first run {}",
+                "{name} has started to leave the cluster. Hint: To finish its removal, first run {}",
                 self.leave(name, *role, certificates)
             ));
         }
@@ -178,7 +178,7 @@ impl Rollout {
         let its = if left.len() == 1 { "its Node" } else { "their Nodes" };
         let of_etcd = if first.role.is_control_plane() { " and its etcd member" } else { "" };
         Some(format!(
-            "{} left the cluster, but {its}{of_etcd} may still exist. To remove what is left, run {}{}",
+            "{} left the cluster, but {its}{of_etcd} may still exist. Hint: To remove what is left, run {}{}",
             listed(names()),
             member.unwrap_or_default(),
             listed(names().map(|name| format!("`kubectl delete node {name}`")))
@@ -203,8 +203,8 @@ impl Rollout {
         let on = self.cleanup_control_plane().or_else(|| self.plan.nodes.iter().find(another));
         let on = on.map_or("CONTROL-PLANE", |planned| planned.name.as_str());
         format!(
-            "`{} member list`. If {name} is in the list, run the same command with `member remove ID` in \
-             place of `member list`",
+            "`{} member list`. Hint: If {name} is in the list, run the same command with `member remove ID` \
+             in place of `member list`",
             etcdctl(on, certificates)
         )
     }

@@ -125,8 +125,8 @@ impl Rollout {
             };
             return refused(format!(
                 "{about} has left the cluster or started to leave (step {} on {}). The node can only return \
-                 by joining again. Either let the rollout continue{}, or run `liftlock abort`. After an \
-                 abort, you can add the machine to the cluster again with `liftlock replace`",
+                 by joining again. Hint: Either let the rollout continue{}, or run `liftlock abort`. After \
+                 an abort, you can add the machine to the cluster again with `liftlock replace`",
                 step.name(),
                 planned.name,
                 self.with_command()
@@ -137,8 +137,8 @@ impl Rollout {
             match part {
                 None => return Err(self.unknown(node)),
                 Some(Part::Join | Part::End) => {
-                    let why = "a machine that has joined the cluster cannot be rolled back alone. Run \
-                        `liftlock rollback --cluster` to roll back the whole plan";
+                    let why = "a machine that has joined the cluster cannot be rolled back alone. Hint: Run \
+                               `liftlock rollback --cluster` to roll back the whole plan";
                     return refused(why.to_owned());
                 }
                 Some(Part::Raise | Part::Empty | Part::Leave | Part::UpgradeEtcd) => {}

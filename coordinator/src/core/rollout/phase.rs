@@ -1,6 +1,7 @@
 //! The phase of a whole rollout. It is computed from the nodes' states and never stored, so the
 //! phase cannot contradict the states.
 
+use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::PlannedNode;
 
@@ -44,7 +45,7 @@ impl Rollout {
     pub fn phase(&self) -> Phase {
         let failed = || {
             let (planned, failure) = self.beyond_the_failure_budget()?;
-            Some(Phase::Halted { reason: format!("{}: {failure}", planned.name) })
+            Some(Phase::Halted { reason: format!("{} failed: {failure}", planned.name) })
         };
         let all = |wanted: fn(&NodeState) -> bool| self.nodes.iter().all(wanted);
         if self.is_raised() {
@@ -120,9 +121,9 @@ impl Rollout {
         let back =
             self.nodes().find(|(node, state)| state.is_rolled_back() && is_not_quarantined(&node.name));
         let Some((back, _)) = back else { return self.raised_but_for_some() };
-        let because = self.answered.as_ref().map(|failure| format!(" ({failure})")).unwrap_or_default();
+        let because = self.answered.as_ref().map(|failure| format!(". Cause: {failure}")).unwrap_or_default();
         let reason =
-            format!("{} was rolled back{because}, but other nodes run {}", back.name, self.plan.to_version);
+            format!("{} was rolled back, but other nodes run {}{because}", back.name, self.plan.to_version);
         Some(Phase::Halted { reason })
     }
 
@@ -136,15 +137,20 @@ impl Rollout {
             return None;
         }
         self.passed_over().map(|passed_over| Phase::Halted {
-            reason: format!("all nodes are upgraded, except for {passed_over}"),
+            reason: format!(
+                "all nodes are upgraded, except for those that could not be drained. Cause: {passed_over}"
+            ),
         })
     }
 
     /// The nodes that could not be drained, with the reasons; `None` if there are none.
     pub(super) fn passed_over(&self) -> Option<String> {
-        let each: Vec<String> =
-            self.quarantined.iter().map(|(node, why)| format!("{node} ({why})")).collect();
-        (!each.is_empty()).then(|| format!("nodes that could not be drained: {}", each.join("; ")))
+        let each: Vec<String> = self
+            .quarantined
+            .iter()
+            .map(|(node, why)| format!("the drain of {node} was blocked: {why}"))
+            .collect();
+        (!each.is_empty()).then(|| message::joined(&each))
     }
 
     /// Whether the rollout has ended and can no longer change.

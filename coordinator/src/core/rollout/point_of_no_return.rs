@@ -84,7 +84,8 @@ pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     (point_of_no_return(plan) == PointOfNoReturn::Behind).then(|| {
         format!(
             "the cluster cannot be rolled back, because its first control plane already ran {} before this \
-             rollout started. Finish the upgrade, or roll back single nodes with `liftlock rollback NODE`",
+             rollout started. Hint: Finish the upgrade, or roll back single nodes with `liftlock rollback \
+             NODE`",
             plan.to_version
         )
     })

@@ -30,7 +30,7 @@ impl Rollout {
             // Refuse to retry a rolled-back node while other nodes are still being rolled back. The
             // retry could start only after the rollback, and by then the rollout may have ended.
             NodeState::RolledBack { .. } if self.is_rolling_back() => {
-                let why = "the rollback has not ended yet. `liftlock status` shows its progress".into();
+                let why = "the rollback has not ended yet. Hint: `liftlock status` shows its progress".into();
                 return Err(TransitionError::NotNow { what: "retry this node", why });
             }
             NodeState::RolledBack { .. } => NodeState::Prepared,

@@ -52,14 +52,14 @@ impl Rollout {
             String::new()
         };
         let without_it = if later.accepts_resume() {
-            ". To continue without this node, run `liftlock resume`"
+            ". Hint: To continue without this node, run `liftlock resume`"
         } else {
             ""
         };
         format!(
-            "{what}. No node is upgraded until you decide how to continue. To continue with this node, {}. \
-             Then run `liftlock retry {node}`{or_back}{without_it}. To end the rollout here, run `liftlock \
-             abort`",
+            "{what}. Note: No node is upgraded until you decide how to continue. Hint: To continue with \
+             this node, {}. Then run `liftlock retry {node}`{or_back}{without_it}. Hint: To end the \
+             rollout, run `liftlock abort`",
             enrol_again(node.as_str())
         )
     }

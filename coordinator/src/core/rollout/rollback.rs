@@ -1,6 +1,7 @@
 //! Decides which nodes are rolled back. An operator can start a rollback. After a failure, the
 //! plan's policy can start one too.
 
+use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{OnFailure, PlannedNode, Purpose};
 
@@ -16,8 +17,8 @@ use crate::core::plan::sequence::is_for_external_etcd;
 const FAILURE_SUMMARY_LIMITS: (usize, usize) = (2000, 3);
 
 /// The error message if an operator requests a rollback that is already in progress.
-const ORDERED: &str = "its rollback was already requested and has not ended. `liftlock status` shows what \
-    the rollback waits for";
+const ORDERED: &str = "its rollback was already requested and has not ended. Hint: `liftlock status` shows \
+                       what the rollback waits for";
 
 impl Rollout {
     /// Starts the rollback of one node, or of all changed nodes if `node` is `None`.
@@ -39,7 +40,7 @@ impl Rollout {
                 let earlier_data = if is_for_external_etcd(&self.plan) {
                     ""
                 } else {
-                    ". If you need the data that etcd had before the rollout, `liftlock etcd restore \
+                    ". Hint: If you need the data that etcd had before the rollout, `liftlock etcd restore \
                      --cluster` shows how to restore that data"
                 };
                 return refused(format!(
@@ -50,7 +51,7 @@ impl Rollout {
             Phase::Aborted => {
                 return refused(format!(
                     "the rollout to {to} was aborted, and only an active rollout can be rolled back. \
-                     `liftlock status` shows how to continue"
+                     Hint: `liftlock status` shows how to continue"
                 ));
             }
             Phase::Aborting => {
@@ -64,8 +65,8 @@ impl Rollout {
         let changes_members = Membership::of(&self.plan).is_some();
         if self.is_raised() && !changes_members {
             return refused(format!(
-                "every node already runs {}, and only an incomplete upgrade can be rolled back. To end the \
-                 rollout at this version, run `liftlock abort`",
+                "every node already runs {}, and only an incomplete upgrade can be rolled back. Hint: To \
+                 end the rollout at this version, run `liftlock abort`",
                 self.plan.to_version
             ));
         }
@@ -114,8 +115,8 @@ impl Rollout {
         {
             return refused(format!(
                 "{} already runs another minor version of etcd, and the previous etcd version cannot read \
-                 the new data. Continue the upgrade{}, or restore the etcd snapshot. A restore loses all \
-                 changes made since the snapshot",
+                 the new data. Hint: Continue the upgrade{}, or restore the etcd snapshot. A restore loses \
+                 all changes made since the snapshot",
                 planned.name,
                 self.with_command()
             ));
@@ -123,7 +124,7 @@ impl Rollout {
         if let Some((planned, _)) = started.iter().find(|(planned, at)| is_replaced(planned, *at)) {
             return refused(format!(
                 "the operating system of {} was replaced as a whole, and the earlier system no longer \
-                 exists. Continue the upgrade{}, or reinstall the earlier system by hand",
+                 exists. Hint: Continue the upgrade{}, or reinstall the earlier system by hand",
                 planned.name,
                 self.with_command()
             ));
@@ -195,7 +196,7 @@ impl Rollout {
                 OnFailure::RollBackNode => self.order_rollback(Some(node)).is_ok(),
                 OnFailure::RollBackCluster => self.order_rollback(None).is_ok(),
             })
-            .map(|(node, failure)| format!("{node}: {failure}"))
+            .map(|(node, failure)| format!("{node} failed: {failure}"))
             .collect();
         if !answered.is_empty() {
             self.answered = Some(in_short(&answered));
@@ -220,5 +221,5 @@ pub(super) fn in_short(failures: &[String]) -> String {
     if failures.len() > most {
         shown.push(format!("{} failed", counted(failures.len() - most, "more node")));
     }
-    shown.join("; ")
+    message::joined(&shown)
 }

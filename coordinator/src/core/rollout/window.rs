@@ -127,7 +127,7 @@ impl FromStr for Day {
     fn from_str(text: &str) -> Result<Self, WindowError> {
         let days = || listed(Self::ALL.map(Self::name));
         let day = Self::ALL.into_iter().find(|day| day.name() == text);
-        day.ok_or_else(|| WindowError(format!("\"{text}\" is not a day. Use one of {}", days())))
+        day.ok_or_else(|| WindowError(format!("\"{text}\" is not a day. Hint: Use one of {}", days())))
     }
 }
 
@@ -144,7 +144,7 @@ impl TryFrom<String> for TimeOfDay {
             .and_then(|(hour, minute)| Time::new(number(hour, 23)?, number(minute, 59)?, 0, 0).ok());
         time.map(Self).ok_or_else(|| {
             WindowError(format!(
-                "\"{text}\" is not a time of day. Use 00:00 (midnight) to 23:59, such as 22:00"
+                "\"{text}\" is not a time of day. Hint: Use 00:00 (midnight) to 23:59, such as 22:00"
             ))
         })
     }
@@ -168,8 +168,8 @@ impl TryFrom<String> for Zone {
     fn try_from(text: String) -> Result<Self, WindowError> {
         ZONES.get(&text).map(Self).map_err(|_| {
             WindowError(format!(
-                "\"{text}\" is not a time zone that this version of Liftlock knows. Use a name of the IANA \
-                 time zone database, such as Europe/Berlin or UTC"
+                "\"{text}\" is not a time zone that this version of Liftlock knows. Hint: Use a name of the \
+                 IANA time zone database, such as Europe/Berlin or UTC"
             ))
         })
     }
@@ -291,8 +291,8 @@ impl fmt::Display for WindowWait {
         match (&self.ending, &self.next) {
             (_, None) => write!(
                 f,
-                "no window is long enough. The upgrade of the next node is expected to take {takes}. Make a \
-                 window in spec.windows longer"
+                "no window is long enough. The upgrade of the next node is expected to take {takes}. \
+                 Hint: Make a window in spec.windows longer"
             ),
             (None, Some(next)) => {
                 write!(f, "waits for the window that opens {}", next.zone.format_time(next.opens))

@@ -49,7 +49,7 @@ const NODES: usize = 100;
 pub(super) enum ApiError {
     #[error(transparent)]
     Kubeconfig(#[from] KubeconfigError),
-    #[error("the {what} in {path} cannot be used: {why}")]
+    #[error("the {what} in {path} cannot be used. Cause: {why}")]
     Key { path: String, what: &'static str, why: String },
     #[error("the API server answered: {message} (status {code})")]
     Refused {
@@ -59,7 +59,7 @@ pub(super) enum ApiError {
         retry_after: Option<Duration>,
     },
     /// The API server's answer is missing or incomplete.
-    #[error("the request to the API server {server} failed: {why}")]
+    #[error("the request to the API server {server} failed. Cause: {why}")]
     Unreachable { server: String, why: String },
 }
 

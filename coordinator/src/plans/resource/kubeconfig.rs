@@ -22,14 +22,14 @@ pub(super) enum KubeconfigError {
     #[error("the kubeconfig {} does not exist", .0.display())]
     Missing(PathBuf),
     #[error(
-        "{} contains credentials, but users other than its owner can read it. Run `chown liftlock: {}` \
-         and `chmod 0600 {}`",
+        "{} contains credentials, but users other than its owner can read it. Hint: Run `chown liftlock: \
+         {}` and `chmod 0600 {}`",
         .0.display(), .0.display(), .0.display()
     )]
     Open(PathBuf),
     /// The kubeconfig's content is invalid or not supported. The error message never contains a
     /// secret.
-    #[error("the kubeconfig {} cannot be used: {why}", path.display())]
+    #[error("the kubeconfig {} cannot be used. Cause: {why}", path.display())]
     Unusable { path: PathBuf, why: String },
 }
 
@@ -141,7 +141,7 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
     };
     if !cluster.server.starts_with("https://") {
         return Err(format!(
-            "the server {} in `clusters` is not allowed. Use https://HOST:PORT",
+            "the server {} in `clusters` is not allowed. Hint: Use https://HOST:PORT",
             cluster.server
         ));
     }

@@ -138,10 +138,10 @@ impl ResourceFollower {
             let acceptance = self.accept(object).await;
             match &acceptance {
                 Acceptance::Waiting(why) => {
-                    messages.push(format!("upgradeplan {} waits: {why}", object.name));
+                    messages.push(format!("upgradeplan {} waits. Cause: {why}", object.name));
                 }
                 Acceptance::Refused { why, .. } => {
-                    messages.push(format!("upgradeplan {} is refused: {why}", object.name));
+                    messages.push(format!("upgradeplan {} is refused. Cause: {why}", object.name));
                 }
                 Acceptance::Started | Acceptance::AlreadyThere | Acceptance::StartedElsewhere => {}
             }
@@ -176,7 +176,7 @@ impl ResourceFollower {
             return self.messages.clone();
         }
         vec![format!(
-            "cannot list the UpgradePlan objects in the cluster, because {error}. To set up the \
+            "cannot list the UpgradePlan objects in the cluster, because {error}. Hint: To set up the \
              kubeconfig {} and its permissions, see docs/objects.md",
             self.kubeconfig.display()
         )]
@@ -208,7 +208,7 @@ impl ResourceFollower {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Started,
                     Err(why) => Acceptance::Waiting(format!(
-                        "{waits}. The new spec cannot be applied to this rollout. Reason: {why}"
+                        "{waits}. The new spec cannot be applied to this rollout. Cause: {why}"
                     )),
                 };
             }
@@ -263,7 +263,7 @@ impl ResourceFollower {
         // the status only once in this case, to avoid overwriting the other coordinator's updates.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
-                "another program keeps changing the status of upgradeplan {}. Make sure that only one \
+                "another program keeps changing the status of upgradeplan {}. Hint: Make sure that only one \
                  coordinator follows the UpgradePlans of this cluster. Also make sure that the \
                  CustomResourceDefinition is from the coordinator's version of Liftlock (`liftlock schema \
                  --crd` prints it)",

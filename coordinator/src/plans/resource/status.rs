@@ -413,15 +413,16 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
             let todo = match nodes.find(|node| node.phase() == v1::NodePhase::Failed) {
                 // The node has not started its first step, so there is nothing to undo.
                 Some(v1::RolloutNode { name: node, step, .. }) if step.is_empty() => format!(
-                    "fix the cause and run `liftlock retry {node}`; or end the upgrade here with `liftlock abort`"
+                    "Fix the cause and run `liftlock retry {node}`. Hint: Or end the upgrade with `liftlock \
+                     abort`"
                 ),
                 Some(v1::RolloutNode { name: node, .. }) => format!(
-                    "fix the cause and run `liftlock retry {node}`; or undo this node with `liftlock rollback --node {node}`, or \
-                     end the upgrade here with `liftlock abort`"
+                    "Fix the cause and run `liftlock retry {node}`. Hint: Or undo this node with `liftlock \
+                     rollback --node {node}`. Hint: Or end the upgrade with `liftlock abort`"
                 ),
-                None => "see `liftlock status`".to_owned(),
+                None => "See `liftlock status`".to_owned(),
             };
-            (Is::True, phase_reason(phase), format!("{reason}; {todo}"))
+            (Is::True, phase_reason(phase), format!("{reason}. Hint: {todo}"))
         }
         Phase::RollingBack | Phase::RolledBack if !reason.is_empty() => {
             (Is::True, phase_reason(phase), reason)

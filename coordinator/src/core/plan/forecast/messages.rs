@@ -34,32 +34,32 @@ impl Display for Finding {
                     "remove all of these budgets except one"
                 };
                 match on_blocked {
-                    OnBlocked::Pause => write!(f, ". To unblock the drain, {remedy}"),
+                    OnBlocked::Pause => write!(f, ". Hint: To unblock the drain, {remedy}"),
                     OnBlocked::Skip => write!(
                         f,
-                        ". When the drain times out, {node} is rolled back and skipped. The rollout upgrades \
-                         the other nodes and then halts because of the skipped node. To avoid this, \
-                         {remedy}"
+                        ". When the drain times out, {node} is rolled back and skipped. The rollout \
+                         upgrades the other nodes and then halts because of the skipped node. Hint: To \
+                         avoid this, {remedy}"
                     ),
                     OnBlocked::Force => {
                         let they = if *pods == 1 { "the pod is" } else { "the pods are" };
                         write!(
                             f,
-                            ". When the drain times out, {they} deleted despite the budget. To prevent this, \
-                             {remedy}",
+                            ". When the drain times out, {they} deleted despite the budget. Hint: To \
+                             prevent this, {remedy}",
                         )
                     }
                 }
             }
             FindingKind::Refused(Forbidden::Unmanaged) => write!(
                 f,
-                "the agent will refuse to drain {node}: {workload} has no controller that would recreate it. \
-                 Move the pod, or allow its deletion with --delete-unmanaged-pods"
+                "the agent will refuse to drain {node}: {workload} has no controller that would recreate \
+                 it. Hint: Move the pod, or allow its deletion with --delete-unmanaged-pods"
             ),
             FindingKind::Refused(Forbidden::EmptyDir) => write!(
                 f,
                 "the agent will refuse to drain {node}: {of_them} of {workload} would lose the data in an \
-                 emptyDir. To allow this loss, use --delete-empty-dir-data"
+                 emptyDir. Hint: To allow this loss, use --delete-empty-dir-data"
             ),
             FindingKind::Downtime(Cause::Interrupted) => write!(
                 f,
@@ -69,13 +69,13 @@ impl Display for Finding {
             FindingKind::Downtime(Cause::OneReplica) => write!(
                 f,
                 "{workload} will be down while its only ready pod moves to another node. This first happens \
-                 when {node} is drained. To avoid the downtime, run a second pod"
+                 when {node} is drained. Hint: To avoid the downtime, run a second pod"
             ),
             FindingKind::Downtime(Cause::AllOnOneNode) => write!(
                 f,
                 "{workload} will be down when {node} is drained. By then all {pods} of its ready pods will \
-                 be on this node, and will be evicted together. Spread the pods over several nodes, or \
-                 create a PodDisruptionBudget"
+                 be on this node, and will be evicted together. Hint: Spread the pods over several nodes, \
+                 or create a PodDisruptionBudget"
             ),
             FindingKind::Downtime(Cause::NoController) => {
                 write!(f, "{workload} will end when {node} is drained, and no controller will start it again")

@@ -28,15 +28,15 @@ pub(super) static JOB: Gate = Gate {
                 if !job_refused.is_empty() {
                     return Some(format!(
                         "kubeadm runs a Job to check the cluster before an upgrade, but the API server \
-                         refuses this Job. Its answer is `{job_refused}`. Allow the Job in kube-system, \
-                         {instead}"
+                         refuses this Job. Its answer is `{job_refused}`. Hint: Allow the Job in \
+                         kube-system, {instead}"
                     ));
                 }
                 job_without_node.then(|| {
                     format!(
-                        "kubeadm runs a Job to check the cluster before an upgrade, but no node can run this \
-                         Job. Every node is cordoned, has a taint or is not Ready. `kubectl describe nodes` \
-                         shows the taints. Make one node usable, {instead}"
+                        "kubeadm runs a Job to check the cluster before an upgrade, but no node can run \
+                         this Job. Every node is cordoned, has a taint or is not Ready. Hint: `kubectl \
+                         describe nodes` shows the taints. Make one node usable, {instead}"
                     )
                 })
             })
@@ -68,8 +68,8 @@ pub(super) static LONE_WEBHOOK: Gate = Gate {
             Finding::closed(format!(
                 "the webhook {name} must approve every new pod, including its own pods. All pods of the \
                  webhook's Service {service} are on {node}, so no pod can be created after that node is \
-                 drained. Run some of these pods on another node, or exclude the webhook's own namespace \
-                 with its namespaceSelector"
+                 drained. Hint: Run some of these pods on another node, or exclude the webhook's own \
+                 namespace with its namespaceSelector"
             ))
         });
         found.collect()

@@ -1,6 +1,8 @@
 //! Gates for the agents: every node must have a connected agent and must be able to download the
 //! target version.
 
+use liftlock_proto::message;
+
 use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::core::cluster::MAX_RECONNECT_S;
 use crate::core::lists::listed_if_any;
@@ -15,9 +17,9 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
     check: GateCheck::Nodes(|_, node| {
         node.object().is_none().then(|| {
             Finding::closed(format!(
-                "{0} has an agent, but the cluster has no Node named {0}. If the machine is in the cluster \
-                 under another name, run `liftlock token create --nodes NAME` with that name. Then run the \
-                 printed command on the machine",
+                "{0} has an agent, but the cluster has no Node named {0}. Hint: If the machine is in the \
+                 cluster under another name, run `liftlock token create --nodes NAME` with that name. Then \
+                 run the printed command on the machine",
                 node.name
             ))
         })
@@ -37,14 +39,14 @@ pub(super) static MISSING: Gate = Gate {
             Finding::closed(if situation.is_enrolled(node) {
                 format!(
                     "{}'s agent has not connected since the coordinator started. Agents normally reconnect \
-                     within {MAX_RECONNECT_S} s. If this agent takes longer, see `systemctl status \
+                     within {MAX_RECONNECT_S} s. Hint: If this agent takes longer, see `systemctl status \
                      liftlock-agent` on that node",
                     node.name
                 )
             } else {
                 format!(
-                    "{0} is in the cluster but has no agent. First install liftlock-agent on {0}. Then run \
-                     `liftlock token create --nodes {0}`, and run the printed command on {0}",
+                    "{0} is in the cluster but has no agent. Hint: First install liftlock-agent on {0}. \
+                     Then run `liftlock token create --nodes {0}`, and run the printed command on {0}",
                     node.name
                 )
             })
@@ -63,7 +65,7 @@ pub(super) static NOT_CONNECTED: Gate = Gate {
         let is_silent = node.object().is_some() && node.agent().is_some_and(|agent| !agent.connected);
         is_silent.then(|| {
             Finding::closed(format!(
-                "{}'s agent is not connected. See `systemctl status liftlock-agent` on that node",
+                "{}'s agent is not connected. Hint: See `systemctl status liftlock-agent` on that node",
                 node.name
             ))
         })
@@ -86,11 +88,12 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
         let errors = if agent.errors.is_empty() {
             String::new()
         } else {
-            format!(". The node's agent also reports: {}", agent.errors.join("; "))
+            format!(". The node's agent also reports: {}", message::joined(&agent.errors))
         };
         Some(Finding::closed(format!(
             "{}'s package repositories do not offer kubeadm, kubelet and kubectl at {target} (they offer \
-             {offered}). Add {} on that node, or choose a version that `liftlock versions` shows{errors}",
+             {offered}). Hint: Add {} on that node, or choose a version that `liftlock versions` \
+             shows{errors}",
             node.name,
             agent.missing_repository(target)
         )))

@@ -14,7 +14,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
         let found = match situation.catalogue().entry(target) {
             Some(Entry::KnownBad { why }) if needs_upgrade(situation) => {
                 let why = why.trim().trim_end_matches('.');
-                Some(format!("the catalogue lists {target} as bad: {why}. {}", allowed(situation)))
+                Some(format!("the catalogue lists {target} as bad. Cause: {why}. {}", allowed(situation)))
             }
             _ => None,
         };
@@ -48,8 +48,8 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
         let passed = situation.catalogue().required_between(present, target);
         let found = passed.map(|stop| {
             Finding::closed(format!(
-                "the catalogue requires a stop at {stop} on the way from {present} to {target}. Upgrade \
-                 every node to {stop} first"
+                "the catalogue requires a stop at {stop} on the way from {present} to {target}. \
+                 Hint: Upgrade every node to {stop} first"
             ))
         });
         found.collect()

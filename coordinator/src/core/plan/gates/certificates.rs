@@ -32,7 +32,7 @@ pub(super) static EXPIRING: Gate = Gate {
             let list = listed_if_any(certificates)?;
             Some(format!(
                 "certificates on {} expire within 30 days, and the upgrade does not renew them: {list}. \
-                 Renew these certificates first",
+                 Hint: Renew these certificates first",
                 node.name
             ))
         })

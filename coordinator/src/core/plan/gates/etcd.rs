@@ -29,8 +29,8 @@ pub(super) static EXTERNAL: Gate = Gate {
         has_external_etcd(cluster).then(|| {
             Finding::closed(
                 "etcd does not run on the control planes, so Liftlock takes no snapshot of it and cannot \
-                 check its members. Take a snapshot yourself, and check that the new Kubernetes version \
-                 supports this version of etcd",
+                 check its members. Hint: Take a snapshot yourself, and check that the new Kubernetes \
+                 version supports this version of etcd",
             )
         })
     }),
@@ -75,9 +75,9 @@ pub(super) static LEARNER: Gate = Gate {
             let learners = etcd.members.iter().filter(|member| member.learner);
             let learners = listed_if_any(learners.map(|member| &member.name))?;
             Some(format!(
-                "{learners} has no vote in etcd yet (it is a learner). To find the member's ID, run `{} \
-                 member list`. To give the member a vote, run the same command with `member promote ID` \
-                 instead of `member list`. To remove the member, use `member remove ID`",
+                "{learners} has no vote in etcd yet (it is a learner). Hint: To find the member's ID, run \
+                 `{} member list`. Hint: To give the member a vote, run the same command with `member \
+                 promote ID` instead of `member list`. Hint: To remove the member, use `member remove ID`",
                 etcd.etcdctl()
             ))
         })
@@ -98,10 +98,11 @@ pub(super) static ALARM: Gate = Gate {
 pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     let alarms = listed_if_any(&etcd.alarms)?;
     Some(format!(
-        "etcd has raised an alarm ({alarms}). If the alarm is CORRUPT, `liftlock etcd restore --node NODE` \
-         shows how to replace the damaged member. If the alarm is NOSPACE, first find etcd's Revision with \
-         `{} endpoint status --cluster --write-out=fields`. Then run these etcdctl subcommands in order, \
-         with the same connection options: `compact REVISION`, `{DEFRAGMENT}`, `alarm disarm`",
+        "etcd has raised an alarm ({alarms}). Hint: If the alarm is CORRUPT, `liftlock etcd restore --node \
+         NODE` shows how to replace the damaged member. Hint: If the alarm is NOSPACE, first find etcd's \
+         Revision with `{} endpoint status --cluster --write-out=fields`. Then run these etcdctl \
+         subcommands in order, with the same connection options: `compact REVISION`, `{DEFRAGMENT}`, `alarm \
+         disarm`",
         etcd.etcdctl()
     ))
 }
@@ -130,8 +131,8 @@ pub(super) static VERSION: Gate = Gate {
                     too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
                 Finding::closed(format!(
                     "the upgrade to Kubernetes {} installs etcd {}, but these members are too old for it: \
-                     {}. Every member must first run etcd {} or later. Otherwise, {}. Run `liftlock plan \
-                     {target}`, which adds a stop that upgrades etcd to {} first",
+                     {}. Every member must first run etcd {} or later. Otherwise, {}. Hint: Run `liftlock \
+                     plan {target}`, which adds a stop that upgrades etcd to {} first",
                     target.minor_name(),
                     minor.name(),
                     listed(too_old),
@@ -158,9 +159,9 @@ pub(super) static SPACE: Gate = Gate {
             let full = etcd.members.iter().filter(|member| etcd.quota_bytes > 0 && member.db_bytes > limit);
             let full = full.map(|member| format!("{} ({} MiB)", member.name, member.db_bytes >> 20));
             Some(format!(
-                "etcd's database uses more than {FULL_PERCENT} % of its quota ({} MiB) on these members: {}. \
-                 When the database is full, etcd accepts no more writes. To shrink the database, run `{} \
-                 {DEFRAGMENT}`. The API may answer slowly while this command runs",
+                "etcd's database uses more than {FULL_PERCENT} % of its quota ({} MiB) on these members: \
+                 {}. When the database is full, etcd accepts no more writes. Hint: To shrink the database, \
+                 run `{} {DEFRAGMENT}`. The API may answer slowly while this command runs",
                 etcd.quota_bytes >> 20,
                 listed_if_any(full)?,
                 etcd.etcdctl()
@@ -195,7 +196,7 @@ pub(super) static API_OUTAGE: Gate = Gate {
             2 => Some(Finding::closed(
                 "etcd has 2 members and needs both for its quorum. So the API is unavailable while either \
                  member restarts, and stays unavailable if a member is lost. A single member is safer than \
-                 two. Use 1 or 3 members",
+                 two. Hint: Use 1 or 3 members",
             )),
             _ => None,
         }
@@ -239,7 +240,7 @@ fn too_many_versions(etcd: &Etcd) -> Option<String> {
     (versions.len() > 2 || apart).then(|| {
         format!(
             "etcd's members run {}. An upgrade allows at most two different etcd versions, which must be at \
-             most one minor version apart. Upgrade all members to the same version first",
+             most one minor version apart. Hint: Upgrade all members to the same version first",
             listed(versions)
         )
     })

@@ -24,8 +24,8 @@ pub(super) static UNKNOWN: Gate = Gate {
         let is_unknown = node.object().is_some() && node.kubelet_version().is_none();
         is_unknown.then(|| {
             Finding::closed(format!(
-                "{} reports a kubelet version that is not a Kubernetes release. First install a released \
-                 kubelet on that node by hand",
+                "{} reports a kubelet version that is not a Kubernetes release. Hint: First install a \
+                 released kubelet on that node by hand",
                 node.name
             ))
         })
@@ -43,14 +43,14 @@ pub(super) static SKEW: Gate = Gate {
         if kubelet > target {
             return Some(Finding::closed(format!(
                 "{name}'s kubelet runs {kubelet}, and a kubelet must not be newer than the API server. \
-                 Upgrade the cluster to {kubelet} or later instead of {target}"
+                 Hint: Upgrade the cluster to {kubelet} or later instead of {target}"
             )));
         }
         let allowed = kubernetes_allows(kubelet);
         (target.minor - kubelet.minor > allowed).then(|| {
             Finding::closed(format!(
                 "{name}'s kubelet runs {kubelet}, but {target} supports only kubelets that are at most \
-                 {allowed} minor versions older. Upgrade that kubelet first"
+                 {allowed} minor versions older. Hint: Upgrade that kubelet first"
             ))
         })
     }),
@@ -79,7 +79,7 @@ pub(super) static KUBEADM_SKEW: Gate = Gate {
             (behind > kubeadm_allows(target) && behind <= kubernetes_allows(kubelet)).then(|| {
                 Finding::closed(format!(
                     "{}'s kubelet runs {kubelet}, but kubeadm {} refuses to upgrade a control plane while a \
-                     kubelet is more than {} behind. Upgrade that kubelet to {} first",
+                     kubelet is more than {} behind. Hint: Upgrade that kubelet to {} first",
                     node.name,
                     target.minor_name(),
                     if kubeadm_allows(target) == 1 { "one minor version" } else { "three minor versions" },

@@ -41,7 +41,7 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
     required().find_map(|(minor, need)| match need {
         Requirement::NoDockershim { .. } if runtime == "docker" => Some(Finding::closed(format!(
             "{name} runs its containers with Docker {version}, which kubelets 1.{minor} and later do not \
-             support. Switch the node to containerd first"
+             support. Hint: Switch the node to containerd first"
         ))),
         Requirement::Containerd { at_least, lacks, announced, .. } if runtime == "containerd" => {
             let why = format!(
@@ -51,10 +51,12 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
                 Some(false) => None,
                 Some(true) if *announced => Some(Finding::unknown(
                     &format!("whether kubelet 1.{minor} starts on {name}, which has containerd {version}"),
-                    &format!("Kubernetes has announced that {why}. Upgrade containerd on that node first"),
+                    &format!(
+                        "Kubernetes has announced that {why}. Hint: Upgrade containerd on that node first"
+                    ),
                 )),
                 Some(true) => Some(Finding::closed(format!(
-                    "{name} has containerd {version}, but {why}. Upgrade containerd on that node first"
+                    "{name} has containerd {version}, but {why}. Hint: Upgrade containerd on that node first"
                 ))),
                 None => Some(Finding::unknown(
                     &format!("whether containerd on {name} is {at_least} or later"),
@@ -87,7 +89,7 @@ pub(super) static DISK_SPACE: Gate = Gate {
     check: GateCheck::Machines(|situation| {
         let finding = |(name, found): (&NodeName, &str)| {
             let message = format!(
-                "{name} does not have enough disk space: {found}. Free some space, for example with \
+                "{name} does not have enough disk space: {found}. Hint: Free some space, for example with \
                  `liftlock backups prune {name} --keep 1`"
             );
             Finding::closed(message).on(name)
@@ -148,8 +150,8 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
             }
             (!v2 && !causes.is_empty()).then(|| {
                 format!(
-                    "{} has cgroup v1, so {}. Boot the machine with cgroup v2 \
-                     (systemd.unified_cgroup_hierarchy=1). Alternatively, {}",
+                    "{} has cgroup v1, so {}. Hint: Boot the machine with cgroup v2 \
+                     (systemd.unified_cgroup_hierarchy=1). Hint: Alternatively, {}",
                     node.name,
                     causes.join(", and "),
                     ways.join(", and ")
@@ -173,10 +175,10 @@ pub(crate) fn cannot_join_on_cgroup_v1(
         && !argv::ignores(&policy.ignore_preflight_errors, SYSTEM_VERIFICATION);
     (refuses && agent.findings.cgroup_v2 == Ok(false)).then(|| {
         format!(
-            "{name} has cgroup v1, so kubeadm {} fails its {SYSTEM_VERIFICATION} check. Boot the machine \
-             with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Alternatively, let kubeadm ignore this \
-             check (--ignore-preflight-errors {SYSTEM_VERIFICATION}) and set failCgroupV1: false in the \
-             ConfigMap kubelet-config",
+            "{name} has cgroup v1, so kubeadm {} fails its {SYSTEM_VERIFICATION} check. Hint: Boot the \
+             machine with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Hint: Alternatively, let kubeadm \
+             ignore this check (--ignore-preflight-errors {SYSTEM_VERIFICATION}) and set failCgroupV1: \
+             false in the ConfigMap kubelet-config",
             version.minor_name()
         )
     })
@@ -196,9 +198,9 @@ pub(super) static SWAP: Gate = Gate {
             let fails = findings.kubelet.as_ref().map_or(true, |kubelet| kubelet.fails_on_swap);
             let swap = listed_if_any(swap).filter(|_| fails)?;
             Some(format!(
-                "{} has active swap ({swap}), and its kubelet does not start while swap is on. To turn swap \
-                 off, run `swapoff --all` on that node and remove the swap entries from /etc/fstab. \
-                 Alternatively, set failSwapOn: false in the kubelet's configuration",
+                "{} has active swap ({swap}), and its kubelet does not start while swap is on. Hint: To \
+                 turn swap off, run `swapoff --all` on that node and remove the swap entries from \
+                 /etc/fstab. Hint: Alternatively, set failSwapOn: false in the kubelet's configuration",
                 node.name
             ))
         })

@@ -37,8 +37,8 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
             fatal: true,
             ..Finding::because(
                 format!(
-                    "the agent on {name} cannot read a file that the upgrade overwrites. Repair that file \
-                     first"
+                    "the agent on {name} cannot read a file that the upgrade overwrites. Hint: Repair that \
+                     file first"
                 ),
                 why,
             )
@@ -66,8 +66,9 @@ pub(super) static DRIFT: Gate = Gate {
             (_, Some(Ok(edits))) => {
                 let lost = lost(edits.iter().filter(|edit| edit.is_in_a_file()))?;
                 let found = Finding::closed(format!(
-                    "an upgrade overwrites manifests on {name}, and Liftlock cannot keep some of your edits. \
-                     {lost}. To keep the edits, add them to kubeadm-config (extraArgs, imageRepository)"
+                    "an upgrade overwrites manifests on {name}, and Liftlock cannot keep some of your \
+                     edits. {lost}. Hint: To keep the edits, add them to kubeadm-config (extraArgs, \
+                     imageRepository)"
                 ));
                 Some(found.on(name))
             }
@@ -76,8 +77,8 @@ pub(super) static DRIFT: Gate = Gate {
                 (!edited.is_empty()).then(|| {
                     Finding::closed(format!(
                         "the manifests on {name} differ from what kubeadm generates from kubeadm-config. \
-                         These lines differ: {edited}. An upgrade overwrites the manifests. To keep these \
-                         changes, add them to kubeadm-config (extraArgs, extraVolumes)"
+                         These lines differ: {edited}. An upgrade overwrites the manifests. Hint: To keep \
+                         these changes, add them to kubeadm-config (extraArgs, extraVolumes)"
                     ))
                     .on(name)
                 })
@@ -85,8 +86,9 @@ pub(super) static DRIFT: Gate = Gate {
         });
         let objects = lost(objects).map(|lost| {
             Finding::closed(format!(
-                "an upgrade overwrites some edited Kubernetes objects, and Liftlock cannot keep some of your \
-                 edits. {lost}. To keep the edits, put them into an add-on for the target version"
+                "an upgrade overwrites some edited Kubernetes objects, and Liftlock cannot keep some of \
+                 your edits. {lost}. Hint: To keep the edits, put them into an add-on for the target \
+                 version"
             ))
         });
         found.chain(objects).collect()

@@ -329,7 +329,7 @@ impl Gate {
             };
             let acceptable = allowed && !fatal;
             if acceptable {
-                message = format!("{message}. To continue anyway, use --accept {}", self.name);
+                message = format!("{message}. Hint: To continue anyway, use --accept {}", self.name);
             }
             let refusal = Refusal { rule: self.name, message, acceptable };
             // Remember which gate explains why a fact is unknown. Later gates then refer to that
@@ -357,7 +357,7 @@ impl Gate {
                 let on = found.nodes.first().map(|node| format!(" on {node}")).unwrap_or_default();
                 format!("this gate cannot be checked{on}. For the reason, see the gate {gate}")
             }
-            None => format!("{}. Reason: {cause}", found.message),
+            None => format!("{}. Cause: {cause}", found.message),
         }
     }
 

@@ -23,7 +23,8 @@ pub(super) static NOT_READY: Gate = Gate {
 /// The message about a node that is not Ready.
 pub(in crate::core::plan) fn not_ready(name: &NodeName) -> String {
     format!(
-        "{name} is not Ready. Repair the node first. To see what is wrong, run `kubectl describe node {name}`"
+        "{name} is not Ready. Hint: Repair the node first. Hint: To see what is wrong, run `kubectl \
+         describe node {name}`"
     )
 }
 
@@ -41,8 +42,8 @@ pub(super) static ONE_ZONE: Gate = Gate {
         let (first, others) = zones.split_first()?;
         let zone = first.filter(|_| !others.is_empty() && others.iter().all(|zone| zone == first))?;
         Some(Finding::closed(format!(
-            "all {} control planes are in the zone {zone}. If this zone fails during the upgrade, the API is \
-             unavailable and no node can be rolled back",
+            "all {} control planes are in the zone {zone}. Hint: If this zone fails during the upgrade, the \
+             API is unavailable and no node can be rolled back",
             zones.len()
         )))
     }),
@@ -65,7 +66,7 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     String::new()
                 } else {
                     format!(
-                        ". To let other nodes accept pods too, run `kubectl uncordon {}`",
+                        ". Hint: To let other nodes accept pods too, run `kubectl uncordon {}`",
                         cordoned.join(" ")
                     )
                 };
@@ -83,8 +84,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;
                 Some(Finding::closed(format!(
                     "no node accepts pods, because every node is tainted, cordoned or not Ready. Pods that \
-                     are evicted from {emptied} would stay pending. To let a cordoned node accept pods, run \
-                     `kubectl uncordon`"
+                     are evicted from {emptied} would stay pending. Hint: To let a cordoned node accept \
+                     pods, run `kubectl uncordon`"
                 )))
             }
             _ => None,

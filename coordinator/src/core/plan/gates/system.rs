@@ -51,8 +51,8 @@ pub(super) static COREDNS_DEGRADED: Gate = Gate {
 
 fn missing(Replicas { wanted, ready }: Replicas, consequence: &str) -> String {
     format!(
-        "{ready} of {wanted} CoreDNS pods are ready, so {consequence}. To see why the CoreDNS pods are not \
-         ready, run `kubectl -n kube-system get pods -l k8s-app=kube-dns`"
+        "{ready} of {wanted} CoreDNS pods are ready, so {consequence}. Hint: To see why the CoreDNS pods \
+         are not ready, run `kubectl -n kube-system get pods -l k8s-app=kube-dns`"
     )
 }
 
@@ -71,8 +71,8 @@ pub(super) static PODS: Gate = Gate {
             };
             let unready = listed_if_any(unready.iter().map(describe))?;
             Some(format!(
-                "pods of kube-system are not ready: {unready}. Repair these pods first. To list them, run \
-                 `kubectl -n kube-system get pods -o wide`"
+                "pods of kube-system are not ready: {unready}. Hint: Repair these pods first. Hint: To list \
+                 them, run `kubectl -n kube-system get pods -o wide`"
             ))
         })
     }),
@@ -102,7 +102,7 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
             (wanted <= MAX_NODES_TO_WAIT_FOR && wanted.saturating_sub(ready) > away).then(|| {
                 format!(
                     "{ready} of {wanted} nodes run the current kube-proxy. On the other nodes, Services may \
-                     still point to pods that a drain has evicted. To wait until every node runs the \
+                     still point to pods that a drain has evicted. Hint: To wait until every node runs the \
                      current kube-proxy, run `kubectl -n kube-system rollout status daemonset kube-proxy`"
                 )
             })

@@ -55,7 +55,7 @@ pub fn plan(
     };
     refusals.extend(new_node(report, target, with, Some(old), policy));
     let Some(node) = report.nodes.get(old).filter(|node| node.object.is_some()) else {
-        refusals.push(refusal!("no-such-node", "the cluster has no Node {old}: see `liftlock nodes`"));
+        refusals.push(refusal!("no-such-node", "the cluster has no Node {old}. Hint: See `liftlock nodes`"));
         return Err(refusals);
     };
     let agent = node.agent.as_ref().filter(|agent| agent.connected);
@@ -130,13 +130,14 @@ pub(super) fn new_node(
         let others = listed_or_none(unjoined_machines(report).map(|(name, _)| name));
         let why = match report.agent(with) {
             None => format!(
-                "{with} has no agent. Run `liftlock token create --nodes {with}`. Then run the printed \
-                 command on {with}"
+                "{with} has no agent. Hint: Run `liftlock token create --nodes {with}`. Then run the \
+                 printed command on {with}"
             ),
             Some(agent) if !agent.connected => format!(
-                "{with}'s agent is not connected. To see why, run `journalctl -u liftlock-agent` on {with}"
+                "{with}'s agent is not connected. Hint: To see why, run `journalctl -u liftlock-agent` on \
+                 {with}"
             ),
-            Some(_) => format!("{with} is already in a cluster. Choose another machine"),
+            Some(_) => format!("{with} is already in a cluster. Hint: Choose another machine"),
         };
         return Some(refusal!(
             "no-fresh-node",
@@ -148,7 +149,7 @@ pub(super) fn new_node(
         return Some(refusal!(
             "node-name-taken",
             "the new machine {with} has not joined yet, but the cluster still has a Node named {with} from \
-             an earlier machine. To replace the old Node with the new machine of the same name, run \
+             an earlier machine. Hint: To replace the old Node with the new machine of the same name, run \
              `liftlock replace {with} --with {with}`"
         ));
     }
@@ -156,7 +157,7 @@ pub(super) fn new_node(
         return Some(refusal!(
             "version-not-offered",
             "{with}'s package repositories do not offer kubeadm, kubelet and kubectl at the cluster's \
-             version, {version}. Add {} on that machine",
+             version, {version}. Hint: Add {} on that machine",
             agent.missing_repository(version)
         ));
     }
@@ -168,15 +169,15 @@ fn disconnected_refusal(old: &NodeName, node: &NodeReport) -> Refusal {
     if node.object.as_ref().is_some_and(|object| object.ready) {
         return refusal!(
             "agent-not-connected",
-            "{old} is Ready, but its agent is not connected, so the node cannot be drained and reset. See \
-             `systemctl status liftlock-agent` on {old}"
+            "{old} is Ready, but its agent is not connected, so the node cannot be drained and reset. \
+             Hint: See `systemctl status liftlock-agent` on {old}"
         );
     }
     Refusal {
         rule: NODE_IS_GONE,
         message: format!(
-            "{old} is not Ready and its agent is not connected, but its pods may still be running. If the \
-             machine is off permanently, confirm this with --accept {NODE_IS_GONE}"
+            "{old} is not Ready and its agent is not connected, but its pods may still be running. Hint: If \
+             the machine is off permanently, confirm this with --accept {NODE_IS_GONE}"
         ),
         acceptable: true,
     }
@@ -195,7 +196,8 @@ pub(super) fn remaining_node_refusals(
     if present != target {
         refusals.push(refusal!(
             "version",
-            "a node can only join at the version that the cluster runs. Use {present} instead of {target}"
+            "a node can only join at the version that the cluster runs. Hint: Use {present} instead of \
+             {target}"
         ));
     }
     let address = |old: &NodeName| {
@@ -211,8 +213,8 @@ pub(super) fn remaining_node_refusals(
         if let Some(version) = agent.control_plane_version.filter(|version| *version != present) {
             refusals.push(refusal!(
                 "control-plane-behind",
-                "the API server of {name} runs {version}, but kubeadm-config says {present}. First complete \
-                 the upgrade with `liftlock apply {present}`"
+                "the API server of {name} runs {version}, but kubeadm-config says {present}. Hint: First \
+                 complete the upgrade with `liftlock apply {present}`"
             ));
         }
         let Ok(server) = &agent.findings.kubelet_api_server else { continue };
@@ -220,7 +222,7 @@ pub(super) fn remaining_node_refusals(
             refusals.push(refusal!(
                 "way-in",
                 "the kubelet of {name} connects to {server}, the API server of {old}. The kubelet would \
-                 lose this connection when {old} leaves the cluster. First set `server` in \
+                 lose this connection when {old} leaves the cluster. Hint: First set `server` in \
                  /etc/kubernetes/kubelet.conf on {name} to the address of a load balancer. Then set \
                  controlPlaneEndpoint in kubeadm-config to the same address"
             ));
@@ -246,7 +248,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         return vec![Refusal::of(
             "external-etcd",
             "Liftlock can replace a control plane only if etcd runs on it, but this cluster has an external \
-             etcd. Replace this control plane by hand with kubeadm",
+             etcd. Hint: Replace this control plane by hand with kubeadm",
         )];
     }
     let known = match &cluster.findings.etcd {
@@ -254,7 +256,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         Err(why) => {
             return vec![refusal!(
                 "quorum",
-                "the state of the etcd members is unknown. Reason: {why}. Fix this error first. Each \
+                "the state of the etcd members is unknown. Cause: {why}. Hint: Fix this error first. Each \
                  member's log is in /var/log/pods/kube-system_etcd-… on the member's node"
             )];
         }
@@ -264,8 +266,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         refusals.push(refusal!(
             "quorum",
             "etcd's member {member} is not healthy. All remaining members must be healthy. Otherwise etcd \
-             could lose its quorum when a member joins or leaves. To see the problem, run `{} endpoint \
-             health --cluster`",
+             could lose its quorum when a member joins or leaves. Hint: To see the problem, run `{} \
+             endpoint health --cluster`",
             known.etcdctl()
         ));
     }
@@ -274,7 +276,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         refusals.push(refusal!(
             "quorum",
             "only {healthy} of {members} etcd members are healthy, but {quorum} must be healthy before a \
-             member can be removed. Repair the other members, or restore etcd with the commands that \
+             member can be removed. Hint: Repair the other members, or restore etcd with the commands that \
              `liftlock etcd restore --cluster` prints"
         ));
     }
@@ -326,7 +328,7 @@ pub fn closed_before(
     back.map(|old| {
         format!(
             "the machine of {old} still runs (its agent is connected), although an operator confirmed that \
-             the machine is off. Switch the machine off"
+             the machine is off. Hint: Switch the machine off"
         )
     })
 }
@@ -351,7 +353,7 @@ fn etcd_closed(
         Ok(etcd) => etcd,
         Err(why) => {
             return changes_members
-                .then(|| format!("the state of the etcd members is unknown. Reason: {why}"));
+                .then(|| format!("the state of the etcd members is unknown. Cause: {why}"));
         }
     };
     let leaves = |member: &str| membership.leaves.iter().any(|old| member == old.as_str());
@@ -374,9 +376,9 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
     stay.find_map(|(name, node)| {
         match &node.agent.as_ref().filter(|_| node.is_control_plane())?.findings.api_server {
             Ok(server) if server.unready.is_empty() => None,
-            Ok(server) => Some(format!("the API server of {name} is not ready. Reason: {}", server.unready)),
+            Ok(server) => Some(format!("the API server of {name} is not ready. Cause: {}", server.unready)),
             Err(why) => {
-                Some(format!("it is unknown whether the API server of {name} is ready. Reason: {why}"))
+                Some(format!("it is unknown whether the API server of {name} is ready. Cause: {why}"))
             }
         }
     })
@@ -406,8 +408,8 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     }
     if new.unschedulable {
         return Some(format!(
-            "{with} has joined but is cordoned, so it cannot take over the pods of {old}. Run `kubectl \
-             uncordon {with}`"
+            "{with} has joined but is cordoned, so it cannot take over the pods of {old}. Hint: Run \
+             `kubectl uncordon {with}`"
         ));
     }
     // For a few seconds after a new Node becomes Ready, it still has the not-ready taint. Evicted
@@ -415,9 +417,10 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     let keeps_away = new.tainted && report.object(old).is_some_and(|old| !old.tainted);
     keeps_away.then(|| {
         format!(
-            "{with} still has a taint that keeps pods away, and {old} has no such taint. `kubectl describe \
-             node {with}` shows the taint. If the taint does not disappear by itself, remove it with \
-             `kubectl taint`. The taint that kubeadm puts on a new control plane never disappears by itself"
+            "{with} still has a taint that keeps pods away, and {old} has no such taint. Hint: `kubectl \
+             describe node {with}` shows the taint. Hint: If the taint does not disappear by itself, remove \
+             it with `kubectl taint`. The taint that kubeadm puts on a new control plane never disappears \
+             by itself"
         )
     })
 }
@@ -429,8 +432,7 @@ pub fn lost(report: &ClusterReport, with: &NodeName) -> Option<String> {
     report.object(with).is_none().then(|| {
         format!(
             "{with} has joined, but its Node was deleted. So {with} cannot run pods, and no old node can \
-             leave the cluster. To create the Node again, run `systemctl restart kubelet` on \
-             {with}"
+             leave the cluster. Hint: To create the Node again, run `systemctl restart kubelet` on {with}"
         )
     })
 }

@@ -152,7 +152,7 @@ fn machines(
         1 => ("one machine".to_owned(), ""),
         _ => (
             format!("{needed} machines"),
-            ". If all pods fit on fewer machines, you can instead name these machines in workers.with",
+            ". Hint: If all pods fit on fewer machines, you can instead name these machines in workers.with",
         ),
     };
     Err(vec![refusal!(
@@ -281,14 +281,14 @@ fn nodes(
 /// Node object and a connected agent. The agent is needed to drain and reset the node.
 fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     if report.object(name).is_none() {
-        return Some(refusal!("no-such-node", "the cluster has no Node {name}: see `liftlock nodes`"));
+        return Some(refusal!("no-such-node", "the cluster has no Node {name}. Hint: See `liftlock nodes`"));
     }
     report.agent(name).is_none_or(|agent| !agent.connected || agent.not_joined).then(|| {
         refusal!(
             "agent-not-connected",
             "{name} must leave the cluster, but its agent is not connected, so the node cannot be drained \
-             and reset. See `systemctl status liftlock-agent` on {name}. To replace a node that is lost \
-             permanently, use `liftlock replace {name} --with MACHINE`"
+             and reset. Hint: See `systemctl status liftlock-agent` on {name}. Hint: To replace a node that \
+             is lost permanently, use `liftlock replace {name} --with MACHINE`"
         )
     })
 }

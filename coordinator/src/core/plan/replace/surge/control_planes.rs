@@ -64,8 +64,8 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
     if wanted.len() != there.len() {
         refusals.push(refusal!(
             RULE,
-            "controlPlanes.nodes lists {}, but the cluster has {} ({listed}). List exactly {}, because a \
-             rollout cannot change the number of control planes",
+            "controlPlanes.nodes lists {}, but the cluster has {} ({listed}). Hint: List exactly {}, \
+             because a rollout cannot change the number of control planes",
             counted(wanted.len(), "name"),
             counted(there.len(), "control plane"),
             there.len()
