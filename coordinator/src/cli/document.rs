@@ -35,7 +35,7 @@ impl DocumentArgs {
 
 /// Reads and parses the document in a file. If it is invalid, the error has the line and column.
 pub fn read(path: &Path) -> Result<UpgradePlan, CliError> {
-    let content = content(path, MAX_DOCUMENT_BYTES, "an upgrade plan")?;
+    let content = content(path, MAX_DOCUMENT_BYTES, "an UpgradePlan")?;
     document::parse_file(&content).map_err(|error| CliError::Document { name: name(path), error })
 }
 

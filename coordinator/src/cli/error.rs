@@ -28,8 +28,7 @@ pub enum CliError {
     /// None of the searched folders contains an identity (key and certificate). Each entry names a
     /// folder and says why it was skipped.
     #[error(
-        "found no identity (key and certificate) in {}. On the coordinator's machine, run this command as \
-         root. On other machines, first ask an operator to run `liftlock token create --operator NAME`. Then \
+        "found no identity (key and certificate) in {}. Hint: On the coordinator's machine, run this command as root. Hint: On other machines, first ask an operator to run `liftlock token create --operator NAME`. Then \
          log in with that token by running `liftlock login --token-file FILE --coordinator URL`",
         .0.join(" or in ")
     )]
@@ -76,7 +75,7 @@ pub enum CliError {
     Configuration(#[from] ServeError),
     /// The document that describes the upgrade is invalid.
     #[error(
-        "{name} is not an upgrade plan. Cause: {error}. Hint: `liftlock schema` prints the allowed fields"
+        "{name} is not a valid UpgradePlan. Cause: {error}. Hint: `liftlock schema` prints the allowed fields"
     )]
     Document {
         /// The file's name, or `standard input`.
@@ -94,7 +93,7 @@ pub enum CliError {
     /// The coordinator does not answer.
     #[error(
         "cannot reach the coordinator at {coordinator}. Cause: {why}. Hint: Check that `liftlock serve` is \
-         running there, or give another address with --coordinator URL"
+         running there. Hint: If the address is wrong, give the right one with --coordinator URL"
     )]
     Unreachable {
         /// The address to which `liftlock` tried to connect.
@@ -104,15 +103,13 @@ pub enum CliError {
     },
     /// The connection broke after it was established. The text is the network error.
     #[error(
-        "lost the connection to the coordinator. Cause: {0}. Hint: If `liftlock serve` has stopped, start \
-         it again. The rollout then continues. Hint: If the coordinator has rejected your certificate, run \
+        "lost the connection to the coordinator. Cause: {0}. Hint: If `liftlock serve` has stopped, start it again. A running rollout then continues. Hint: If the coordinator has rejected your certificate, run \
          `liftlock login` with a new token"
     )]
     Lost(String),
     /// The coordinator's certificate is not trusted.
     #[error(
-        "cannot trust the certificate of the coordinator at {coordinator}. Cause: {}. Note: The TLS error \
-         is `{why}`",
+        "cannot trust the certificate of the coordinator at {coordinator}. Cause: {}. Note: The TLS library reports `{why}`",
         certificate_advice(why)
     )]
     CoordinatorNotTrusted {
@@ -123,7 +120,7 @@ pub enum CliError {
     },
     /// The identity's certificate has expired.
     #[error(
-        "the certificate in {} expired at {ended}. Hint: Get a new token from an operator and run `liftlock \
+        "your certificate in {} expired at {ended}. Hint: Get a new token from an operator and run `liftlock \
          login` again",
         folder.display()
     )]
@@ -147,7 +144,7 @@ pub enum CliError {
     Agent(String),
     /// The coordinator failed.
     #[error(
-        "the coordinator failed with the gRPC status {code:?}: {message}. Hint: For details, run \
+        "the coordinator failed with the gRPC status `{code:?}`. Cause: {message}. Hint: For details, run \
          `journalctl -u liftlock` on the coordinator's machine"
     )]
     Coordinator {
@@ -158,14 +155,12 @@ pub enum CliError {
     },
     /// The coordinator does not know the request, because it runs a different version of Liftlock.
     #[error(
-        "the coordinator does not know this command. Hint: Install the same version of Liftlock on both \
-         machines"
+        "the coordinator does not know this command. Hint: Install the same version of Liftlock on this machine and on the coordinator's"
     )]
     OtherVersion,
     /// The coordinator sent an invalid plan or rollout.
     #[error(
-        "the coordinator's answer is invalid. Cause: {0}. Hint: Install the same version of Liftlock on \
-         both machines"
+        "the coordinator's answer is invalid. Cause: {0}. Hint: Install the same version of Liftlock on this machine and on the coordinator's"
     )]
     Rollout(#[from] MessageError),
     /// The join token is malformed.
@@ -270,7 +265,7 @@ fn certificate_advice(why: &CertificateError) -> &'static str {
     match why {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             "the certificate is not valid for this address. Hint: Give --coordinator URL with one of the \
-             coordinator's names. The setting `names` in its /etc/liftlock/coordinator.toml lists them"
+             coordinator's names. They are in the setting `names` in /etc/liftlock/coordinator.toml on the coordinator's machine"
         }
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }
@@ -280,8 +275,7 @@ fn certificate_advice(why: &CertificateError) -> &'static str {
              and of the coordinator. If both are right, restart the coordinator"
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the certificate is not from the CA that you trust. Hint: If the coordinator has a new CA, run \
-             `liftlock login` with a new token. Otherwise check that the address is your coordinator's"
+            "the certificate is not from the CA that you trust. Hint: Check that the address is your coordinator's. Hint: If the coordinator has a new CA, run `liftlock login` with a new token"
         }
         _ => "the certificate is invalid. Hint: Check that the address is your coordinator's",
     }

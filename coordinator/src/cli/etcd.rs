@@ -93,21 +93,19 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
     {
         if !situation.others_are_a_quorum(node) {
             return Err(CliError::Refused(format!(
-                "cannot restore only {node}. The other etcd members have no quorum, so {node} cannot rejoin \
-                 them. Restoring {node} alone from a snapshot would start a second etcd cluster. \
+                "cannot restore only {node}. Cause: the other etcd members have no quorum, so {node} cannot rejoin them. Note: Restoring {node} alone from a snapshot would start a second etcd cluster. \
                  Hint: Restore all members with --cluster"
             )));
         }
         let stages = situation.replace(node).unwrap_or_default();
         desk.show(&RestorationView::replacement(node, stages), args.output)?;
         let why = format!(
-            "the other members are healthy and have newer data. Hint: Remove the member on {node} and add \
-             it again with the printed commands. The new member then copies the data from the other members"
+            "the other etcd members are healthy and have newer data. Hint: Run the commands above, which remove the member on {node} and add it again. The new member then copies the data from the other members"
         );
         if args.from.is_some() || args.backup.is_some() || !args.accept.is_empty() {
-            return Err(CliError::Refused(why));
+            return Err(CliError::Refused(format!("cannot restore {node} from a snapshot. Cause: {why}")));
         }
-        output::note(&format!("No snapshot is needed: {why}."));
+        output::note(&format!("No snapshot is needed. Cause: {why}"));
         return Ok(Exit::Done);
     }
     let backup = choose(&mut client, &situation, &args).await?;
@@ -115,7 +113,7 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
     let loss = situation.loss(snapshot.revision);
     let description = describe_loss(loss, &snapshot);
     if loss != Loss::Nothing && !args.accept.contains(&Accepted::DataLoss) {
-        return Err(CliError::Refused(format!("{description} To accept this loss, give --accept data-loss")));
+        return Err(CliError::Refused(format!("{description} Hint: To accept this loss, give --accept data-loss")));
     }
     let stages = situation.restore(&snapshot);
     desk.show(&RestorationView::restore(&backup.name, &snapshot, loss, description, stages), args.output)
@@ -165,7 +163,7 @@ async fn choose(client: &mut Client, situation: &Situation, args: &RestoreArgs) 
             Ok(backups) => backups.backups,
             Err(error) => {
                 let why = error.quotable();
-                failures.push(format!(". Listing the backups on {node} failed with \"{why}\""));
+                failures.push(format!(". Also: cannot list the backups on {node}. Cause: {why}"));
                 continue;
             }
         };
@@ -197,7 +195,7 @@ async fn rehearse(client: &mut Client, backup: &Backup) -> Result<Snapshot, CliE
     let asked = Kind::RehearseSnapshot(RehearseSnapshot { backup: backup.name.clone() });
     let rehearsal = ask(client, &backup.node, asked, answer!(Rehearsal)).await?;
     output::note(&format!(
-        "Verified the backup {} on {} and tested its restore with {}. The snapshot has revision {} and {}.",
+        "Verified the backup {} on {} and tested its restore with {}. The snapshot is at revision {} and contains {}.",
         backup.name,
         backup.node,
         rehearsal.with,
@@ -236,7 +234,7 @@ async fn situation(client: &mut Client) -> Result<Situation, CliError> {
         }
         let etcd = ask(client, &node, Kind::DescribeEtcd(DescribeEtcd {}), answer!(Etcd)).await?;
         if !etcd.manifest_failure.is_empty() {
-            return Err(CliError::Agent(format!("{node}: {}", etcd.manifest_failure)));
+            return Err(CliError::Agent(format!("cannot read the settings of the etcd member on {node}. Cause: {}", etcd.manifest_failure)));
         }
         situation.add(node, etcd);
     }

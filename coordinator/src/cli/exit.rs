@@ -73,9 +73,9 @@ impl Exit {
                 "the command failed, and no other exit code applies. For `liftlock diff`, this code always \
                  means that differences were found"
             }
-            Self::Usage => "the command line or the document is invalid",
+            Self::Usage => "the command line, the UpgradePlan or the configuration is invalid",
             Self::Refused => {
-                "the command was refused and changed nothing, for example because a gate is closed. \
+                "the command was refused and changed nothing, for example because a check before the upgrade (a gate) failed. \
                  `liftlock doctor` also exits with this code if it reaches the coordinator and finds a problem"
             }
             Self::NotRaised => {

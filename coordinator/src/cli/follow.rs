@@ -171,7 +171,7 @@ impl<'a> Following<'a> {
             Some(_) => {}
             None => {
                 self.away_since = Some(Instant::now());
-                self.display.note("lost the connection to the coordinator; waiting for it")?;
+                self.display.note("lost the connection to the coordinator; trying to reconnect")?;
             }
         }
         sleep(PAUSE).await;

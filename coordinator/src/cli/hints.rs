@@ -145,7 +145,7 @@ fn hint_beside_a_document(error: &Error) -> Option<String> {
     let fields: Vec<&str> =
         arguments.iter().filter_map(|argument| upgrade_options::field_for(argument)).collect();
     let is_hint = has_document && !fields.is_empty();
-    is_hint.then(|| format!("set {} in the document instead", fields.join(", ")))
+    is_hint.then(|| format!("set {} in the UpgradePlan file instead", fields.join(", ")))
 }
 
 fn hint_for(hints: &[(&str, &'static str)], given: &str) -> Option<&'static str> {

@@ -25,7 +25,7 @@ pub(crate) async fn run(desk: &CliContext, args: HistoryArgs) -> Result<Exit, Cl
     let request = HistoryRequest { plan_id: args.about.plan(), node: args.about.node(), newest: 0 };
     let history = desk.whereabouts.connect().await?.history(request).await?.into_inner();
     let missing = match &args.about {
-        PlanOrNode::Node(node) => Some(format!("about a node {node}. Hint: See `liftlock nodes`")),
+        PlanOrNode::Node(node) => Some(format!("about a node named {node}. Hint: See `liftlock nodes`")),
         PlanOrNode::Plan(id) => {
             Some(format!("for plan {id}. Hint: `liftlock history` shows the events of all plans"))
         }

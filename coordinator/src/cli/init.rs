@@ -43,8 +43,7 @@ pub struct InitArgs {
 pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     if args.config.is_none() && !geteuid().is_root() {
         return Err(CliError::Failed(
-            "this command changes the configuration in /etc/liftlock and starts a service. Hint: Run it as \
-             root"
+            "`liftlock init` must run as root, because it changes the configuration in /etc/liftlock and starts a service"
                 .to_owned(),
         ));
     }
@@ -56,7 +55,7 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     wait_for_coordinator(&installed.operator).await?;
     output::write_wrapped(&format!(
         "The coordinator runs. Agents reach it at {}\n\n\
-         Now install the package liftlock-agent on every node. Then run this command here to print a join \
+         Now install the package liftlock-agent on every node. Then run this command on this machine to print a join \
          command for each node:\n  \
          liftlock token create --nodes cp1,cp2,w1\n",
         installed.url
@@ -101,7 +100,7 @@ async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
         }
     }
     files::rewrite(config, &after)?;
-    output::note(&format!("Wrote the name {name} to {}", config.display()));
+    output::note(&format!("Wrote the coordinator's name {name} to {}", config.display()));
     Ok(true)
 }
 

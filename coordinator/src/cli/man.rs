@@ -91,7 +91,7 @@ pub(crate) fn run(args: &ManArgs) -> Result<Exit, CliError> {
 fn find<'a>(program: &'a Command, verb: &[String]) -> Result<&'a Command, CliError> {
     verb.iter().try_fold(program, |command, name| command.find_subcommand(name)).ok_or_else(|| {
         CliError::Usage(format!(
-            "there is no command `{}`. `liftlock --help` lists all commands",
+            "there is no command `{}`. Hint: `liftlock --help` lists all commands",
             verb.join(" ")
         ))
     })
@@ -102,7 +102,7 @@ fn find<'a>(program: &'a Command, verb: &[String]) -> Result<&'a Command, CliErr
     reason = "manual pages are public and can be generated again at any time"
 )]
 fn write_all(program: &Command, dir: &Path) -> Result<(), CliError> {
-    let unwritable = |error: io::Error| CliError::Unwritable(format!("{}: {error}", dir.display()));
+    let unwritable = |error: io::Error| CliError::Unwritable(format!("cannot create the manual pages in {}. Cause: {error}", dir.display()));
     fs::create_dir_all(dir).map_err(unwritable)?;
     let commands = commands(program);
     for command in &commands {

@@ -45,7 +45,7 @@ pub(super) fn read(path: &Path) -> Result<NodeList, CliError> {
     let content = document::content(path, MAX_FILE_BYTES, "a list of nodes")?;
     let list = parse(&content).map_err(|why| {
         CliError::Usage(format!(
-            "in {}, {why}. Hint: Write one name per line, as `kubectl get nodes -o name` prints them",
+            "{} is not a valid list of nodes. Cause: {why}. Hint: Write one name per line, as `kubectl get nodes -o name` prints them",
             document::name(path)
         ))
     })?;
@@ -66,7 +66,7 @@ fn parse(content: &[u8]) -> Result<NodeList, String> {
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.trim();
         if !line.is_empty() && !line.starts_with('#') {
-            nodes.push(name(line).map_err(|error| format!("line {number} is invalid. {error}"))?);
+            nodes.push(name(line).map_err(|error| format!("in line {number}, {error}"))?);
         }
     }
     Ok(NodeList::of(nodes))

@@ -83,7 +83,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
     {
         return Err(CliError::Usage(format!(
             "the backup's configuration uses the state folder {}, but this machine's configuration uses {}. \
-             Hint: Either restore the configuration first ({use_saved}), or choose a folder with \
+             Hint: Restore the configuration first with {use_saved}. Hint: Or choose a folder with \
              --state-dir",
             other.display(),
             state_dir.display()
@@ -112,8 +112,7 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
     text.push_str(
         "\nEverything that the coordinator stored after that time is lost: history, join tokens and \
          revocations of certificates. If you revoked certificates after that time, revoke them again.\nThe \
-         agents connect again by themselves. If a node received a lease after the backup was made, no other \
-         node is upgraded until that lease has ended.",
+         agents connect again by themselves. If an agent began to change its node after the backup was made, no other node is upgraded until that work has ended.",
     );
     if restored.dropped_ca {
         text.push_str(
@@ -150,7 +149,7 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
     if let Some(command) = use_saved {
         let _ = write!(
             text,
-            "\nThe configuration in the backup differs from this machine's. To restore it, run {command}."
+            "\nThe configuration in the backup differs from this machine's. To restore the configuration too, run {command}."
         );
     }
     text.push_str("\nStart the coordinator: `systemctl start liftlock`");

@@ -88,7 +88,7 @@ impl SigningKey {
     ) -> Result<T, CliError> {
         let socket = agent.ok_or_else(|| {
             self.failed(
-                "SSH_AUTH_SOCK is not set. Liftlock needs ssh-agent to sign with a .pub file, a \
+                "SSH_AUTH_SOCK is not set. Note: Liftlock needs ssh-agent to sign with a .pub file, a \
                  passphrase-protected key or a hardware token. Hint: Start ssh-agent, and add the private \
                  key with `ssh-add`",
             )

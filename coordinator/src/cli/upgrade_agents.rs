@@ -149,9 +149,7 @@ async fn check_for_upgrade(mut client: Client, node: NodeName, wanted: String) -
         }
         Ok(package) => {
             let why = format!(
-                "the nodes' package repository offers no upgrade of the agent to version {wanted}. Hint: If \
-                 the repository lacks this version, add its package. Hint: If the agent already has a newer \
-                 version, Liftlock does not downgrade it"
+                "the nodes' package repository offers no upgrade of the agent to version {wanted}. Note: Liftlock never downgrades an agent. Hint: If {wanted} is newer than the installed version, add its package to the repository"
             );
             (package.installed, AgentState::Skipped(why))
         }
@@ -210,8 +208,8 @@ async fn upgrade(
             let asked = Kind::DescribeAgentPackage(DescribeAgentPackage::default());
             seen = match ask(client, node, asked, answer!(AgentPackage)).await {
                 Ok(package) if package.installed == version => return,
-                Ok(package) => format!(". It still has version {}", package.installed),
-                Err(error) => format!(". Cause: {}", error.quotable()),
+                Ok(package) => format!(". Last state: the agent still has version {}", package.installed),
+                Err(error) => format!(". Last state: {}", error.quotable()),
             };
             sleep(PAUSE).await;
         }

@@ -64,7 +64,7 @@ pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
         Phase::Paused | Phase::Halted { .. } => {
             let holder = rollout.leased().next().map(|(holder, lease)| {
                 format!(
-                    "{} holds lease {}. Hint: Wait until `liftlock status` shows that the lease has ended. \
+                    "the rollout of plan {plan} is still changing {} (lease {}). Hint: Wait until `liftlock status` shows that the work on this node has ended. \
                      Then upgrade the agents",
                     holder.name, lease.token
                 )

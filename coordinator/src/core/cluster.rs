@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_proto::etcd_release::EtcdRelease;
+use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::PackageSource;
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::core::etcdctl::etcdctl;
-use crate::core::lists::listed_if_any;
 
 pub mod edits;
 
@@ -55,7 +55,7 @@ pub struct ControlPlaneReport {
 pub type Fact<T> = Result<T, String>;
 
 /// The explanation to show if an agent's report lacks a fact.
-pub(crate) const NOT_REPORTED: &str = "the agent does not report this";
+pub(crate) const NOT_REPORTED: &str = "the agent does not report this information";
 
 /// Returns the error value for a fact that the agent did not report.
 pub(crate) fn not_reported<T>() -> Fact<T> {
@@ -230,19 +230,20 @@ impl ClusterReport {
     pub fn no_report_message(&self) -> String {
         let control_plane = |(name, node): (&NodeName, &NodeReport)| {
             let agent = node.agent.as_ref().filter(|agent| agent.connected && agent.control_plane)?;
-            let errors =
-                listed_if_any(&agent.errors).unwrap_or_else(|| "the agent reports no error".to_owned());
-            Some((name.clone(), errors))
+            let cause = if agent.errors.is_empty() {
+                String::new()
+            } else {
+                format!(". Cause: {}", message::joined(&agent.errors))
+            };
+            Some((name.clone(), cause))
         };
         match self.nodes.iter().find_map(control_plane) {
-            Some((name, errors)) => format!(
-                "{name}'s agent is connected, but cannot read the state of the cluster from the API server. \
-                 Cause: {errors}. The API server's log is in /var/log/pods/kube-system_kube-apiserver-… on \
+            Some((name, cause)) => format!(
+                "{name}'s agent is connected, but cannot read the state of the cluster from the API server{cause}. Hint: Read the API server's log in /var/log/pods/kube-system_kube-apiserver-… on \
                  {name}"
             ),
             None => format!(
-                "no control plane has reported the state of the cluster yet. After a restart of the \
-                 coordinator, agents connect within {MAX_RECONNECT_S} s. Hint: If they do not, start \
+                "no control plane has reported the state of the cluster yet. Hint: If the coordinator has just started, wait up to {MAX_RECONNECT_S} s for the agents to connect. Hint: Otherwise, start \
                  liftlock-agent on the control planes and see `liftlock nodes`"
             ),
         }

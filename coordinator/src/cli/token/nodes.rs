@@ -126,10 +126,10 @@ async fn revoke(client: &mut Client, created: &[CreateTokenResponse]) {
     let Some(id) = ids.pop() else { return };
     let count = counted(created.len(), "token");
     match client.revoke_token(RevokeTokenRequest { id, fenced: false, unused: ids }).await {
-        Ok(_) => output::note(&format!("Revoked {count} that could not be printed.")),
+        Ok(_) => output::note(&format!("Liftlock could not print all join commands, so it revoked the {count} that you did not receive.")),
         Err(status) => {
             output::note(&format!(
-                "Liftlock created {count} that it could neither print nor revoke: {}",
+                "Liftlock could not print all join commands, and then failed to revoke the {count} that you did not receive. Cause: {}. Note: An unused token stays valid until it expires",
                 status.message()
             ));
         }
@@ -140,7 +140,7 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
     if created.coordinator.is_empty() {
         return Err(CliError::Failed(
             "the coordinator runs an older version of Liftlock and does not report its own address. \
-             Hint: Install the same version on both machines, or create a token for a single node with \
+             Hint: Install the same version on this machine and on the coordinator's. Hint: Or create a token for a single node with \
              --node"
                 .to_owned(),
         ));
@@ -148,8 +148,7 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
     let token: JoinToken = created.token.parse()?;
     let coordinator = created.coordinator.parse::<CoordinatorUrl>().map_err(|_invalid| {
         CliError::Failed(format!(
-            "the coordinator has no usable name: it reports the invalid address \"{}\". Hint: To set a \
-             name, run `liftlock init --name NAME` on the coordinator's machine",
+            "cannot print the join commands, because the coordinator's address \"{}\" is invalid. Hint: To set the coordinator's DNS name or IP address, run `liftlock init --name NAME` on the coordinator's machine",
             created.coordinator
         ))
     })?;
@@ -160,8 +159,7 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
 pub(super) async fn without_agent(desk: &CliContext, kubeconfig: &Path) -> Result<NodeList, CliError> {
     let nodes = resource::nodes(kubeconfig).await.map_err(|why| {
         CliError::Failed(format!(
-            "cannot list the Nodes of the cluster. Cause: {why}. Hint: Give another file with --kubeconfig, \
-             or run `kubectl get nodes -o name | liftlock token create --nodes-file -`"
+            "cannot list the Nodes of the cluster. Cause: {why}. Hint: Give another kubeconfig with --kubeconfig. Hint: Or run `kubectl get nodes -o name | liftlock token create --nodes-file -`"
         ))
     })?;
     let mut client = desk.whereabouts.connect().await?;
@@ -171,7 +169,7 @@ pub(super) async fn without_agent(desk: &CliContext, kubeconfig: &Path) -> Resul
     let (done, left): (Vec<NodeName>, Vec<NodeName>) =
         nodes.into_iter().partition(|node| enrolled.contains(node.as_str()));
     if !done.is_empty() {
-        output::note(&format!("The agents of {} have enrolled already.", counted(done.len(), "node")));
+        output::note(&format!("Skipped {} whose agent already has a certificate from the coordinator.", counted(done.len(), "node")));
     }
     Ok(NodeList(left))
 }

@@ -16,28 +16,34 @@ use super::Proposal;
 use crate::core::plan::planning::is_sealed;
 use crate::core::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
 
+/// The advice for a plan that a coordinator of the same version never makes.
+const NOT_TRUSTED: &str = "Hint: Check that this machine and the coordinator run the same version of Liftlock. If they do, the coordinator is faulty or was tampered with";
+
 impl Proposal {
     /// Returns a reason not to sign this proposal, or `None` if the checks find no problem.
     pub fn flaw(&self) -> Option<String> {
         let (first, last) = self.plans.first().zip(self.plans.last())?;
         for plan in &self.plans {
             if !is_sealed(plan) {
-                return Some(format!("plan {} does not match its hash", plan.id));
+                return Some(format!("the content of plan {} does not match its hash. {NOT_TRUSTED}", plan.id));
             }
-            if plan.policy != first.policy
-                || !(plan.from_version..=last.to_version).contains(&plan.to_version)
-            {
+            if plan.policy != first.policy {
                 return Some(format!(
-                    "plan {} does not fit into the upgrade path. Hint: Either its options differ from those \
-                     of the path's first plan, or its target version is outside the path",
-                    plan.id
+                    "the plans {} and {} are parts of the same upgrade, but have different options. {NOT_TRUSTED}",
+                    first.id, plan.id
+                ));
+            }
+            if !(plan.from_version..=last.to_version).contains(&plan.to_version) {
+                return Some(format!(
+                    "plan {} would install {}, which is outside the upgrade from {} to {}. {NOT_TRUSTED}",
+                    plan.id, plan.to_version, plan.from_version, last.to_version
                 ));
             }
             for planned in &plan.nodes {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
                 if let Some(step) = steps.find(|step| !is_step_allowed(step, planned, plan)) {
                     return Some(format!(
-                        "the step {} on {} does not match the version and the options of plan {}",
+                        "the step {} on {} is not allowed by the target version and the options of plan {}. {NOT_TRUSTED}",
                         step.name(),
                         planned.name,
                         plan.id
@@ -47,7 +53,7 @@ impl Proposal {
         }
         if self.terms.cluster_ca.is_empty() {
             return Some(
-                "no control plane has reported the cluster's CA. Hint: Upgrade the agents first".to_owned(),
+                "the signature must identify the cluster by its CA, but no control plane has reported this CA. Hint: Upgrade the agents first".to_owned(),
             );
         }
         let has_key = |node: &&NodeName| {
@@ -55,8 +61,7 @@ impl Proposal {
         };
         let keyless = self.joining().find(|node| !has_key(node))?;
         Some(format!(
-            "{keyless} will join the cluster, but has not reported its public key. Hint: Check that its \
-             agent is connected and up to date"
+            "the signature must include the public key of the new node {keyless}, but its agent has not reported one. Hint: Check that the agent on {keyless} is connected and up to date"
         ))
     }
 }

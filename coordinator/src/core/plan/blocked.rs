@@ -60,23 +60,23 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
     for NodePolicy { name, .. } in &policy.workers.nodes {
         let why = match situation.nodes().find(|node| node.name.as_str() == name) {
             _ if !seen.insert(name) => {
-                "has two entries in workers.nodes. Hint: Remove one of them".to_owned()
+                "has two entries in the field `workers.nodes`. Hint: Remove one of them".to_owned()
             }
             Some(node) if !node.control_plane() => continue,
             Some(_) => {
-                "is a control plane. Hint: Set onBlocked only for workers, because Liftlock never skips a \
+                "is a control plane. Hint: Set `onBlocked` only for workers, because Liftlock never skips a \
                  control plane or force-deletes its pods"
                     .to_owned()
             }
             None => {
                 let workers = situation.nodes().filter(|node| !node.control_plane());
                 format!(
-                    "is not a node of this cluster. The cluster's workers are {}",
+                    "is not a node of this cluster. Note: The cluster's workers are {}",
                     listed(workers.map(|node| node.name))
                 )
             }
         };
-        refusals.push(refusal!(gates::ON_BLOCKED.name, "onBlocked is set for {name}, which {why}"));
+        refusals.push(refusal!(gates::ON_BLOCKED.name, "`onBlocked` is set for {name}, which {why}"));
     }
     let annotated = situation.to_raise().filter(|node| !node.control_plane()).filter_map(|node| {
         let why = annotation(node)?.parse::<OnBlocked>().err()?;
@@ -84,7 +84,7 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
             node.name,
             refusal!(
                 gates::ON_BLOCKED.name,
-                "the Node {} has an invalid annotation {ON_BLOCKED}, because {why}",
+                "the Node {} has an invalid annotation {ON_BLOCKED}. Cause: {why}",
                 node.name
             ),
         ))

@@ -183,8 +183,7 @@ impl Catalogue {
                 Some(minor) if minor.wants.has_same_minor(chosen) && chosen >= minor.wants => Ok(chosen),
                 Some(minor) => {
                     let message = format!(
-                        "before the upgrade to etcd {}, every member must run {} or a later patch release. \
-                         Hint: Set `release` to such a version",
+                        "etcd {chosen} is too old to be upgraded to etcd {}. Hint: Set the field `release` to {} or a later patch release",
                         minor.name(),
                         minor.wants
                     );
@@ -193,8 +192,7 @@ impl Catalogue {
                 None => Err(error_at(
                     text,
                     release.span(),
-                    "this entry has no effect, because Liftlock knows no etcd minor version after the one \
-                     in `release`. Hint: Remove the entry",
+                    "this [[etcd]] section has no effect. Cause: it chooses the release to install before etcd's next minor version, but Liftlock knows no later minor version. Hint: Remove the section",
                 )),
             }
         });
@@ -206,7 +204,7 @@ impl Catalogue {
         let known_bad = file.known_bad.into_iter().map(|KnownBad { version, why }| {
             if why.get_ref().trim().is_empty() {
                 let message = format!(
-                    "`why` is empty. Hint: Write why {} is bad. Liftlock shows this text when it refuses a \
+                    "the field `why` is empty. Hint: Write why {} is bad. Liftlock shows this text when it refuses a \
                      plan",
                     version.get_ref().0
                 );

@@ -20,7 +20,7 @@ pub(super) static JOB: Gate = Gate {
         if argv::ignores(&policy.ignore_preflight_errors, CHECK) {
             return Vec::new();
         }
-        let instead = format!("or let kubeadm skip the check with --ignore-preflight-errors {CHECK}");
+        let instead = format!("Or let kubeadm skip the check with --ignore-preflight-errors {CHECK}");
         let what = "whether the cluster can run kubeadm's health check Job";
         let admission = situation.cluster().and_then(|cluster| cluster.findings.admission.as_ref());
         let found = admission.and_then(|admission| {
@@ -28,15 +28,13 @@ pub(super) static JOB: Gate = Gate {
                 if !job_refused.is_empty() {
                     return Some(format!(
                         "kubeadm runs a Job to check the cluster before an upgrade, but the API server \
-                         refuses this Job. Its answer is `{job_refused}`. Hint: Allow the Job in \
-                         kube-system, {instead}"
+                         refuses this Job. Cause: {job_refused}. Hint: Allow the Job in kube-system. Hint: {instead}"
                     ));
                 }
                 job_without_node.then(|| {
                     format!(
                         "kubeadm runs a Job to check the cluster before an upgrade, but no node can run \
-                         this Job. Every node is cordoned, has a taint or is not Ready. Hint: `kubectl \
-                         describe nodes` shows the taints. Make one node usable, {instead}"
+                         this Job. Cause: every node is cordoned, has a taint or is not Ready. Hint: Make one node schedulable. `kubectl describe nodes` shows the taints. Hint: {instead}"
                     )
                 })
             })
@@ -66,9 +64,7 @@ pub(super) static LONE_WEBHOOK: Gate = Gate {
             .filter(|webhook| situation.to_raise().any(|node| node.name.as_str() == webhook.node));
         let found = drained.map(|LoneWebhook { name, service, node }| {
             Finding::closed(format!(
-                "the webhook {name} must approve every new pod, including its own pods. All pods of the \
-                 webhook's Service {service} are on {node}, so no pod can be created after that node is \
-                 drained. Hint: Run some of these pods on another node, or exclude the webhook's own \
+                "no pod can be created after {node} is drained. Cause: the webhook {name} must approve every new pod, including its own pods, and all pods of its Service {service} are on {node}. Hint: Run some of these pods on another node. Hint: Or exclude the webhook's own \
                  namespace with its namespaceSelector"
             ))
         });
