@@ -13,7 +13,7 @@ use crate::host::{HostError, HostResult};
 ///
 /// If the content is not UTF-8 text, is not valid YAML, or cannot be deserialized as `T`.
 pub fn parse<T: DeserializeOwned>(what: &str, content: &[u8]) -> HostResult<T> {
-    let malformed = |why: String| HostError::Malformed { what: what.to_owned(), why };
+    let malformed = |why: String| HostError::Malformed { what: format!("cannot parse {what}"), why };
     read(text(content).map_err(malformed)?).map_err(malformed)
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use liftlock_proto::message;
+
 use crate::engine::context::Context;
 use crate::host::{HostError, HostResult};
 
@@ -22,9 +24,10 @@ where
         match ask().await {
             Err(error @ HostError::Api { transient: true, .. }) if clock.monotonic() < deadline => {
                 if !retry_logged {
+                    let error = message::without_hints(&error.to_string());
                     cx.reporter.line(
                         cx.step,
-                        &format!("a request failed, and the agent tries again. Cause: {error}"),
+                        &format!("retrying a failed request. Cause: {error}"),
                     );
                     retry_logged = true;
                 }

@@ -123,13 +123,12 @@ impl ApplyAddons {
             Some(Ok(set)) => changed_since(&set, &self.digest),
             Some(Err(why)) => why,
             None => format!(
-                "the plan needs add-ons for {}, but there are none in {}. Hint: Either make a new plan, or \
-                 restore the add-on files",
+                "the plan needs the add-on manifests for {}, but there are none in {}. Hint: Restore the manifests, or make a new plan",
                 self.version, self.addons.directory
             ),
         };
         Err(StepFailure::Refused(format!(
-            "no add-on was applied. Cause: {why}. Hint: To keep the current plan, fix the problem and run \
+            "no add-on was applied. Cause: {why}. Hint: Once the files are the same as when the plan was made, run \
              `liftlock retry {}`",
             cx.node
         )))
@@ -193,16 +192,15 @@ async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, S
         Applied::Refused { code, why } => (code, why),
     };
     let what_to_do = if code == 409 {
-        "Remove the conflicting fields from the manifest. Or, to let Liftlock take over these fields, set \
-         take-over = true under [addons] in agent.toml on every control plane. Then make a new plan"
+        "Remove the conflicting fields from the manifest, then make a new plan. Hint: Or, to let Liftlock take over these fields, set `take-over = true` under [addons] in agent.toml on every control plane. Then make a new plan"
             .to_owned()
     } else {
         format!(
-            "Fix the cause and run `liftlock retry {}`, or correct the manifest and make a new plan",
+            "Fix the cause and run `liftlock retry {}`. Hint: Or correct the manifest and make a new plan",
             cx.node
         )
     };
-    let why = format!("the API server refused the {name} from {file}. It answered \"{why}\". {what_to_do}");
+    let why = format!("the API server refused the {name} from {file}. Cause: {why}. Hint: {what_to_do}");
     Err(StepFailure::Refused(why))
 }
 
@@ -235,7 +233,7 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
             };
             if cx.host.clock.monotonic() >= started + ROLLOUT {
                 return Err(StepFailure::Unproven(format!(
-                    "the {name} was applied but was not ready within {} min: {missing}. Hint: Check this \
+                    "the {name} was applied but was not ready within {} min. Last state: {missing}. Hint: Check this \
                      object and its pods, then run `liftlock retry {}`",
                     ROLLOUT.as_secs() / 60,
                     cx.node
@@ -259,7 +257,7 @@ async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), S
     };
     if is_never_deleted(&name.kind) {
         let line = format!(
-            "kept the {name}, because deleting it could also delete objects that Liftlock did not create. \
+            "the rollback kept the {name}, because deleting it could also delete objects that Liftlock did not create. \
              Hint: If nobody needs the {name}, delete it yourself"
         );
         cx.reporter.line(cx.step, &line);
@@ -283,7 +281,7 @@ async fn restore(cx: &Context, name: &ObjectName, object: &Value) -> Result<(), 
     match send(cx, &resource, name, object, true).await? {
         Applied::Is(_) => Ok(()),
         Applied::Refused { why, .. } => Err(StepFailure::Unproven(format!(
-            "cannot restore the {name}. Cause: {why}. Apply this object yourself from addons.json in this \
+            "cannot restore the {name}. Cause: {why}. Hint: Apply this object yourself from addons.json in this \
              node's backup. Then run `liftlock retry {}`",
             cx.node
         ))),

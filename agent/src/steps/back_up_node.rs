@@ -164,8 +164,7 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         cx.reporter.remark(
             cx.step,
             &format!(
-                "cannot check whether the static pod manifests on {} were edited. Cause: {why}. Hint: If \
-                 the manifests were edited, kubeadm will overwrite the edits",
+                "cannot check whether the static pod manifests on {} were edited. Note: kubeadm will overwrite any edits. Cause: {why}",
                 cx.node
             ),
         );
@@ -211,8 +210,7 @@ impl StepRunner for BackUpNode {
         index.late = cx.captured.keys().any(|step| !BEFORE_CHANGES.contains(&step.as_str()));
         if index.late {
             let lost = format!(
-                "the backup of {0} from before the upgrade is missing. The agent makes a new one, but {0} can no longer \
-                 be rolled back",
+                "{0} can no longer be rolled back, because its backup from before the upgrade is missing. Note: The agent now backs up the partly upgraded node",
                 cx.node
             );
             cx.reporter.warn(cx.step, &lost);

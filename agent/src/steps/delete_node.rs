@@ -48,7 +48,7 @@ impl StepRunner for DeleteNode {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "these Nodes were deleted and cannot be restored: {}. A machine gets a new Node when it joins again with \
+            "cannot roll back the deletion of these Nodes: {}. Hint: To add a machine to the cluster again, use \
              `liftlock replace`",
             gone.join(", ")
         )))

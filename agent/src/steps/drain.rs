@@ -9,6 +9,7 @@ use futures::future::{Either, select};
 use futures::{StreamExt, stream};
 
 use liftlock_proto::blocked::{NOT_EVICTED, OnBlocked};
+use liftlock_proto::message;
 
 use super::api::retry_transient;
 use super::controllers;
@@ -67,13 +68,11 @@ impl Drain {
             Fate::Evicted
         } else if pod.controller.is_none() && !self.delete_unmanaged_pods {
             Fate::Refused(
-                "has no controller that would recreate it. Hint: To evict this pod anyway, use \
-                 --delete-unmanaged-pods",
+                "has no controller that would recreate it, so its eviction needs the option --delete-unmanaged-pods",
             )
         } else if pod.empty_dir && !self.delete_empty_dir_data {
             Fate::Refused(
-                "would lose the data in its emptyDir volume. Hint: To evict this pod anyway, use \
-                 --delete-empty-dir-data",
+                "would lose the data in its emptyDir volume, so its eviction needs the option --delete-empty-dir-data",
             )
         } else {
             Fate::Evicted
@@ -89,16 +88,15 @@ impl Drain {
             match self.fate(&pod) {
                 Fate::Left => {}
                 Fate::Evicted => evicted.push(pod),
-                Fate::Refused(why) => refused.push(format!("The pod {} {why}", name(&pod))),
+                Fate::Refused(why) => refused.push(format!("the pod {} {why}", name(&pod))),
             }
         }
         if refused.is_empty() {
             return Ok(evicted);
         }
         Err(StepFailure::Refused(format!(
-            "{0} was not drained, and no pod was evicted. {1}. Hint: Move or delete the blocking pods and \
-             run `liftlock retry {0}`. Hint: Or run `liftlock abort` and apply a plan that allows their \
-             eviction",
+            "{0} was not drained, and no pod was evicted. Cause: {1}. Hint: Move or delete the blocking pods and \
+             run `liftlock retry {0}`. Hint: Or run `liftlock abort` and apply a plan with the options that these pods need",
             cx.node,
             sentences(&refused)
         )))
@@ -116,8 +114,7 @@ impl Drain {
         let nodes = match retry_transient(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "the agent cannot list Nodes, so it cannot check whether another node can take the \
-                     pods. The coordinator already made this check when it created the plan. Cause: {why}"
+                    "skipping the check that another node can take the pods, because the agent cannot list Nodes. Cause: {why}. Note: The coordinator made this check when it created the plan"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());
@@ -177,11 +174,11 @@ impl Drain {
         let refused: Vec<&Blocked> = blocked.iter().filter(|blocked| blocked.refused).collect();
         let seen: Vec<String> = refused.iter().copied().map(Blocked::sentence).collect();
         let text = format!(
-            "deleting {} pods on {}, because their evictions were refused for {} s (onBlocked: force). {}",
-            refused.len(),
+            "deleting {} on {}, because the plan has the setting `onBlocked: force` and the drain timed out after {} s. Last state: {}",
+            counted_pods(refused.len()),
             cx.node,
             self.timeout.as_secs(),
-            seen.join(". ")
+            message::without_hints(&message::joined(&seen))
         );
         cx.reporter.remark(cx.step, &text);
         for blocked in refused {
@@ -200,17 +197,17 @@ impl Drain {
             .filter(|pod| {
                 uids.contains(&pod.uid) && !blocked.iter().any(|blocked| blocked.pod.uid == pod.uid)
             })
-            .map(|pod| format!("{} is still terminating", name(pod)));
+            .map(|pod| format!("the pod {} is still terminating", name(pod)));
         let seen: Vec<String> = blocked.iter().map(Blocked::sentence).chain(terminating).collect();
         let refused = blocked.iter().any(|blocked| blocked.refused);
         let follows = if refused && self.on_blocked == OnBlocked::Skip {
-            "The node is uncordoned and skipped"
+            "Liftlock uncordons and skips the node, because the plan has the setting `onBlocked: skip`"
         } else {
             "The node stays cordoned"
         };
         let what = format!("the pods of {} to terminate", cx.node);
         let seen = format!(
-            "{}. {follows}. Hint: Fix what blocks the pods, then run `liftlock retry {}`",
+            "{}. Note: {follows}. Hint: Fix what blocks the pods, then run `liftlock retry {}`",
             sentences(&seen),
             cx.node
         );
@@ -236,7 +233,7 @@ impl Blocked {
 
     /// The pod's name and the reason, as a sentence.
     fn sentence(&self) -> String {
-        format!("{} was not evicted because of the error \"{}\"", name(&self.pod), self.why)
+        format!("the pod {} could not be evicted. Cause: {}", name(&self.pod), self.why.trim_end_matches('.'))
     }
 }
 
@@ -342,8 +339,8 @@ fn remaining(left: &[String], blocked: &[Blocked]) -> String {
     let listed =
         |what: &str, pods: &[String]| (!pods.is_empty()).then(|| format!("{what}: {}", some_of(pods)));
     let parts = [
-        Some(format!("waiting for {} pods", left.len())),
-        listed("these are terminating", &terminating),
+        Some(format!("waiting for {}", counted_pods(left.len()))),
+        listed("still terminating", &terminating),
         listed(NOT_EVICTED, &what),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
@@ -369,6 +366,10 @@ fn name(pod: &PodState) -> String {
     format!("{}/{}", pod.namespace, pod.name)
 }
 
+fn counted_pods(count: usize) -> String {
+    format!("{count} pod{}", if count == 1 { "" } else { "s" })
+}
+
 fn some_of(names: &[String]) -> String {
     let shown: Vec<&str> = names.iter().take(NAMES).map(String::as_str).collect();
     match names.len().saturating_sub(NAMES) {
@@ -381,8 +382,8 @@ fn some_of(names: &[String]) -> String {
 fn sentences(entries: &[String]) -> String {
     let shown: Vec<&str> = entries.iter().take(NAMES).map(String::as_str).collect();
     match entries.len().saturating_sub(NAMES) {
-        0 => shown.join(". "),
-        more => format!("{}. The drain is blocked by these pods and {more} more", shown.join(". ")),
+        0 => message::joined(&shown),
+        more => format!("{}. Note: The drain is blocked by these pods and {more} more", message::joined(&shown)),
     }
 }
 

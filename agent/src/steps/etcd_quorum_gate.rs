@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use liftlock_proto::message;
 
 use super::{kubeadm, missing_manifests, static_pods};
 use crate::backup::Backup;
@@ -47,15 +48,14 @@ impl EtcdQuorumGate {
         loop {
             let why = match self.check_once(cx, backup).await {
                 Err(failure @ StepFailure::Refused(_)) => return Err(failure),
-                Err(failure) if clock.monotonic() < deadline => failure.to_string(),
+                Err(failure) if clock.monotonic() < deadline => message::without_hints(&failure.to_string()),
                 ended => return ended,
             };
             if why != last_logged {
                 cx.reporter.line(
                     cx.step,
                     &format!(
-                        "waiting up to 5 min until this node's etcd member can be stopped safely. Current \
-                         state: {why}"
+                        "waiting up to 5 min until this node's etcd member can be stopped safely. Cause: {why}"
                     ),
                 );
                 last_logged = why;
@@ -69,21 +69,17 @@ impl EtcdQuorumGate {
     /// messages suggest to operators.
     fn judge(&self, members: &[EtcdMember], alarms: &[String], etcdctl: &str) -> Result<(), StepFailure> {
         if !alarms.is_empty() {
+            let hints = alarm_hints(alarms, etcdctl);
             return Err(StepFailure::Refused(format!(
-                "etcd has an active alarm ({}). For NOSPACE, run `{etcdctl} endpoint status --cluster \
-                 --write-out=fields` and note the Revision. Then run etcdctl three more times with the same \
-                 connection options. Hint: First `compact REVISION`, then `defrag --cluster \
-                 --command-timeout=5m`, then `alarm disarm`. For CORRUPT, `liftlock etcd restore --node \
-                 NODE` shows how to replace the damaged member. When the alarm is gone, run `liftlock \
+                "etcd has an active alarm ({}){hints}. Hint: When the alarm is gone, run `liftlock \
                  retry` for the failed node",
                 alarms.join(", ")
             )));
         }
         if let Some(learner) = members.iter().find(|member| member.learner) {
             return Err(StepFailure::Refused(format!(
-                "etcd member {0} is a learner: it has no vote yet. The agent cannot continue while etcd has \
-                 a learner. Hint: To remove this member, run `{etcdctl} member remove {1:x}`. Hint: To give \
-                 it a vote instead, run the same command with `member promote {1:x}`. Then run `liftlock \
+                "the agent cannot continue while etcd member {0} is a learner (a member without a vote). Hint: To remove this member, run `{etcdctl} member remove {1:x}`. Hint: To give \
+                 it a vote instead, run the same command with `member promote {1:x}`. Hint: After either command, run `liftlock \
                  retry` for the failed node",
                 name(learner),
                 learner.id
@@ -92,8 +88,7 @@ impl EtcdQuorumGate {
         for member in members {
             if let Err(why) = healthy(member) {
                 return Err(StepFailure::Unproven(format!(
-                    "etcd member {} is not healthy. Cause: {why}. The member's log is in \
-                     /var/log/pods/kube-system_etcd-… on its node. Hint: Repair this member, then run \
+                    "etcd member {} is not healthy. Cause: {why}. Hint: Read the member's log in /var/log/pods/kube-system_etcd-* on its node. Repair the member, then run \
                      `liftlock retry` for the failed node",
                     name(member)
                 )));
@@ -111,12 +106,28 @@ impl EtcdQuorumGate {
             ),
             n => format!(
                 "etcd has {n} member{}, so it would lose its quorum of {quorum} while this node's member \
-                 restarts. The Kubernetes API would be down during that time. Hint: Add members, or run \
+                 restarts. Note: The Kubernetes API would be down during that time. Hint: Add control planes until etcd has 3 members. Hint: Or run \
                  `liftlock abort` and apply a plan with `--accept api-outage`",
                 if n == 1 { "" } else { "s" }
             ),
         }))
     }
+}
+
+/// The hints on how to clear these alarms. The text is empty, or starts with a full stop.
+fn alarm_hints(alarms: &[String], etcdctl: &str) -> String {
+    let has = |kind: &str| alarms.iter().any(|alarm| alarm.contains(kind));
+    let mut hints = if has("NOSPACE") {
+        format!(
+            ". Hint: To free space in etcd, first get its Revision from `{etcdctl} endpoint status --cluster --write-out=fields`. Hint: Then run these etcdctl commands in order, with the same connection options: `compact REVISION`, `defrag --cluster --command-timeout=5m`, `alarm disarm`"
+        )
+    } else {
+        String::new()
+    };
+    if has("CORRUPT") {
+        hints.push_str(". Hint: `liftlock etcd restore --node NODE` shows how to replace the corrupt member");
+    }
+    hints
 }
 
 /// The member's name. A member that has not started yet has no name, so this returns its ID.
@@ -149,7 +160,7 @@ fn one_minor_apart(members: &[EtcdMember]) -> Result<(), StepFailure> {
     }
     let all: Vec<&str> = versions.iter().map(|(_, _, version)| *version).collect();
     Err(StepFailure::Refused(format!(
-        "etcd's members run these versions: {}. Liftlock allows at most two different versions, and they \
+        "the versions of etcd's members differ too much: {}. Note: Liftlock allows at most two different versions, and they \
          must be at most one minor version apart. Hint: First upgrade all members to the same version",
         all.join(", ")
     )))

@@ -14,7 +14,7 @@ pub(super) struct FetchPackages {
 
 impl FetchPackages {
     async fn has_room(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
-        let action = format!("fetch the packages of {} (nothing was installed)", self.version);
+        let action = format!("download the packages of {}", self.version);
         require_space(cx, room_for_downloads(cx).await?, &action).await
     }
 }

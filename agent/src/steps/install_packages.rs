@@ -74,8 +74,7 @@ impl StepRunner for InstallPackages {
                 installed.iter().map(|(name, found)| format!("{name} {found}")).collect();
             let listed = |each: &[String]| if each.is_empty() { "none".to_owned() } else { each.join(", ") };
             let line = format!(
-                "either a package is not at version {version}, or the list of packages on hold has changed. \
-                 Installed: {}. On hold: {}",
+                "the installation of {version} is incomplete: a package has another version, or the package holds differ from before. Note: Installed packages are {}. Packages on hold: {}",
                 listed(&installed),
                 listed(&held)
             );

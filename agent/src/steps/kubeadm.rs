@@ -127,8 +127,7 @@ async fn diagnosis(cx: &Context) -> String {
     let mut waits = Vec::new();
     match kube.nodes().await {
         Err(error) => waits.push(format!(
-            "the API. When the agent tried to reach it, the request failed \
-             with \"{error}\""
+            "the Kubernetes API, which the agent cannot query either. Cause: {error}"
         )),
         Ok(nodes) => {
             let unready = nodes.iter().filter(|node| node.control_plane && !node.ready);
@@ -141,12 +140,11 @@ async fn diagnosis(cx: &Context) -> String {
     let expected = static_pods::expected(cx, None).await.unwrap_or_default();
     match static_pods::unlike_manifests(cx, &expected, None, OldContainers::MayLinger).await {
         Ok(findings) => {
-            waits.extend(findings.into_iter().map(|finding| format!("a static pod, because {finding}")));
+            waits.extend(findings.into_iter().map(|finding| format!("a static pod. Cause: {finding}")));
         }
         Err(error) => {
             waits.push(format!(
-                "the container runtime. When the agent tried to reach it, the request failed \
-                 with \"{error}\""
+                "the container runtime, which the agent cannot query either. Cause: {error}"
             ));
         }
     }
@@ -155,7 +153,7 @@ async fn diagnosis(cx: &Context) -> String {
                 what kubeadm was waiting for"
             .to_owned();
     }
-    format!("kubeadm was probably waiting for {}", waits.join(". kubeadm may also have waited for "))
+    format!("kubeadm was probably waiting for {}", waits.join(". Note: kubeadm may also have waited for "))
 }
 
 /// Refuses to run kubeadm if there is no space for kubeadm's copy of etcd's data. kubeadm makes a
@@ -186,13 +184,12 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
     } else {
         let held = mebibytes(held);
         format!(
-            ". Copies from earlier kubeadm runs use {held} MiB in that folder. Hint: Remove these copies if \
-             you do not need them: {}",
+            ". Hint: To free {held} MiB, remove the copies from earlier kubeadm runs if you do not need them: {}",
             left.join(", ")
         )
     };
     Err(StepFailure::Refused(format!(
-        "each run of kubeadm copies etcd's data to {backups}. The copy needs {} MiB, but only {} MiB are \
+        "there is not enough space for kubeadm to copy etcd's data to {backups}. Cause: the copy needs {} MiB, but only {} MiB are \
          free. Hint: Free some space on that file system, then run `liftlock retry {}`{copies}",
         mebibytes(need),
         mebibytes(free),

@@ -160,9 +160,8 @@ impl StepRunner for KubeadmJoin {
             let has_member = cx.host.files.exists(&cx.host.layout.manifests().join("etcd.yaml")).await?;
             let role = if has_member { Role::ControlPlane } else { Role::Worker };
             return Err(StepFailure::Refused(format!(
-                "{0} cannot join: it already belongs to a cluster, or has a cluster's files in \
-                 /etc/kubernetes. Hint: Check what this machine is used for. Hint: If that cluster no \
-                 longer needs the machine, run `{1}` on {0} to remove it. Then run `liftlock retry {0}`",
+                "{0} cannot join the cluster: the machine already belongs to a cluster, or has a cluster's files in \
+                 /etc/kubernetes. Hint: Check what this machine is used for. If no cluster needs the machine, run `{1}` on {0}. Then run `liftlock retry {0}`",
                 cx.node,
                 argv::kubeadm_reset(role).join(" ")
             )));
@@ -171,7 +170,7 @@ impl StepRunner for KubeadmJoin {
             return Err(StepFailure::Refused(format!(
                 "{0} cannot become a control plane: /var/lib/etcd already contains etcd data, and kubeadm \
                  needs this folder for the new etcd member. Hint: If the data is still needed, run \
-                 `liftlock abort` and choose another machine. If not, empty the folder and run `liftlock \
+                 `liftlock abort` and choose another machine. Hint: If the data is not needed, empty the folder and run `liftlock \
                  retry {0}`",
                 cx.node
             )));
@@ -206,7 +205,7 @@ impl StepRunner for KubeadmJoin {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "{} has joined the cluster, and a join cannot be rolled back. Hint: Continue with `liftlock \
+            "{} has joined the cluster, and a join cannot be rolled back. Hint: To keep the node and finish adding it, run `liftlock \
              retry {}`. Hint: Or end the rollout with `liftlock abort` and remove the node from the cluster \
              yourself",
             cx.node, cx.node

@@ -78,7 +78,7 @@ pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Optio
     }
     let node = retry_transient(cx, || cx.host.kube.node()).await?;
     let json = serde_json::to_vec(&KeptNode { cri_socket: node.cri_socket }).map_err(|error| {
-        HostError::Malformed { what: format!("the Node {}", cx.node), why: error.to_string() }
+        HostError::Malformed { what: format!("cannot back up the Node {}", cx.node), why: error.to_string() }
     })?;
     cx.host.files.write(&cx.permit()?, &folder.path().join(KEPT_NODE), &json, 0o600).await?;
     Ok(Some(Entry { path: KEPT_NODE.into(), digest: FileDigest::of(&json) }))

@@ -96,7 +96,7 @@ pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Re
     Err(StepFailure::Refused(format!(
         "somebody has changed settings on {} since its upgrade started, and kubeadm would overwrite them: \
          {}. Hint: To keep these settings, add them to the ConfigMap kubeadm-config or kubelet-config. Then \
-         run `liftlock retry {}`. Settings that you do not add will be lost",
+         run `liftlock retry {}`. Note: Settings that you do not add will be lost",
         cx.node,
         lost.join(", "),
         cx.node

@@ -37,7 +37,7 @@ impl Mark {
     pub(super) async fn write(&self, cx: &Context) -> HostResult<()> {
         let path = path(cx);
         let json = serde_json::to_vec(self).map_err(|source| HostError::Malformed {
-            what: format!("the file {path}"),
+            what: format!("cannot write {path}"),
             why: source.to_string(),
         })?;
         cx.host.files.create_dir(&cx.permit()?, &folder(cx), 0o700).await?;

@@ -3,6 +3,7 @@
 
 use async_trait::async_trait;
 use camino::Utf8PathBuf;
+use liftlock_proto::message;
 use liftlock_proto::packages::{PackageManager, PackageSource};
 use liftlock_proto::plan::Role;
 
@@ -125,10 +126,10 @@ pub(super) async fn require_space(
         return Ok(());
     }
     Err(StepFailure::Refused(format!(
-        "{0} does not have enough space to {action}: {1}. Hint: Free some space, then run `liftlock retry \
+        "{0} does not have enough space to {action}. Cause: {1}. Hint: Free some space, then run `liftlock retry \
          {0}`",
         cx.node,
-        findings.join("; ")
+        message::joined(&findings)
     )))
 }
 

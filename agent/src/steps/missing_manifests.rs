@@ -75,7 +75,7 @@ pub(super) async fn wait_until_stopped(cx: &Context, missing: &[&str]) -> HostRe
         Err(timeout @ HostError::Timeout { .. }) => {
             cx.reporter.line(
                 cx.step,
-                &format!("{timeout}. The agent stops waiting, and restores the missing manifests"),
+                &format!("{timeout}. Note: The agent restores the missing manifests anyway"),
             );
             Ok(())
         }

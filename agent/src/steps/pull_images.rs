@@ -8,6 +8,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use futures::StreamExt;
 use futures::stream;
 use liftlock_proto::argv;
+use liftlock_proto::message;
 use liftlock_proto::plan::Role;
 use liftlock_proto::version::KubernetesVersion;
 
@@ -87,8 +88,7 @@ async fn import(
     }
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
-        "{0} does not have these images: {1}. No image archive for {version} contains them. SHA256SUMS \
-         lists {2}. Hint: Put an archive with these images into the package folder (see [packages] in \
+        "{0} does not have these images: {1}. Cause: no image archive for {version} contains them (the package folder's SHA256SUMS lists {2}). Hint: Put an archive with these images into the package folder (see [packages] in \
          /etc/liftlock/agent.toml). The archive's name must end in {version}.tar. Add its checksum to that \
          folder's SHA256SUMS. Then run `liftlock retry {0}`",
         cx.node,
@@ -161,7 +161,7 @@ pub(super) async fn fetch_missing(
         .map(|image| async move {
             cx.reporter.line(cx.step, &format!("pulling the image {image}"));
             let error = cx.host.runtime.pull(&image).await.err();
-            error.map(|error| format!("The pull of {image} failed with \"{error}\""))
+            error.map(|error| error.to_string())
         })
         .buffer_unordered(MAX_CONCURRENT_PULLS)
         .filter_map(std::future::ready)
@@ -172,10 +172,10 @@ pub(super) async fn fetch_missing(
     }
     failures.sort();
     Err(StepFailure::Unproven(format!(
-        "{0} could not pull all images of {version}, so the upgrade would fail later. {1}. Hint: Make the \
+        "{0} could not pull all images that Kubernetes {version} needs. Cause: {1}. Hint: Make the \
          registry reachable or import the images, then run `liftlock retry {0}`",
         cx.node,
-        failures.join(". ")
+        message::joined(&failures)
     )))
 }
 

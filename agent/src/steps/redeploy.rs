@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use liftlock_proto::message;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::etcd_quorum_gate::EtcdQuorumGate;
@@ -65,9 +66,9 @@ impl StepRunner for Redeploy {
             cx.reporter.line(
                 cx.step,
                 &format!(
-                    "the new operating system does not have Kubernetes {}: {}",
+                    "the new operating system does not have Kubernetes {}. Cause: {}",
                     self.version,
-                    wrong.join(", ")
+                    message::joined(&wrong)
                 ),
             );
         }
@@ -81,11 +82,10 @@ impl StepRunner for Redeploy {
                 return Ok(());
             }
             return Err(StepFailure::Refused(format!(
-                "the new operating system of {0} does not have Kubernetes {1}: {2}. Hint: Install the \
-                 correct version of {3} on the node yourself, then run `liftlock retry {0}`",
+                "the new operating system of {0} does not have Kubernetes {1}. Cause: {2}. Hint: Install {3} {1} on the node yourself, then run `liftlock retry {0}`",
                 cx.node,
                 self.version,
-                wrong.join(", "),
+                message::joined(&wrong),
                 PROGRAMS.join(" and ")
             )));
         }
@@ -104,7 +104,7 @@ impl StepRunner for Redeploy {
         if is_replaced(cx).await? {
             return Err(StepFailure::Refused(format!(
                 "cannot roll back {}: its whole operating system was replaced, and the old system no longer \
-                 exists. Hint: Either continue with `liftlock retry {}`, or reinstall the old system \
+                 exists. Hint: To keep the new system and finish the upgrade, run `liftlock retry {}`. Hint: To return to the old version, reinstall the old system \
                  yourself",
                 cx.node, cx.node
             )));
@@ -122,7 +122,7 @@ impl Redeploy {
     async fn replacement(&self, cx: &Context) -> Result<Replacement, StepFailure> {
         let refused = |why: String| {
             Err(StepFailure::Refused(format!(
-                "the operating system of {0} was not replaced. Cause: {why}. Hint: When this is fixed, run \
+                "the operating system of {0} was not replaced. Cause: {why}. Hint: To continue with the current plan after the fix, run \
                  `liftlock retry {0}`",
                 cx.node
             )))
@@ -136,9 +136,8 @@ impl Redeploy {
         };
         if replacement.command != self.command {
             return refused(format!(
-                "the agent's configuration has the command `{}`, but the plan was made with `{}`. Hint: To \
-                 use the new command, run `liftlock abort` and make a new plan. Otherwise restore the \
-                 configuration and restart liftlock-agent",
+                "the section [redeploy] in agent.toml has the command `{}`, but the plan was made with `{}`. Hint: To \
+                 use the new command, run `liftlock abort` and make a new plan. Hint: Or restore the earlier command in agent.toml and restart liftlock-agent",
                 replacement.command.join(" "),
                 self.command.join(" ")
             ));
@@ -221,8 +220,7 @@ impl Redeploy {
 
     fn not_replaced_error(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
-            "`{1}` did not replace the operating system of {0}. Although {since}, the old operating system \
-             is still running. The agent still has a complete copy of the host's files. Hint: Check what \
+            "`{1}` did not replace the operating system of {0}: the old system is still running, although {since}. Note: The host's files that the agent saved for the new system are still complete. Hint: Check what \
              the command did. Then run `liftlock retry {0}` to save the files again and rerun the command",
             cx.node,
             self.command.join(" ")
@@ -248,8 +246,8 @@ impl Redeploy {
         for program in PROGRAMS {
             match cx.timed(TimeSpent::Child, cx.host.packages.binary_version(program)).await {
                 Ok(version) if version == self.version => {}
-                Ok(version) => wrong.push(format!("{program} is {version}")),
-                Err(error) => wrong.push(format!("{program}: {error}")),
+                Ok(version) => wrong.push(format!("{program} has version {version}")),
+                Err(error) => wrong.push(format!("{program} does not report its version. Cause: {error}")),
             }
         }
         wrong

@@ -48,8 +48,7 @@ impl RemoveEtcdMember {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "cannot remove the etcd member {}, because etcd has no quorum. A quorum needs {quorum} healthy \
-             voting members, but etcd has only {well} of {}. Hint: Repair the other members, then run \
+            "cannot remove the etcd member {}, because etcd has no quorum. Note: A quorum needs {quorum} healthy voting members, but etcd has only {well} of {}. Hint: Repair the other members, then run \
              `liftlock retry` for the failed node",
             self.member,
             voters.len()
@@ -78,7 +77,7 @@ impl StepRunner for RemoveEtcdMember {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "the etcd member {} was removed, and the removal cannot be rolled back. A new member is added \
+            "the etcd member {} was removed, and the removal cannot be rolled back. Note: A new member is added \
              when the machine joins the cluster again",
             self.member
         )))

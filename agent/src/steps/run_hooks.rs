@@ -74,13 +74,13 @@ impl RunHooks {
     async fn call(&self, cx: &Context, hook: &NodeHook) -> Result<(), StepFailure> {
         let refused = |why: String| {
             StepFailure::Refused(format!(
-                "the hook {} was not called. Cause: {why}. Hint: When this is fixed, run `liftlock retry {}`",
+                "the hook `{}` was not called. Cause: {why}. Hint: When this is fixed, run `liftlock retry {}`",
                 hook.name, cx.node
             ))
         };
         let command = self.commands.argv(&hook.name, &cx.host).ok_or_else(|| {
             refused(format!(
-                "it is no longer in this node's configuration. Hint: Add [hooks.{}] to \
+                "the hook is no longer in this node's configuration. Hint: Add [hooks.{}] to \
                  /etc/liftlock/agent.toml and restart liftlock-agent",
                 hook.name
             ))

@@ -4,6 +4,7 @@
 use std::pin::pin;
 
 use futures::future::{Either, join3, select};
+use liftlock_proto::message;
 
 use super::{outdated_mirror_pods, pending_mirror_pods, useless_api_server};
 use crate::backup::Backup;
@@ -34,8 +35,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = useless_api_server::stop_when_useless(cx, backup).await
         {
             let text = format!(
-                "cannot stop this node's old API server early. This failure is harmless, but kubeadm will \
-                 take longer. Cause: {error}"
+                "cannot speed up kubeadm by stopping this node's old API server. Cause: {}. Note: The upgrade continues, and only takes longer",
+                message::without_hints(&error.to_string())
             );
             cx.reporter.line(cx.step, &text);
         }
@@ -45,8 +46,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = outdated_mirror_pods::delete_each(cx).await
         {
             let text = format!(
-                "cannot delete an outdated mirror pod. This failure is harmless, but kubeadm will take \
-                 longer. Cause: {error}"
+                "cannot speed up kubeadm by deleting an outdated mirror pod. Cause: {}. Note: The upgrade continues, and only takes longer",
+                message::without_hints(&error.to_string())
             );
             cx.reporter.line(cx.step, &text);
         }
@@ -56,8 +57,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = pending_mirror_pods::report_each(cx).await
         {
             let text = format!(
-                "cannot set the phase of a mirror pod to Running. This failure is harmless, but kubeadm \
-                 will take longer. Cause: {error}"
+                "cannot speed up kubeadm by setting the phase of a mirror pod to Running. Cause: {}. Note: The upgrade continues, and only takes longer",
+                message::without_hints(&error.to_string())
             );
             cx.reporter.line(cx.step, &text);
         }

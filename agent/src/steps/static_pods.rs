@@ -6,6 +6,7 @@ use std::time::Duration;
 use camino::Utf8Path;
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::image::tag;
+use liftlock_proto::message;
 use liftlock_proto::version::KubernetesVersion;
 use serde::Deserialize;
 use serde_json::Value;
@@ -234,7 +235,7 @@ pub(super) async fn unlike_manifests(
             && manifest.version() != Some(version)
         {
             let image = &manifest.image;
-            findings.push(format!("the manifest of {component} has the image {image}, not {version}"));
+            findings.push(format!("the manifest of {component} has the image {image}, which is not version {version}"));
             continue;
         }
         let pod = name_of(cx, component);
@@ -367,11 +368,11 @@ where
                 return Ok(());
             }
             if findings != last_logged {
-                cx.reporter.line(cx.step, &format!("waiting for static pods: {}", findings.join("; ")));
+                cx.reporter.line(cx.step, &format!("waiting for static pods: {}", message::without_hints(&message::joined(&findings))));
                 last_logged.clone_from(&findings);
             }
             if clock.monotonic() >= deadline {
-                return Err(HostError::Timeout { what, limit, seen: findings.join("; ") });
+                return Err(HostError::Timeout { what, limit, seen: message::joined(&findings) });
             }
             clock.sleep(POLL_INTERVAL).await;
         }
@@ -385,7 +386,7 @@ pub(super) async fn wait_for_own_api_server(cx: &Context) -> Result<(), StepFail
     let manifest = Manifest::read(cx, "kube-apiserver").await?;
     if let Some(version) = manifest.and_then(|manifest| manifest.version()) {
         cx.reporter
-            .line(cx.step, &format!("waiting for this node's own API server to be ready at {version}"));
+            .line(cx.step, &format!("waiting for this node's own API server to be ready with version {version}"));
         let answered = cx.host.kube.wait_for_own_api_server(version, LIMIT);
         cx.timed(TimeSpent::Wait, answered).await?;
     }
@@ -405,8 +406,7 @@ pub(super) async fn refuse_etcd_downgrade(cx: &Context, backup: &Backup) -> Resu
     }
     Err(StepFailure::Refused(format!(
         "{0} cannot be rolled back: its etcd has changed from {1} to {2}, and etcd's data cannot return to \
-         an earlier minor version. Hint: Run `liftlock abort`. Then either upgrade again with `liftlock \
-         apply VERSION`, or restore the snapshot in {3} yourself. A restore loses everything that was \
+         an earlier minor version. Hint: Run `liftlock abort`. Then either finish the upgrade with `liftlock apply VERSION`, or restore the etcd snapshot in {3} yourself. Note: A restore loses everything that was \
          written after the snapshot",
         cx.node,
         before.image,

@@ -133,13 +133,12 @@ fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Dur
 async fn stop_api_server(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "it blocks the start of the new etcd. The kubelet is waiting for an answer from this API \
-             server, which cannot answer because the old etcd has stopped",
+            "The old etcd has stopped, so this API server cannot answer. The kubelet would wait about 30 s for an answer before it starts the new etcd",
             Duration::ZERO,
         ),
-        Useless::Replaced => ("the new API server starts only after the old one has stopped", GRACE),
+        Useless::Replaced => ("The new API server starts only after the old one has stopped", GRACE),
     };
-    cx.reporter.remark(cx.step, &format!("stopping this node's old API server early. Cause: {why}"));
+    cx.reporter.remark(cx.step, &format!("stopping this node's old API server to speed up the upgrade. Note: {why}"));
     Ok(cx.host.runtime.stop(&cx.permit()?, &old.id, grace).await?)
 }
 

@@ -20,8 +20,7 @@ impl StepRunner for VerifyProtectedPaths {
         let backup = Backup::require(cx).await?;
         let Some(manifest) = Manifest::of(&cx.host, &backup).await? else {
             return Err(StepFailure::Refused(format!(
-                "the backup {} has no record of the protected paths, because the step seal-protected-paths \
-                 has not run. Hint: To run this step, use `liftlock retry {}`",
+                "cannot check that the protected paths are unchanged. Cause: the step `seal-protected-paths` has not saved their earlier state in the backup {}. Hint: To run that step, use `liftlock retry {}`",
                 backup.folder.path(),
                 cx.node
             )));

@@ -27,7 +27,7 @@ pub enum BackupError {
     )]
     Foreign(PathBuf),
     /// The file cannot be decrypted.
-    #[error("cannot decrypt the backup {}, because {why}", file.display())]
+    #[error("cannot decrypt the backup {}. Cause: {why}", file.display())]
     Undecrypted {
         /// The path of the backup.
         file: PathBuf,
@@ -52,14 +52,14 @@ pub enum BackupError {
     },
     /// The state folder has no CA.
     #[error(
-        "there is no CA in {}. Hint: Run this command on the coordinator's machine, or name the \
+        "cannot find the coordinator's CA in {}. Hint: Run this command on the coordinator's machine, or name the \
          coordinator's state folder with --state-dir",
         .0.display()
     )]
     NoCa(PathBuf),
     /// The coordinator that answered does not use the CA that is in the state folder.
     #[error(
-        "the coordinator that answered does not use the state folder {}. Hint: Run the command without \
+        "this command connected to the wrong coordinator: its CA differs from the CA in the state folder {}. Hint: Run the command without \
          --coordinator and --identity",
         .0.display()
     )]

@@ -92,7 +92,7 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
     let signer = args.signing.signer()?;
     if signer.is_none() && !args.confirm.dry_run {
         return Err(CliError::Usage(
-            "pass your signing key with --sign KEY, or use --dry-run to only show the plan".to_owned(),
+            "no signing key was given. Hint: Add --sign KEY. Hint: Or use --dry-run to only show the plan".to_owned(),
         ));
     }
     args.confirm.check()?;
@@ -104,8 +104,7 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
         args.digests.set_terms(&mut proposal)?;
     } else if args.digests.read()?.is_some_and(|digests| digests != proposal.terms.package_digests) {
         return Err(CliError::Refused(
-            "the plan was already signed with different package digests. Hint: Leave out --package-digests, \
-             or run `liftlock abort` and apply the plan again"
+            "the plan was already signed with different package digests. Hint: To sign the same digests, leave out --package-digests. Hint: To change the digests, run `liftlock abort` and apply the plan again"
                 .to_owned(),
         ));
     }
@@ -231,7 +230,7 @@ impl Signer {
 pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
     let is_early = proposal.terms.is_from_the_future(SystemClock.unix_ms());
     let early = is_early
-        .then(|| "the plan's first signature is dated in the future. Hint: Check the clocks".to_owned());
+        .then(|| "the plan's first signature is dated in the future. Hint: Compare the clocks of this machine and of the first signer's machine".to_owned());
     match proposal.flaw().or(early) {
         None => Ok(()),
         Some(why) => Err(CliError::Refused(format!("this plan cannot be signed. Cause: {why}"))),
@@ -268,10 +267,10 @@ fn signed_by(signatures: &[v1::SignatureEntry]) -> String {
     let line = |entry: &v1::SignatureEntry| {
         let what = if entry.purpose() == v1::Purpose::RollBack { "rollback" } else { "plan" };
         let validity =
-            if entry.expires_at_ms > SystemClock.unix_ms() { "valid until" } else { "expired since" };
+            if entry.expires_at_ms > SystemClock.unix_ms() { "is valid until" } else { "expired at" };
         let until = format_timestamp(from_unix_ms(entry.expires_at_ms));
         printable::line(&format!(
-            "{} has signed the {what} with {}, {validity} {until}.",
+            "{} has signed the {what} with the key {}. The signature {validity} {until}.",
             entry.operator, entry.key
         ))
         .into_owned()

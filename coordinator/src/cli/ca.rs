@@ -75,16 +75,14 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
     let behind = state
         .ok_or_else(|| {
             CliError::Refused(
-                "the coordinator does not use the next CA yet. Hint: Run `systemctl restart liftlock`"
+                "cannot finish the CA rotation, because the coordinator does not use the next CA yet. Hint: Run `systemctl restart liftlock`"
                     .to_owned(),
             )
         })?
         .behind;
     if !behind.is_empty() && !force {
         return Err(CliError::Refused(format!(
-            "cannot finish the rotation, because these agents and users would lose their access: {}. They \
-             have no certificate from the next CA yet. Agents get this certificate automatically if they \
-             are connected and up to date. Users get it with `liftlock login`. Hint: To finish anyway, add \
+            "cannot finish the CA rotation, because these agents and users would lose their access: {}. Cause: they have no certificate from the next CA yet. Hint: Users get one with `liftlock login`. Agents get one automatically once they are connected and up to date. Hint: To finish anyway, add \
              --force",
             behind.join(", ")
         )));

@@ -56,13 +56,13 @@ pub(super) async fn add(
         let name = format!("nodes/{}/facts.txt", entry.name);
         archive.text(
             &name,
-            "the facts that the agent reported; gates and plans are based on them",
+            "what the agent reported about its node and the cluster",
             &format!("{entry:#?}"),
             |_| true,
         )?;
         match entry.name.parse::<NodeName>() {
             Ok(node) if entry.connected => connected.push(node),
-            _ => archive.leave_out(&format!("nodes/{}", entry.name), "its agent is not connected"),
+            _ => archive.leave_out(&format!("nodes/{}", entry.name), "the node's agent is not connected"),
         }
     }
     let mut answers =

@@ -35,11 +35,11 @@ pub(super) fn identity(whereabouts: &ConnectOptions) -> Check {
         Ok((end_ms, found)) => {
             let (folder, end) = (found.folder().display(), format_timestamp(from_unix_ms(end_ms)));
             if end_ms.saturating_sub(now_ms) > EXPIRY_WARNING_MS {
-                return Check::passed(NAME, format!("the identity in {folder} is valid until {end}"));
+                return Check::passed(NAME, format!("your client certificate in {folder} is valid until {end}"));
             }
             Check::warning(
                 NAME,
-                format!("the identity in {folder} expires at {end}"),
+                format!("your client certificate in {folder} expires at {end}"),
                 "get a new token from an operator and run `liftlock login` again",
             )
         }
@@ -77,7 +77,7 @@ async fn reach(coordinator: &CoordinatorUrl) -> Vec<Check> {
                 };
                 return vec![Check::failed(
                     "name",
-                    format!("found no IP address for the coordinator's name {host} ({why})"),
+                    format!("found no IP address for the coordinator's name {host}. Cause: {why}"),
                     format!("check `getent hosts {host}`, or give another address with --coordinator URL"),
                 )];
             }
