@@ -201,8 +201,9 @@ impl Config {
         }
         let invalid = |error: &dyn Display| {
             ConfigError(format!(
-                "the agent cannot name this node after the host. {error}. Hint: Set the node's name with \
-                 `--node NAME`, or with `node = \"NAME\"` in /etc/liftlock/agent.toml"
+                "the agent cannot use the host name as this node's name. Cause: {}. Hint: Set the node's name with \
+                 `--node NAME`, or with `node = \"NAME\"` in /etc/liftlock/agent.toml",
+                liftlock_proto::message::without_hints(&error.to_string())
             ))
         };
         let name = nix::unistd::gethostname().map_err(|error| invalid(&error))?;

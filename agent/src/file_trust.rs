@@ -23,7 +23,7 @@ pub async fn untrusted_reason(
     for path in place.ancestors().take_while(|path| *path != layout.root) {
         let Some(entry) = look(path).await? else { continue };
         if matches!(entry.kind, Kind::Link(_)) {
-            return Ok(Some(format!("{path} is a symbolic link. Hint: Use the path that it points to")));
+            return Ok(Some(format!("{path} is a symbolic link, which the agent does not follow for security reasons. Hint: Replace the link with the file or folder that it points to. Hint: Or, if a setting or flag names this path, name the link's target there")));
         }
         let others = if entry.gid == gid { 0o002 } else { 0o022 };
         // In a folder with the sticky bit, users cannot rename the files of other users.
@@ -31,7 +31,7 @@ pub async fn untrusted_reason(
         if entry.uid != uid || (entry.mode & others != 0 && !sticky) {
             return Ok(Some(format!(
                 "{path} is writable by users other than root, so these users could tamper with files that \
-                 root relies on. Hint: To fix this, run `chown root:root {path}` and `chmod go-w {path}`"
+                 root relies on. Hint: Run `chown root:root {path}` and `chmod go-w {path}`"
             )));
         }
     }

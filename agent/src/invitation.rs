@@ -80,7 +80,7 @@ impl Invitations for NoInvitations {
             what: format!(
                 "cannot get the credentials with which this machine joins the cluster (plan {plan})"
             ),
-            why: "the agent can request these credentials only while it is connected to the coordinator"
+            why: "the agent is not connected to the coordinator"
                 .to_owned(),
         })
     }
@@ -117,7 +117,7 @@ impl TryFrom<v1::Invitation> for Invitation {
     /// Validates every field, because the agent writes the values to kubeadm's configuration.
     fn try_from(message: v1::Invitation) -> HostResult<Self> {
         let malformed = |why: &str| HostError::Malformed {
-            what: "this machine cannot join the cluster, because a control plane sent invalid data"
+            what: "this machine cannot join the cluster, because a control plane sent invalid settings for `kubeadm join`"
                 .to_owned(),
             why: why.to_owned(),
         };
@@ -138,7 +138,7 @@ impl TryFrom<v1::Invitation> for Invitation {
         let folder = Some(message.certificates_dir).filter(|folder| !folder.is_empty());
         let folder = folder.map(|folder| clean(&folder)).transpose();
         Ok(Self {
-            certificates_dir: folder.map_err(|_| malformed("the folder for certificates is invalid"))?,
+            certificates_dir: folder.map_err(|_| malformed("the path of the certificates folder is invalid"))?,
             token: token.ok_or_else(|| malformed("the bootstrap token is missing or invalid"))?,
             api_server: message.api_server,
             ca_cert_hashes: message.ca_cert_hashes,
@@ -173,7 +173,7 @@ impl Invitation {
             Some(key) => key
                 .decrypt(&message.encrypted)
                 .and_then(|plain| Ok(v1::Invitation::decode(plain.as_slice())?))
-                .map_err(|error| refused(format!("cannot decrypt the message, because {error}")))?,
+                .map_err(|error| refused(format!("the message with the credentials cannot be decrypted. Cause: {error}")))?,
         };
         let invitation = Self::try_from(message)?;
         // kubeadm trusts every listed hash, so remove the hashes that are not in `cluster_ca`.
@@ -241,10 +241,9 @@ pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Resu
 async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<String>> {
     if host.kube.nodes().await?.iter().any(|one| one.name == node.as_str() && one.ready) {
         return Ok(Some(format!(
-            "the new machine cannot join: the cluster already has a Ready Node {node}. Hint: If an existing \
+            "the new machine cannot join the cluster, because a Node named {node} already exists and is Ready. Hint: If an existing \
              machine has this name, enrol the new machine with a different name. Hint: If the Node is left \
-             over from an interrupted join, it stops being Ready within a minute, and the agent then tries \
-             again"
+             over from an interrupted `kubeadm join`, wait. The Node becomes NotReady within a minute, and the agent then tries again"
         )));
     }
     let members = if role.is_control_plane() { host.etcd.members().await? } else { Vec::new() };
@@ -253,8 +252,8 @@ async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<
     };
     let etcdctl = etcdctl::command(host, &host.kube.node().await?.name).await;
     Ok(Some(format!(
-        "the new machine cannot join: etcd already has a member {node}, left over from an earlier machine \
-         or an interrupted join. Hint: Remove this member with `{etcdctl} member remove {:x}`",
+        "the new machine cannot join the cluster. Cause: etcd already has a member {node}, left over from an earlier machine \
+         or an interrupted `kubeadm join`. Hint: Remove this member with `{etcdctl} member remove {:x}`",
         member.id
     )))
 }
@@ -277,7 +276,7 @@ async fn api_server(host: &Host) -> HostResult<String> {
     }
     with_port(&endpoint).map_err(|error| {
         kubeadm_config::malformed(format!(
-            "controlPlaneEndpoint {endpoint} is not a valid address. Cause: {error}"
+            "the field `controlPlaneEndpoint` has the invalid address {endpoint}. Cause: {error}"
         ))
     })
 }

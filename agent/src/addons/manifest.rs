@@ -22,11 +22,11 @@ pub struct Manifest {
 /// The objects in a file. The error says what is wrong and what to do.
 pub fn parse(file: &str, text: &str) -> Result<Vec<Manifest>, String> {
     let documents: Vec<Value> = serde_saphyr::from_multiple(text)
-        .map_err(|error| format!("{file} is not valid YAML: {}", yaml::error_text(&error)))?;
+        .map_err(|error| format!("{file} is not valid YAML. Cause: {}", yaml::error_text(&error)))?;
     let mut manifests = Vec::new();
     for (number, document) in (1..).zip(documents) {
         // Every error message about this document starts with this sentence.
-        let place = format!("{file} has an error in document {number}");
+        let place = format!("{file} has an error in YAML document {number}");
         let kind = document.get("kind").and_then(Value::as_str).unwrap_or_default();
         let items = document.get("items").and_then(Value::as_array);
         // The document is a `List` of objects, as `kubectl get -o yaml` prints it.
@@ -45,13 +45,13 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
     let name = name(place, &object)?;
     if record::is_record(&name) {
         return Err(format!(
-            "{place}. Liftlock stores its own data in the {name}, so this object cannot be an add-on. \
-             Hint: Remove the object from the file"
+            "{place}. Cause: the {name} is reserved for Liftlock's own data. \
+             Hint: Remove this ConfigMap from the file"
         ));
     }
     let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
     let metadata = metadata.ok_or_else(|| {
-        format!("{place}. The field metadata is not a map. Hint: Write the object's name as metadata.name")
+        format!("{place}. Cause: the field `metadata` is not a map. Hint: Write the object's name in `metadata.name`")
     })?;
     // Remove the fields that only the API server sets. A manifest contains these fields if it was
     // exported from a cluster.
@@ -62,7 +62,7 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
     }
     let labels = labels.as_object_mut();
     let labels = labels.ok_or_else(|| {
-        format!("{place}. The field metadata.labels is not a map. Hint: Write each label as `name: value`")
+        format!("{place}. Cause: the field `metadata.labels` is not a map. Hint: Write each label as `name: value`")
     })?;
     labels.insert(LABEL.to_owned(), json!("true"));
     if let Some(object) = object.as_object_mut() {
@@ -82,7 +82,7 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
     let needed = [("apiVersion", &name.api_version), ("kind", &name.kind), ("metadata.name", &name.name)];
     for (field, value) in needed {
         if value.is_empty() {
-            return Err(format!("{place}. The field {field} must be set to a non-empty string"));
+            return Err(format!("{place}. Cause: the field `{field}` is missing, empty or not a string"));
         }
     }
     // Validate the object's API version, kind, namespace and name, because the agent uses them in
@@ -100,7 +100,7 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
         };
         if value.matches('/').count() > slashes || !value.split('/').all(is_part) {
             return Err(format!(
-                "{place}. The value {value:?} of {field} is not a valid name. Hint: Use only letters, \
+                "{place}. Cause: the field `{field}` has the invalid value {value:?}. Hint: Use only letters, \
                  digits, `-`, `.`, `_` and `:`"
             ));
         }

@@ -38,7 +38,7 @@ pub async fn preview(
         Some(Err(why)) => return Ok(Err(why)),
         None => {
             return Ok(Err(format!(
-                "the files of the add-ons for {version} no longer exist. Hint: Restore them, or make a new \
+                "the add-on manifests that the plan applies for {version} no longer exist. Hint: Restore them, or make a new \
                  plan"
             )));
         }
@@ -61,7 +61,7 @@ pub async fn preview(
 /// is the digest that the plan records for this set.
 pub fn changed_since(set: &Set, digest: &str) -> String {
     format!(
-        "the add-ons in the folder {} have changed since the plan was made. Their SHA-256 is now {} instead \
+        "the add-on manifests in the folder {} have changed since the plan was made. Note: Their SHA-256 is now {} instead \
          of {digest}. Hint: Restore the earlier files, or make a new plan",
         set.name, set.digest
     )

@@ -52,10 +52,9 @@ impl Record {
         let json = map.pointer("/data").and_then(|data| data.get(KEY)).and_then(Value::as_str);
         let record = serde_json::from_str(json.unwrap_or_default());
         record.map(Some).map_err(|error| HostError::Malformed {
-            what: format!("the ConfigMap {NAMESPACE}/{NAME} contains no valid list of applied add-ons"),
+            what: format!("cannot parse the ConfigMap {NAMESPACE}/{NAME}, in which Liftlock lists the objects that it has applied as add-ons"),
             why: format!(
-                "{error}. Hint: Restore or delete this ConfigMap. If you delete it, Liftlock forgets which \
-                 objects it has applied so far, and never deletes these objects"
+                "{error}. Hint: Restore this ConfigMap. Hint: Or delete the ConfigMap. Liftlock then forgets the listed objects, and will not delete them when they become obsolete"
             ),
         })
     }
@@ -77,7 +76,7 @@ impl Record {
             Applied::Is(_) => Ok(()),
             Applied::Refused { why, .. } => Err(HostError::Api {
                 what: format!("cannot write the {name}"),
-                endpoint: "the API server refused it".to_owned(),
+                endpoint: "the API server".to_owned(),
                 why,
                 transient: false,
             }),

@@ -103,9 +103,7 @@ impl Set {
         }
         if manifests.is_empty() {
             return Err(format!(
-                "the folder {folder} contains no objects, so Liftlock would delete every add-on that it \
-                 applied earlier. Hint: If Liftlock should still manage the add-ons, put their manifests \
-                 into this folder. Hint: If Liftlock should not touch the add-ons, remove the folder"
+                "the folder {folder} contains no Kubernetes objects. Note: Liftlock refuses an empty folder, because applying it would delete every add-on that Liftlock applied earlier. Hint: Put the manifests of the add-ons into this folder. Hint: Or remove the folder to leave the add-ons as they are"
             ));
         }
         if manifests.len() > MAX_OBJECTS {
@@ -172,8 +170,7 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "{path} does not fit within the size limit. Together, the add-on files for one Kubernetes \
-             version may have at most {MAX_SET_BYTES} bytes"
+            "the add-on manifests for one Kubernetes version are larger than {MAX_SET_BYTES} bytes in total. Note: This limit was exceeded at the file {path}"
         )));
     };
     *room = left;

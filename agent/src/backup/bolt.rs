@@ -165,7 +165,7 @@ impl<'a> Database<'a> {
             Meta::read(page.get(PAGE_HEADER..)?)
         });
         let newest = metas.max_by_key(|meta| meta.transaction);
-        let meta = newest.ok_or("the file has no valid meta page, so it is not a bbolt database")?;
+        let meta = newest.ok_or("the file is damaged or is not an etcd database: it has no valid header (bbolt meta page)")?;
         let (size, needed) = (file.size(), meta.end.saturating_mul(meta.page_size));
         if size < needed {
             return Err(format!(
@@ -228,10 +228,10 @@ impl<'a> Database<'a> {
 
     /// Reads a page with its overflow pages.
     fn page(&mut self, id: u64) -> Result<Vec<u8>, String> {
-        let flaw = |why: &str| format!("page {id} is invalid, because {why}");
+        let flaw = |why: &str| format!("page {id} of the database is damaged. Cause: {why}");
         if id < 2 || id >= self.end {
             return Err(flaw(&format!(
-                "the database has {} pages, and none of its data pages has this number",
+                "this page number is out of range for a database of {} pages",
                 self.end
             )));
         }
@@ -322,13 +322,13 @@ impl<'a> Page<'a> {
     }
 
     fn flaw(&self, why: &str) -> String {
-        format!("page {} is invalid, because {why}", self.id)
+        format!("page {} of the database is damaged. Cause: {why}", self.id)
     }
 }
 
 /// Describes an error that occurred while a page was read.
 fn unreadable(error: &dyn std::fmt::Display) -> String {
-    format!("it cannot be read. Cause: {error}")
+    format!("the page cannot be read. Cause: {error}")
 }
 
 struct Meta {

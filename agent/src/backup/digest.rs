@@ -42,7 +42,7 @@ impl FileDigest {
     /// (`listed`).
     pub(super) fn describe_mismatch(&self, listed: &Self) -> String {
         format!(
-            "the file has {} bytes and SHA-256 {}, but the index lists {} bytes and SHA-256 {}",
+            "the file has {} bytes and SHA-256 {}, but the backup's index lists {} bytes and SHA-256 {}",
             self.size, self.sha256, listed.size, listed.sha256
         )
     }
@@ -106,7 +106,7 @@ impl SnapshotVerifier {
         let Self { size, body, tail } = self;
         if size <= TRAILER as u64 || size % SECTOR != TRAILER as u64 {
             return Err(format!(
-                "it has an invalid size of {size} bytes. A complete snapshot consists of \
+                "the snapshot has an invalid size of {size} bytes. A complete snapshot consists of \
                  {SECTOR}-byte blocks and a final 32-byte checksum"
             ));
         }
@@ -115,7 +115,7 @@ impl SnapshotVerifier {
         if found == expected {
             Ok(FileDigest { size, sha256: found })
         } else {
-            Err(format!("the SHA-256 of its content is {found}, but the checksum from etcd is {expected}"))
+            Err(format!("the SHA-256 of the snapshot is {found}, but the checksum from etcd is {expected}"))
         }
     }
 }
@@ -146,7 +146,7 @@ impl SnapshotWriter {
         let digest = self.proof.finish().map_err(|why| HostError::Malformed {
             what: "the snapshot that etcd sent is damaged".to_owned(),
             why: format!(
-                "{why}. The agent did not keep this snapshot. Hint: To take another one, run `liftlock \
+                "{why}. Note: The agent did not keep this snapshot. Hint: To take another one, run `liftlock \
                  retry` for this node"
             ),
         })?;

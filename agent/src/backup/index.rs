@@ -115,13 +115,13 @@ impl Index {
             return Err(malformed(
                 folder,
                 &format!(
-                    "the index has format {}, but this agent supports only format {FORMAT}",
+                    "another version of liftlock-agent wrote the index in format {}. This version reads only format {FORMAT}",
                     index.format
                 ),
             ));
         }
         if index.sha256() != sha256 {
-            return Err(malformed(folder, "the checksum of the index is wrong"));
+            return Err(malformed(folder, "the index is damaged (wrong checksum)"));
         }
         Ok(Some(index))
     }
@@ -134,13 +134,9 @@ impl Index {
 
 fn malformed(folder: &Folder, why: &str) -> HostError {
     HostError::Malformed {
-        what: format!("cannot use the index of the backup {}", folder.path()),
+        what: format!("cannot read the index (the list of files) of the backup {}", folder.path()),
         why: format!(
-            "{why}. Hint: Restore the backup's folder from a copy. Hint: If you have no copy, the node can \
-             no longer be rolled back. Hint: To upgrade the node anyway, first move the backup's folder \
-             away. Hint: If no rollback of the node has started, run `liftlock retry` for this node. \
-             Hint: If a rollback has started, run `liftlock abort` and `liftlock apply VERSION`. In both \
-             cases, the agent makes a new backup"
+            "{why}. Note: Without this backup, the node cannot be rolled back. Hint: Restore the backup's folder from a copy. Hint: Or continue the upgrade with a new backup: move the folder away, then run `liftlock retry` for this node. If the node's rollback has already started, run `liftlock abort` and `liftlock apply VERSION` instead of the retry"
         ),
     }
 }

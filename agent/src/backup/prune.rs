@@ -37,7 +37,7 @@ pub async fn prune(
         pruned.extend(inventory.leftovers.into_iter().map(|leftover| PrunedBackup {
             name: leftover.name,
             bytes: leftover.bytes,
-            reason: "kubeadm left it".to_owned(),
+            reason: "left over from a kubeadm upgrade".to_owned(),
         }));
     }
     if !wish.dry_run {

@@ -75,7 +75,7 @@ impl Verdict {
         };
         let foreign = files.into_iter().filter(|file| !named(file));
         self.findings.extend(
-            foreign.map(|file| format!("{file} does not belong to the backup: the index does not list it")),
+            foreign.map(|file| format!("{file} does not belong to the backup: the backup's index does not list this file")),
         );
         Ok(())
     }
@@ -87,7 +87,7 @@ impl Verdict {
         self.files += 1;
         self.bytes += found.size;
         if found != *known {
-            self.findings.push(format!("{path} is damaged: {}", found.describe_mismatch(known)));
+            self.findings.push(format!("{path} is damaged. Cause: {}", found.describe_mismatch(known)));
         }
     }
 }
@@ -135,7 +135,7 @@ mod tests {
             assert_eq!(missing, [format!("{name} is missing")]);
         }
         let foreign = findings(|disk, folder| disk.put(folder.join("files/etc/passwd"), "root", 0o600));
-        assert_eq!(foreign, ["files/etc/passwd does not belong to the backup: the index does not list it"]);
+        assert_eq!(foreign, ["files/etc/passwd does not belong to the backup: the backup's index does not list this file"]);
     }
 
     #[test]

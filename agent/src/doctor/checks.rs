@@ -121,7 +121,7 @@ async fn disk(host: &Host, is_control_plane: bool, node: &NodeName) -> Check {
                  between upgrades"
             ),
         ),
-        Err(error) => Check::failed(NAME, format!("the free space is unknown. Cause: {error}"), ""),
+        Err(error) => Check::failed(NAME, format!("cannot measure the free disk space. Cause: {error}"), ""),
     }
 }
 
@@ -190,7 +190,7 @@ async fn own_api_server(host: &Host, node: &NodeName) -> Check {
         }
         Ok(own) => Check::failed(
             NAME,
-            format!("the API server at {} is not ready: {}", own.address, own.unready),
+            format!("the API server at {} is not ready. Cause: {}", own.address, own.unready),
             fix(),
         ),
         Err(error) => Check::failed(NAME, error.to_string(), fix()),

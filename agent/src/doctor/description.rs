@@ -22,7 +22,7 @@ const MAX_LOG_BYTES: usize = 512 * 1024;
 pub(crate) async fn describe(host: &Host, disk: &dyn Disk, file: &Utf8Path) -> AgentDescription {
     let log = match host.commands.read(&journalctl("liftlock-agent"), JOURNALCTL_TIMEOUT).await {
         Ok(log) => newest(&masked_lines(&log, starts_entry)),
-        Err(error) => format!("the log cannot be read: {error}\n"),
+        Err(error) => format!("the log cannot be read. Cause: {error}\n"),
     };
     AgentDescription { configuration: configuration(disk, file), log }
 }
@@ -33,7 +33,7 @@ fn configuration(disk: &dyn Disk, file: &Utf8Path) -> String {
             let text = bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
             masked_config(file.as_str(), text.as_deref())
         }
-        Err(error) => format!("{file} cannot be read: {error}\n"),
+        Err(error) => format!("{file} cannot be read. Cause: {error}\n"),
     }
 }
 

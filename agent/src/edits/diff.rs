@@ -36,9 +36,8 @@ pub struct Difference {
 pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
     (kubeadm.minor != running.minor).then(|| {
         format!(
-            "the node has kubeadm {kubeadm}, but its API server runs {running}. Liftlock can find edits in \
-             the manifests only if kubeadm and the API server have the same minor version. Hint: Install \
-             kubeadm {} again, or check /etc/kubernetes/manifests on this node yourself",
+            "the node has kubeadm {kubeadm}, but its API server runs {running}. Liftlock can find manual edits in the static pod manifests only if both have the same minor version. Hint: Install \
+             kubeadm {}. Hint: Or check /etc/kubernetes/manifests on this node for edits yourself",
             running.minor_name()
         )
     })

@@ -298,13 +298,13 @@ pub fn describe(edit: &Edit) -> String {
         if value.is_empty() { format!("the removal of {setting}") } else { format!("{setting}={value}") };
     match edit.fate() {
         EditFate::Replaced if instead.is_empty() => {
-            format!("{now} is removed, because the cluster's configuration does not set it")
+            format!("{now} will be removed, because the cluster's configuration does not set it")
         }
         EditFate::Replaced => {
-            format!("{now} is replaced by {instead} from the cluster's configuration")
+            format!("{now} will be replaced by {instead} from the cluster's configuration")
         }
-        EditFate::Lost if instead.is_empty() => format!("{now} is lost: kubeadm removes it"),
-        EditFate::Lost => format!("{now} is lost: kubeadm writes {instead}"),
+        EditFate::Lost if instead.is_empty() => format!("{now} will be lost: kubeadm removes it"),
+        EditFate::Lost => format!("{now} will be lost: kubeadm sets the value to {instead}"),
         EditFate::Kept | EditFate::Unspecified => format!("{now} is kept"),
     }
 }

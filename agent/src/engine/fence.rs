@@ -32,23 +32,18 @@ pub enum FenceError {
         highest: FencingToken,
     },
     /// The token is 0, which is not the number of any lease.
-    #[error("the coordinator sent a lease with the number 0, which is invalid. The agent started nothing")]
+    #[error("internal error: the coordinator sent a lease with the invalid number 0. Note: The agent ran no step. Hint: Please report this bug")]
     NoToken,
     /// The file with the highest fencing token is damaged. The node also has no journal from which
     /// the agent could recover that token.
     #[error(
-        "the agent cannot start: the file {0} is damaged. It stores the number of this node's newest lease. \
-         The agent has no journal from which to recover this number. Reset the number in four steps. (1) If \
-         you restored the coordinator from a backup, check that you used the newest backup. (2) If \
-         /etc/liftlock/agent.toml sets a `store` folder under [redeploy], move this node's saved files out \
-         of that folder. Otherwise the agent could restore them over newer files. (3) Run \
-         `echo '0 f4dbdf21' > {0}`. (4) Run `systemctl start liftlock-agent`"
+        "the agent cannot start, because the file {0} is damaged and must be reset. Note: This file holds a counter with which the agent detects outdated requests. So if you restored the coordinator from a backup, first check that it was the newest backup. Hint: If /etc/liftlock/agent.toml sets `redeploy.store`, move the copies of this node's files out of that folder. After the reset, the agent could restore these copies over newer files. Hint: Then reset the counter with `echo '0 f4dbdf21' > {0}` (zero and its checksum), and run `systemctl start liftlock-agent`"
     )]
     Damaged(Utf8PathBuf),
     /// Reading or writing the file failed.
     #[error(
         "cannot {doing} the file {path}, which stores the number of this node's newest lease. \
-         Cause: {source}. Nothing was started"
+         Cause: {source}. Note: The agent ran no step"
     )]
     Io {
         /// What failed: `read` or `write`.

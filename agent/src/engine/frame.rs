@@ -59,12 +59,12 @@ pub(crate) fn next(file: &[u8], offset: usize) -> Result<Next<'_>, Damage> {
     let damage = |why| Err(Damage { offset, why });
     let length = [l0, l1, l2, l3];
     if u32::from_le_bytes([h0, h1, h2, h3]) != head_sum(offset, length) {
-        return damage("the checksum of the record's length is wrong");
+        return damage("the header of an entry has a wrong checksum");
     }
     let length = u32::from_le_bytes(length) as usize;
     let Some(payload) = body.get(..length) else { return Ok(Next::Tail) };
     if u32::from_le_bytes([p0, p1, p2, p3]) != crc32fast::hash(payload) {
-        return damage("the checksum of the record is wrong");
+        return damage("an entry has a wrong checksum");
     }
     Ok(Next::Frame { payload, end: offset + HEAD + length })
 }

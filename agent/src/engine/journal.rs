@@ -96,9 +96,7 @@ struct Entry {
 pub enum JournalError {
     /// The disk has no space for the journal record, so the engine did not start its next action.
     #[error(
-        "cannot write the journal {path}. Cause: {source}. Hint: Either the disk is full, or a quota or \
-         size limit is reached. The agent has stopped before its next change to the node, and nothing is \
-         lost. Free some space, then run `liftlock retry` for this node"
+        "cannot write the journal {path}. Cause: {source}. Note: The agent has stopped before its next change to the node, and nothing is lost. Hint: Free some disk space, or raise the quota or file size limit. Then run `liftlock retry` for this node"
     )]
     NoRoom {
         /// The journal's path.
@@ -120,13 +118,13 @@ pub enum JournalError {
     /// An earlier append failed. The agent does not know where the file ends until it opens the
     /// journal again.
     #[error(
-        "the agent stopped writing to the journal {0} after a write error. The agent will open the \
+        "the agent stopped writing to the journal {0} after a write error. Note: The agent will open the \
          journal again before the next step"
     )]
     Unusable(Utf8PathBuf),
     /// The file was damaged after it was written.
     #[error(
-        "the journal {path} is damaged at byte {offset}. Cause: {why}. Nothing was started. Hint: Check by \
+        "the journal {path} is damaged at byte {offset}. Cause: {why}. Note: The agent runs no steps, because only the journal says which steps have already run. Hint: Check by \
          hand how far the upgrade of this node has come. Then move the journal to another folder and \
          restart liftlock-agent. Finally, run `liftlock retry` for this node"
     )]
@@ -141,9 +139,8 @@ pub enum JournalError {
     /// The plan cannot be rolled back, because one of its journals is missing. Without that
     /// journal, the agent does not know what the plan changed on this node.
     #[error(
-        "cannot roll back this node: a journal of plan {plan} is missing from {folder}, so the agent does \
-         not know what the plan changed here. Hint: If you have a copy of the journals, restore them and \
-         run `liftlock retry` for this node. Otherwise, repair the node by hand from the plan's backup in \
+        "cannot roll back this node. Cause: a journal of plan {plan} is missing from {folder}, so the agent does not know which steps to undo. Hint: If you have a copy of the journals, restore them and \
+         run `liftlock retry` for this node. Hint: Otherwise, repair the node by hand from the plan's backup in \
          /etc/kubernetes/tmp. After the repair, move that backup and the plan's remaining journals away, \
          and run `liftlock abort`"
     )]
@@ -163,7 +160,7 @@ pub enum JournalError {
         why: String,
     },
     /// The engine tried to record an event that cannot follow the last one. Nothing was written.
-    #[error("the agent refused to write an invalid record to the journal {path}. Cause: {source}")]
+    #[error("internal error: the agent produced an inconsistent entry for the journal {path}, and did not write it. Cause: {source}. Hint: Please report this bug")]
     Illegal {
         /// The journal's path.
         path: Utf8PathBuf,
@@ -265,14 +262,13 @@ fn scan(
     let frame_at = |offset| frame::next(&bytes, offset).map_err(|damage| damaged(damage.offset, &damage.why));
 
     let Next::Frame { payload, end } = frame_at(0)? else {
-        return Err(damaged(0, &"its first record is incomplete"));
+        return Err(damaged(0, &"the first entry is incomplete"));
     };
     // Check the format first: this agent may be unable to parse a newer header.
     let format: Format = serde_json::from_slice(payload).map_err(|error| damaged(0, &error))?;
     if format.format != FORMAT {
         let why = format!(
-            "the journal has format {}, but this agent supports only format {FORMAT}. Hint: Install the \
-             version of liftlock-agent that started this lease, and let that version finish the lease",
+            "another version of liftlock-agent wrote the journal in format {}. The installed version reads only format {FORMAT}. Hint: Reinstall the liftlock-agent version that this node had before. Keep it until the node's upgrade or rollback has finished",
             format.format
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });
@@ -297,9 +293,7 @@ struct Format {
 fn start(path: &Utf8Path, header: &Header) -> Result<State, JournalError> {
     if header.step_list != STEP_LIST_VERSION {
         let why = format!(
-            "the journal uses version {} of Liftlock's step definitions, but this agent supports only \
-             version {STEP_LIST_VERSION}. Hint: Install the version of liftlock-agent that started this \
-             lease, and let that version finish the lease",
+            "another version of liftlock-agent wrote the journal, and that version defines the steps differently (revision {} instead of {STEP_LIST_VERSION}). Hint: Reinstall the liftlock-agent version that this node had before. Keep it until the node's upgrade or rollback has finished",
             header.step_list
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });
@@ -314,7 +308,7 @@ fn encode(path: &Utf8Path, offset: usize, record: &impl Serialize) -> Result<Vec
     let payload = serde_json::to_vec(record).map_err(|error| invalid(error.to_string()))?;
     if payload.len() > MAX_PAYLOAD {
         return Err(invalid(format!(
-            "a record of {} bytes is too large (at most {MAX_PAYLOAD})",
+            "the new entry has {} bytes, but the limit is {MAX_PAYLOAD} bytes",
             payload.len()
         )));
     }

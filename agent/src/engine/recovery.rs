@@ -199,8 +199,7 @@ impl Journals {
         if !header.same_lease(granted) {
             return Err(self.foreign(
                 entry,
-                "the coordinator sent this lease again, but with steps that differ from those in the \
-                 journal. Hint: To get a new lease, run `liftlock retry` for this node",
+                "the coordinator now requests different steps than the journal lists for the same lease. Hint: To get a new lease, run `liftlock retry` for this node",
             ));
         }
         match (state.end(), entry.open) {
@@ -238,7 +237,7 @@ impl Journals {
         if (&header.plan, header.token) != (&entry.plan, entry.token) {
             return Err(self.foreign(
                 entry,
-                "the journal's file name does not match the lease in the journal. Hint: Give the file its \
+                "the file seems to have been renamed: its name does not match the plan and lease number stored in it. Hint: Give the file its \
                  original name and restart liftlock-agent",
             ));
         }

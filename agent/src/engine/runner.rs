@@ -185,7 +185,7 @@ impl Engine {
         if cut_off >= MAX_INTERRUPTIONS {
             let why = format!(
                 "the step was interrupted {cut_off} times, because the agent or the machine stopped. \
-                 Hint: Find the cause, then run `liftlock retry {}`",
+                 Hint: Look for the reason with `journalctl -u liftlock-agent` on the node, then run `liftlock retry {}`",
                 cx.node
             );
             return Err(StepFailure::Unproven(why).into());
@@ -282,11 +282,10 @@ impl Engine {
 
     fn runner(&self, index: usize) -> Result<(Context, Box<dyn StepRunner>), String> {
         let step = self.journal.header().steps.get(index);
-        let step = step.ok_or_else(|| format!("the lease has no step {index}"))?;
+        let step = step.ok_or_else(|| format!("internal error: the agent tried to run step number {index}, which does not exist. Hint: Please report this bug"))?;
         let runner = (self.gear.steps)(step).ok_or_else(|| {
             format!(
-                "the agent cannot run step {} under a lease: this step only prepares a node, but the plan lists it \
-                 among the steps that need a lease",
+                "internal error: the plan lists the preparation step {} among the steps that change the node. Hint: Please report this bug",
                 step.name()
             )
         })?;
@@ -307,8 +306,8 @@ async fn run_and_verify(runner: &dyn StepRunner, cx: &Context, pre: &PreState) -
     runner.run(cx, pre).await?;
     let why = match runner.check(cx).await? {
         Observed::Done => return Ok(()),
-        Observed::Partial => "the step ran, but is only partly complete",
-        Observed::Absent => "the step ran, but had no effect",
+        Observed::Partial => "the step ran without an error, but a check afterwards found only some of the expected changes",
+        Observed::Absent => "the step ran without an error, but a check afterwards found none of the expected changes",
     };
     Err(StepFailure::Unproven(why.to_owned()).into())
 }

@@ -193,7 +193,7 @@ impl State {
     /// The state after an event, or why the event is invalid.
     pub fn after(&self, event: &Event) -> Result<Self, Illegal> {
         if self.end.is_some() {
-            return Err("no more events are allowed, because the lease has ended".into());
+            return Err("an entry follows the journal's final entry".into());
         }
         let mut next = self.clone();
         let (index, state) = match event {
@@ -201,19 +201,18 @@ impl State {
                 let runs = match self.runnable_state(*index)? {
                     StepState::Pending => Runs::default(),
                     StepState::Started(runs) | StepState::Failed(runs) => runs,
-                    _ => return Err(self.refuse(*index, "this step is done and cannot start again")),
+                    _ => return Err(self.refuse(*index, "started, but the step was already done")),
                 };
                 if runs.started.checked_add(1) != Some(*attempt) {
                     return Err(
-                        self.refuse(*index, "its attempt number does not follow the step's previous attempt")
+                        self.refuse(*index, "started, but the attempt number is out of sequence")
                     );
                 }
                 let captured = next.captured.entry(self.step(*index)?.name.clone());
                 if captured.or_insert_with(|| pre.clone()) != pre {
                     return Err(self.refuse(
                         *index,
-                        "this attempt of the step saved different rollback data than the \
-                            first attempt did",
+                        "was retried, but its rollback data differs from that of the first attempt",
                     ));
                 }
                 (*index, StepState::Started(Runs { started: *attempt, ..runs }))
@@ -221,25 +220,25 @@ impl State {
             Event::Adopted { index } => match self.runnable_state(*index)? {
                 StepState::Pending => (*index, StepState::Adopted),
                 _ => {
-                    return Err(self.refuse(*index, "a step that has started cannot be recorded as skipped"));
+                    return Err(self.refuse(*index, "was skipped, but the step had already started or was done"));
                 }
             },
             Event::Succeeded { index, .. } => match self.runnable_state(*index)? {
                 StepState::Started(_) | StepState::Failed(_) => (*index, StepState::Succeeded),
-                _ => return Err(self.refuse(*index, "a step cannot succeed before it has started")),
+                _ => return Err(self.refuse(*index, "succeeded, but the step was not running")),
             },
             Event::Failed { index, .. } => match self.runnable_state(*index)? {
                 StepState::Started(Runs { started, failed }) => {
                     (*index, StepState::Failed(Runs { started, failed: failed.saturating_add(1) }))
                 }
                 _ => {
-                    return Err(self.refuse(*index, "only a running step can fail"));
+                    return Err(self.refuse(*index, "failed, but the step was not running"));
                 }
             },
             Event::UndoStarted { index } => {
                 let undoing = self.step(*index)?.state == StepState::Undoing;
                 if self.purpose != Purpose::RollBack || undoing || self.next_to_undo() != Some(*index) {
-                    return Err(self.refuse(*index, "this is not the next step to undo"));
+                    return Err(self.refuse(*index, "is being undone, but it was not the next step to undo"));
                 }
                 (*index, StepState::Undoing)
             }
@@ -248,8 +247,7 @@ impl State {
                 if step.state != StepState::Undoing {
                     return Err(self.refuse(
                         *index,
-                        "a step cannot be recorded as undone before its \
-                        rollback has started",
+                        "was undone, but the agent was not undoing this step",
                     ));
                 }
                 next.captured.remove(&step.name);
@@ -261,14 +259,13 @@ impl State {
                     Purpose::Raise if self.next_to_run().is_none() => {}
                     Purpose::Raise => {
                         return Err(
-                            "the lease cannot be marked as successful, because not every step is done".into(),
+                            "an entry says that all steps succeeded, but some steps are not done".into(),
                         );
                     }
                     Purpose::RollBack if self.next_to_undo().is_none() => {}
                     Purpose::RollBack => {
                         return Err(
-                            "the rollback cannot be marked as successful, because it has not undone every \
-                             step"
+                            "an entry says that the rollback succeeded, but some steps have not been undone"
                                 .into(),
                         );
                     }
@@ -329,22 +326,22 @@ impl State {
     fn runnable_state(&self, index: usize) -> Result<StepState, Illegal> {
         let state = self.step(index)?.state;
         if self.purpose == Purpose::RollBack {
-            return Err(self.refuse(index, "no step may run during a rollback"));
+            return Err(self.refuse(index, "ran, but the node was being rolled back"));
         }
         if self.next_to_run().is_some_and(|next| next < index) {
-            return Err(self.refuse(index, "an earlier step is not done yet"));
+            return Err(self.refuse(index, "ran, but an earlier step was not done yet"));
         }
         Ok(state)
     }
 
     fn step(&self, index: usize) -> Result<&Tracked, Illegal> {
-        let no_such_step = || format!("there is no step {index} in this lease of {} steps", self.steps.len());
+        let no_such_step = || format!("an entry refers to step number {index} (counted from 0), but there are only {} steps", self.steps.len());
         self.steps.get(index).ok_or_else(|| Illegal(no_such_step()))
     }
 
     fn refuse(&self, index: usize, why: &str) -> Illegal {
         match self.step(index) {
-            Ok(step) => Illegal(format!("the record is about step {}, but {why}", step.name)),
+            Ok(step) => Illegal(format!("an entry says that step {} {why}", step.name)),
             Err(no_such_step) => no_such_step,
         }
     }
@@ -423,8 +420,7 @@ mod tests {
         );
         let (early, other) = (
             "the record is about step second, but an earlier step is not done yet",
-            "the record is about step first, but this attempt of the step saved different rollback data than \
-             the first attempt did",
+            "the record is about step first, but was retried, but its rollback data differs from that of the first attempt",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),
@@ -433,11 +429,11 @@ mod tests {
             (vec![started(0, 1), failed(0), recaptured], other),
             (
                 vec![started(0, 1), succeeded(0), ended(None)],
-                "the lease cannot be marked as successful, because not every step is done",
+                "an entry says that all steps succeeded, but some steps are not done",
             ),
             (
                 vec![ended(Some("no")), started(0, 1)],
-                "no more events are allowed, because the lease has ended",
+                "an entry follows the journal's final entry",
             ),
         ] {
             assert_eq!(after(&events).unwrap_err().to_string(), why);
@@ -456,7 +452,7 @@ mod tests {
         let early = after(&[&undo(1)[..], &[ended(None)]].concat()).unwrap_err().to_string();
         assert_eq!(
             early,
-            "the rollback cannot be marked as successful, because it has not undone every step"
+            "an entry says that the rollback succeeded, but some steps have not been undone"
         );
         let undone = after(&[undo(1), undo(0)].concat()).unwrap();
         assert_eq!(undone.next_to_undo(), None);

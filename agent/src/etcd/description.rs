@@ -77,8 +77,8 @@ async fn external(host: &Host) -> HostResult<Option<String>> {
 async fn configured(host: &Host, description: &mut EtcdDescription) -> HostResult<()> {
     if let Some(servers) = external(host).await? {
         return Err(HostError::Malformed {
-            what: format!("this cluster uses an external etcd ({servers})"),
-            why: "Liftlock does not back up this etcd, so restore it from a backup of your own".to_owned(),
+            what: format!("Liftlock cannot restore the etcd at {servers}"),
+            why: "this is an external etcd, which Liftlock does not back up. Hint: Restore it from a backup of your own".to_owned(),
         });
     }
     let pod = required(host, "etcd").await?;

@@ -81,7 +81,7 @@ impl RealEtcd {
             let path = folder.join(name);
             self.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
                 what: "the agent cannot connect to etcd".to_owned(),
-                why: format!("the file {path} is missing. {cure}"),
+                why: format!("the file {path} is missing. Hint: {cure}"),
             })
         };
         // If the CA is missing, the error tells the operator to copy the file. kubeadm cannot
@@ -126,10 +126,9 @@ impl RealEtcd {
             return Ok(());
         }
         Err(HostError::Malformed {
-            what: "this control plane uses an external etcd".to_owned(),
+            what: "Liftlock cannot check or back up this cluster's etcd".to_owned(),
             why: format!(
-                "{path} points the API server to {servers}. Liftlock does not check or back up an external \
-                 etcd. Hint: Take a snapshot of this etcd yourself"
+                "{path} points the API server to an external etcd ({servers}). Hint: Take a snapshot of this etcd yourself"
             ),
         })
     }

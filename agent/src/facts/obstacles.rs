@@ -70,7 +70,7 @@ async fn stray_manifests(files: &dyn Files, folder: &Utf8Path) -> HostResult<Vec
             obstacles.push(Obstacle {
                 kind: ObstacleKind::StrayManifest.into(),
                 message: format!(
-                    "{path} is a second manifest of {pod}. The kubelet reads this file in addition to \
+                    "{path} is a second manifest of {pod}. Note: The kubelet reads this file in addition to \
                      {pod}.yaml, but kubeadm upgrades only {pod}.yaml. Hint: Move the extra file out of \
                      {folder}"
                 ),
@@ -93,12 +93,12 @@ async fn expired_certificates(host: &Host) -> HostResult<Vec<Obstacle>> {
     let (kubeadms, others): (Vec<_>, Vec<_>) = expired.partition(|leaf| leaf.missing_key.is_none());
     let kubeadms = (
         kubeadms,
-        "Renew them with `kubeadm certs renew all` (`kubeadm alpha certs renew all` before 1.20)".to_owned(),
+        "Hint: Renew them with `kubeadm certs renew all` (`kubeadm alpha certs renew all` before 1.20)".to_owned(),
     );
     let keys: BTreeSet<&str> =
         others.iter().filter_map(|leaf| leaf.missing_key.as_deref()).map(Utf8Path::as_str).collect();
     let cure = format!(
-        "The key of their CA ({}) is not on this node, so kubeadm cannot renew them. Hint: Create signing \
+        "Note: The key of their CA ({}) is not on this node, so kubeadm cannot renew them. Hint: Create signing \
          requests with `kubeadm certs generate-csr`, and sign the requests on the machine that has the key",
         keys.into_iter().collect::<Vec<_>>().join(", ")
     );
@@ -111,7 +111,7 @@ async fn expired_certificates(host: &Host) -> HostResult<Vec<Obstacle>> {
                 kind: ObstacleKind::CertificateExpired.into(),
                 message: format!(
                     "certificates have expired, so neither kubeadm nor the control plane can use them: {}. \
-                     {cure}. Then restart the static pods. To do so, move their manifests out of \
+                     {cure}. Hint: After the renewal, restart the static pods: move their manifests out of \
                      /etc/kubernetes/manifests, wait 20 s, and move them back",
                     named.join(", ")
                 ),

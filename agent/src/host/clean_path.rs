@@ -9,9 +9,9 @@ pub(crate) enum InvalidPath {
     Relative(String),
     #[error("the path {0:?} contains control characters. Hint: Remove them")]
     ControlCharacters(String),
-    #[error("the root folder / is not allowed here")]
+    #[error("the path must not be the root folder /")]
     Root,
-    #[error("the path {0:?} has a part that is empty, `.` or `..`. Hint: Write the path without this part")]
+    #[error("the path {0:?} contains a double slash, or `.` or `..` as a folder name. Hint: Write the path without these")]
     Indirect(String),
 }
 

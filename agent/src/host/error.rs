@@ -30,7 +30,7 @@ pub enum HostError {
     Command {
         /// The program and its arguments.
         argv: Argv,
-        /// Why the command failed, for example `exit status 1` or `it was not started. …`.
+        /// Why the command failed, for example `exit status 1` or `it could not be started. …`.
         status: String,
         /// The last lines that the command printed; empty if it printed nothing.
         output: String,

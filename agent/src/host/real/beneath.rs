@@ -86,8 +86,9 @@ pub(super) fn folder_above<'a>(top: &Utf8Path, path: &'a Utf8Path) -> HostResult
         Err(Errno::NOENT) => Ok(None),
         Err(Errno::LOOP | Errno::NOTDIR) => Err(HostError::Malformed {
             what: format!("cannot use the path {path}"),
-            why: "a component of this path is a symbolic link or is not a folder. Hint: Use the real path"
-                .to_owned(),
+            why: format!(
+                "a parent in this path is a symbolic link or a file, and the agent follows only real folders. Hint: Run `realpath {path}` to get the path without links. Use the result where you configured this path, usually in a file in /etc/liftlock"
+            ),
         }),
         Err(error) => Err(failed("cannot open the folder of", path)(error)),
     }

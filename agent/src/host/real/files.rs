@@ -40,7 +40,7 @@ impl RealFiles {
         if path.components().any(|part| part == Utf8Component::ParentDir) {
             return Err(HostError::Malformed {
                 what: format!("the agent refuses to use the path {path}"),
-                why: "it contains `..`, which is not allowed. Nothing was changed".to_owned(),
+                why: "it contains `..`, which is not allowed. Note: Nothing was changed".to_owned(),
             });
         }
         if !path.starts_with(&self.layout.root) && !path.starts_with(&self.layout.state_dir) {
@@ -73,7 +73,7 @@ impl RealFiles {
 pub(super) fn outside(path: &Utf8Path, folder: &Utf8Path) -> HostError {
     HostError::Malformed {
         what: format!("the agent refuses to use the path {path}"),
-        why: format!("it is not below {folder}. Nothing was changed"),
+        why: format!("the path is not inside the folder {folder}. Note: Nothing was changed"),
     }
 }
 
@@ -179,7 +179,7 @@ impl Files for RealFiles {
         if to.starts_with(&from) {
             return Err(HostError::Malformed {
                 what: format!("cannot copy {from} to {to}"),
-                why: "the copy would contain itself".to_owned(),
+                why: "the destination is inside the source folder".to_owned(),
             });
         }
         on_a_thread(move || {

@@ -116,7 +116,7 @@ fn executable(path: &Utf8Path) -> bool {
 fn not_started(argv: &Argv, why: &str) -> HostError {
     HostError::Command {
         argv: argv.clone(),
-        status: format!("it was not started. Cause: {why}"),
+        status: format!("it could not be started. Cause: {why}"),
         output: String::new(),
     }
 }

@@ -351,7 +351,7 @@ pub(super) fn folder_of(path: &Utf8Path) -> HostResult<(OwnedFd, &str)> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(HostError::Malformed {
             what: format!("cannot use the path {path}"),
-            why: "this path must consist of a folder and a file name".to_owned(),
+            why: "the path does not end in the name of a file or folder".to_owned(),
         });
     };
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;

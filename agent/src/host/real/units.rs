@@ -215,7 +215,7 @@ impl Units {
             );
         } else {
             return Err(HostError::Malformed {
-                what: format!("cannot start a command in the unit {unit}"),
+                what: format!("cannot start a command in the systemd unit {unit}"),
                 why: format!(
                     "this unit already runs another command ({}). Hint: To inspect that command, run \
                      `systemctl status {unit}`. If nobody needs it, run `systemctl stop {unit}`",
@@ -242,7 +242,7 @@ impl Units {
                     End::Well => return Ok(()),
                     End::Killed(signal) => return Err(HostError::CommandKilled { argv, signal, output }),
                     End::Badly(status) => status,
-                    End::Forgotten => format!("{unit} was stopped, so its exit status is unknown"),
+                    End::Forgotten => format!("its systemd unit {unit} was stopped, so the exit status is unknown"),
                 };
                 Err(HostError::Command { argv, status, output })
             }
@@ -464,7 +464,7 @@ impl std::fmt::Display for End {
         match self {
             Self::Well => f.write_str("exit status 0"),
             Self::Badly(how) | Self::Killed(how) => f.write_str(how),
-            Self::Forgotten => f.write_str("the result is unknown, because the unit was stopped"),
+            Self::Forgotten => f.write_str("the result is unknown, because the command's systemd unit was stopped"),
         }
     }
 }
@@ -518,7 +518,7 @@ impl UnitProperties {
             ("inactive", ..) => End::Forgotten,
             ("active", nix::libc::CLD_EXITED, 0) => End::Well,
             (_, nix::libc::CLD_EXITED, 0) => {
-                End::Badly(format!("exit status 0, but systemd reports {}", self.result))
+                End::Badly(format!("exit status 0, but systemd marked the unit as failed ({})", self.result))
             }
             (_, nix::libc::CLD_EXITED, status) => End::Badly(format!("exit status {status}")),
             (_, nix::libc::CLD_KILLED, signal) => End::Killed(signal_name(signal)),
@@ -571,7 +571,7 @@ fn admit_name(name: &str) -> HostResult<()> {
         Ok(())
     } else {
         Err(HostError::Malformed {
-            what: format!("cannot use the unit name {name:?}"),
+            what: format!("cannot use the systemd unit name {name:?}"),
             why: "a unit name must have 1 to 200 characters and must not start with '.'. It may only \
                  contain letters, digits, '-', '_', '.' and '+'"
                 .to_owned(),
