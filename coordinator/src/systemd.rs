@@ -18,7 +18,7 @@ pub(crate) enum ServiceError {
     )]
     NoSystemd,
     #[error(
-        "`systemctl {verb} {UNIT}` failed: {}. Hint: To see the coordinator's log, run `journalctl -u \
+        "`systemctl {verb} {UNIT}` failed. Cause: {}. Hint: To see the coordinator's log, run `journalctl -u \
          liftlock -n 30`",
         why.trim_end_matches('.')
     )]

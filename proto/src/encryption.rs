@@ -126,11 +126,11 @@ impl SecretKey {
         decryptor.and_then(|decryptor| decryptor.decrypt([key].into_iter())).map_err(|error| match error {
             age::DecryptError::Io(error) => error,
             age::DecryptError::NoMatchingKeys => {
-                io::Error::new(io::ErrorKind::InvalidData, "it was encrypted for another key")
+                io::Error::new(io::ErrorKind::InvalidData, "the data was encrypted for another key")
             }
             _ => io::Error::new(
                 io::ErrorKind::InvalidData,
-                "it is damaged, or it was not encrypted with the tool `age`",
+                "the data is damaged, or was not encrypted with the tool `age`",
             ),
         })
     }
@@ -139,7 +139,7 @@ impl SecretKey {
     /// cut off.
     pub fn decrypt(&self, encrypted: &[u8]) -> io::Result<Vec<u8>> {
         let mut plain = Vec::new();
-        let damaged = |_| io::Error::new(io::ErrorKind::InvalidData, "it is incomplete or was changed");
+        let damaged = |_| io::Error::new(io::ErrorKind::InvalidData, "the encrypted data is incomplete or was changed");
         self.reader(encrypted)?.read_to_end(&mut plain).map_err(damaged)?;
         Ok(plain)
     }
@@ -186,9 +186,9 @@ mod tests {
             assert!(encrypted.starts_with(AGE_HEADER));
             assert_eq!(key.decrypt(&encrypted).unwrap(), b"secret");
             let other = SecretKey::generate().decrypt(&encrypted).unwrap_err();
-            assert_eq!(other.to_string(), "it was encrypted for another key");
+            assert_eq!(other.to_string(), "the data was encrypted for another key");
             *encrypted.last_mut().unwrap() ^= 1;
-            assert_eq!(key.decrypt(&encrypted).unwrap_err().to_string(), "it is incomplete or was changed");
+            assert_eq!(key.decrypt(&encrypted).unwrap_err().to_string(), "the encrypted data is incomplete or was changed");
         }
     }
 }

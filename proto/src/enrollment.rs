@@ -132,7 +132,7 @@ pub enum EnrollmentError {
         source: DialError,
     },
     /// The coordinator refused the token.
-    #[error("the coordinator at {coordinator} refused the token: {}", status.message())]
+    #[error("the coordinator at {coordinator} refused the join token. Cause: {}", status.message())]
     Refused {
         /// The coordinator's address.
         coordinator: CoordinatorUrl,
@@ -142,7 +142,7 @@ pub enum EnrollmentError {
     /// The coordinator could not answer, or its answer was lost. Try again with the same token and
     /// key.
     #[error(
-        "the coordinator at {coordinator} cannot check the token at the moment. Hint: Try again. Cause: {}",
+        "the coordinator at {coordinator} cannot check the join token at the moment. Cause: {}. Hint: Try again later",
         causes(status)
     )]
     NotNow {

@@ -93,8 +93,7 @@ pub enum ServeError {
     },
     /// The setting `catalogue-sha256` is set, but `catalogue` is not.
     #[error(
-        "catalogue-sha256 is set, but catalogue is not set. Hint: Set catalogue to an https URL, or remove \
-         catalogue-sha256"
+        "the setting `catalogue-sha256` needs the setting `catalogue`, which is missing. Hint: Set `catalogue` to the https URL of your list of allowed versions, or remove `catalogue-sha256`"
     )]
     NoCatalogue,
     /// Both a folder and a cluster are set as the source of `UpgradePlan`s.
@@ -120,7 +119,7 @@ pub enum ServeError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The coordinator cannot listen on its address, for example because another process uses it.
-    #[error("cannot listen on {address}. Cause: {source}. Hint: To fix this, {}", listen_hint(source))]
+    #[error("cannot listen on {address}. Cause: {source}. Hint: {}", listen_hint(source))]
     Listen {
         /// The address on which the coordinator cannot listen.
         address: SocketAddr,
@@ -142,7 +141,7 @@ pub enum ServeError {
     /// A background task of the coordinator has panicked. The coordinator stops, because a rollout
     /// might make no progress without this task.
     #[error(
-        "an internal task of the coordinator failed ({0}), so the coordinator stops. systemd will restart \
+        "the coordinator stops because of an internal error. Cause: {0}. Note: systemd will restart \
          the coordinator, and the rollout will continue. Hint: Please report this message and the log lines \
          before it"
     )]
@@ -151,10 +150,10 @@ pub enum ServeError {
 
 fn listen_hint(source: &io::Error) -> &'static str {
     match source.kind() {
-        io::ErrorKind::AddrInUse => "stop the other process that uses this port, or change --listen",
-        io::ErrorKind::AddrNotAvailable => "set --listen to an address of this machine",
-        io::ErrorKind::PermissionDenied => "use port 1024 or higher in --listen. Lower ports need privileges",
-        _ => "set another --listen",
+        io::ErrorKind::AddrInUse => "Stop the other process that uses this port, or change --listen",
+        io::ErrorKind::AddrNotAvailable => "Set --listen to an address of this machine",
+        io::ErrorKind::PermissionDenied => "Use port 1024 or higher in --listen. Lower ports need privileges",
+        _ => "Set --listen to another address",
     }
 }
 

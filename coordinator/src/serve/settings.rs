@@ -318,19 +318,17 @@ fn catalogue_source(
     match sha256 {
         None if is_path => Ok(Some(CatalogueSource::File(named.into()))),
         Some(_) if is_path => refused(
-            "catalogue-sha256 works only with an https URL. Hint: If the catalogue is a local file, remove \
-             catalogue-sha256",
+            "this is a file path, but the setting `catalogue-sha256` works only with an https URL. Hint: To use the file, remove `catalogue-sha256`",
         ),
         None => refused(
-            "a catalogue from a URL needs a checksum. Hint: Set catalogue-sha256 to the 64 digits that \
-             `sha256sum` prints",
+            "a URL needs a checksum to verify the download. Hint: Set `catalogue-sha256` to the checksum that `sha256sum` prints for the file",
         ),
         Some(sha256) => match named.parse::<Uri>() {
             Ok(url) if url.scheme() == Some(&Scheme::HTTPS) => {
                 let copy = state_dir.join("catalogue.toml");
                 Ok(Some(CatalogueSource::Fetched(Fetched { url, sha256, copy })))
             }
-            _ => refused("use a file path or a URL with https://"),
+            _ => refused("the value is neither a file path nor a valid https URL"),
         },
     }
 }

@@ -132,7 +132,7 @@ impl SledStore {
                 self.sled.db.get(pieces::staged_key(number)).map_err(|e| store_error(&self.folder, e))?;
             value.and_then(|value| pieces::decode_staged(&value)).ok_or_else(|| StoreError::Corrupt {
                 path: self.folder.clone(),
-                why: format!("a write was interrupted, and its part {number} of {count} is missing"),
+                why: format!("an interrupted write cannot be completed, because some of its data is missing (entry {number})"),
             })
         });
         let mut portions = pieces::portions(writes.collect::<Result<_, _>>()?);
@@ -185,9 +185,9 @@ impl Store for SledStore {
         for entry in self.sled.db.range(..COMMITS) {
             let (key, value) = entry.map_err(|error| store_error(&self.folder, error))?;
             let key = String::from_utf8(key.to_vec())
-                .map_err(|_| corrupt("the key of a record is not UTF-8 text"))?;
+                .map_err(|_| corrupt("the name of a database entry is not UTF-8 text"))?;
             if !pieces::join(&mut records, key, value.to_vec()) {
-                return Err(corrupt("the first part of a stored record is missing"));
+                return Err(corrupt("the beginning of a database entry is missing"));
             }
         }
         Ok(records)
@@ -221,16 +221,16 @@ fn verify_commit_count(folder: &Path, db: &sled::Db, witness: &CommitCountFile) 
     let known = read_counter(folder, db, COMMITS)?.unwrap_or(0);
     let file = folder.join("witness");
     let file = file.display();
-    let unreadable = |error| corrupt(format!("its commit counter {file} cannot be read. Cause: {error}"));
+    let unreadable = |error| corrupt(format!("the file {file}, which counts the database's writes, cannot be read. Cause: {error}"));
     match witness.read().map_err(unreadable)? {
         None if known == 0 => Ok(0),
-        None => Err(corrupt(format!("its commit counter {file} is missing or empty"))),
+        None => Err(corrupt(format!("the file {file}, which counts the database's writes, is missing or empty"))),
         Some(seen) if known == seen || known == seen + 1 => Ok(known),
         Some(seen) if known < seen => {
-            Err(corrupt(format!("{} of {seen} stored changes cannot be read", seen - known)))
+            Err(corrupt(format!("the database has lost the last {} of its {seen} writes", seen - known)))
         }
         Some(seen) => Err(corrupt(format!(
-            "the database contains {known} commits, but its commit counter {file} shows only {seen}"
+            "the database contains {known} writes, but its counter file {file} has counted only {seen}"
         ))),
     }
 }

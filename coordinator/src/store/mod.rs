@@ -73,7 +73,7 @@ impl Batch {
 pub enum StoreError {
     /// Another process has opened the store.
     #[error(
-        "the coordinator's database {} is open in another process. Only one coordinator may use a state \
+        "the coordinator's database {} is open in another process. Note: Only one coordinator may use a state \
          folder. Hint: Stop the other coordinator, or start this coordinator with a different --state-dir",
         path.display()
     )]
@@ -82,7 +82,7 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// A file operation failed with an I/O error.
-    #[error("the coordinator's database {} cannot be {what}. Cause: {source}. {}", path.display(), hint(source))]
+    #[error("the coordinator's database {} cannot be {what}. Cause: {source}. Hint: {}", path.display(), hint(source))]
     Io {
         /// The file or folder that the system failed to read or write.
         path: PathBuf,
@@ -96,9 +96,7 @@ pub enum StoreError {
     #[error(
         "the coordinator's database {} is damaged. Cause: {why}. Hint: Restore a backup with `liftlock \
          restore FILE --replace`. Hint: If you have no backup, move the database's folder away and start \
-         the coordinator. The agents then reconnect, but the current upgrade and the history are lost. With \
-         or without a backup, revoked certificates may become valid again. Check these certificates, and \
-         revoke them again if necessary", path.display()
+         the coordinator. The agents then reconnect, but the current upgrade and the history are lost. Note: In both cases, certificates that you revoked may become valid again. Check them, and revoke them again if necessary", path.display()
     )]
     Corrupt {
         /// The store's folder.
@@ -108,8 +106,8 @@ pub enum StoreError {
     },
     /// A record cannot be parsed.
     #[error(
-        "the record {key} in the coordinator's database cannot be read. Cause: {why}. Hint: Install the \
-         version of Liftlock that last used this database, or restore a backup with `liftlock restore FILE \
+        "the entry {key} in the coordinator's database cannot be read. Cause: {why}. Hint: Install the \
+         version of Liftlock that last used this database. Hint: Or restore a backup with `liftlock restore FILE \
          --replace`"
     )]
     Unreadable {
@@ -131,7 +129,7 @@ pub enum StoreError {
     },
     /// An earlier write to the database failed.
     #[error(
-        "the coordinator's database accepts no more changes, because an earlier change failed. Cause: {why}"
+        "the coordinator's database accepts no more changes, because an earlier write failed. Cause: {why}. Hint: When the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine"
     )]
     Failed {
         /// The error of the first batch that failed.
@@ -142,12 +140,12 @@ pub enum StoreError {
 fn hint(source: &std::io::Error) -> &'static str {
     match source.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-            "Make room on that file system, then restart the coordinator"
+            "Make room on that file system"
         }
         std::io::ErrorKind::PermissionDenied => {
             "Run the coordinator as the user that owns the database, or with another --state-dir"
         }
         std::io::ErrorKind::ReadOnlyFilesystem => "Mount that file system read-write",
-        _ => "Check the file system and its disk, then restart the coordinator",
+        _ => "Check the file system and its disk",
     }
 }

@@ -249,7 +249,7 @@ impl Saved {
             Some(Format { version }) if (1..=FORMAT).contains(&version) => Some(version),
             Some(Format { version: found }) => return Err(StoreError::Format { found, known: FORMAT }),
             None if entries.0.is_empty() => None,
-            None => return Err(unreadable(FORMAT_KEY, &"the record is missing")),
+            None => return Err(unreadable(FORMAT_KEY, &"the entry is missing")),
         };
         let mut saved = Self::default();
         if let Some(Fence { highest }) = entries.take(FENCE_KEY)? {
@@ -280,7 +280,7 @@ impl Saved {
                 _ => {
                     return Err(unreadable(
                         key,
-                        &"this version of Liftlock does not know this kind of record",
+                        &"this version of Liftlock does not know this kind of entry",
                     ));
                 }
             }
@@ -646,7 +646,7 @@ impl Entries {
     fn parts<T: DeserializeOwned>(&self, key: &str, count: usize) -> Result<Vec<T>, StoreError> {
         let part = |index| {
             let key = format!("{key}/{index:05}");
-            let value = self.0.get(&key).ok_or_else(|| unreadable(&key, &"the record is missing"))?;
+            let value = self.0.get(&key).ok_or_else(|| unreadable(&key, &"the entry is missing"))?;
             parse(&key, value)
         };
         (0..count).map(part).collect()

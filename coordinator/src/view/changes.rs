@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 
 use crate::core::rollout::cause::Cause;
-use crate::view::Named as _;
-use crate::view::paint::Tone;
+use crate::view::{Named as _, counted};
+use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::{LeaseTime, RolloutNodeView, RolloutView};
 use crate::view::time::format_duration;
 
@@ -42,12 +42,12 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
     let before = before.filter(|before| before.plan == now.plan);
     if before.is_none() {
         let RolloutView { plan, from_version, to_version, nodes, .. } = now;
-        let (count, stop) = (nodes.len(), now.stop_of_several());
+        let (count, stop) = (counted(nodes.len(), "node"), now.stop_of_several());
         let way = match &now.etcd {
             Some(etcd) => format!("etcd upgrade to {etcd} on Kubernetes {to_version}"),
             None => format!("{from_version} → {to_version}"),
         };
-        let text = format!("rollout {plan}: {way}{stop}, nodes: {count}");
+        let text = format!("rollout {plan}: {way}{stop}, {count}");
         changes.push(Change::plain(text).with_time(now.started_at));
     }
     for node in &now.nodes {
@@ -120,10 +120,11 @@ fn outcome(before: Option<&RolloutNodeView>, now: &RolloutNodeView) -> Option<Ch
         NodePhase::Left => (Tone::Good, format!("left the cluster{}", time(&now.time))),
         NodePhase::Done => (Tone::Good, phase + &time(&now.time)),
         NodePhase::Failed | NodePhase::Quarantined => {
-            (Tone::Bad, format!("{phase}: {}", now.failure.as_deref().unwrap_or("no reason was given")))
+            let text = now.failure_line(Paint::OFF).unwrap_or_else(|| format!("{}: {phase}", now.name));
+            return Some(Change::of(Tone::Bad, text).with_time(now.lease_ended_at));
         }
-        NodePhase::ToRetry => (Tone::Notice, "to be retried".to_owned()),
-        NodePhase::ToRollBack => (Tone::Notice, "to be rolled back".to_owned()),
+        NodePhase::ToRetry => (Tone::Notice, "will be retried".to_owned()),
+        NodePhase::ToRollBack => (Tone::Notice, "will be rolled back".to_owned()),
         NodePhase::RolledBack => (Tone::Notice, format!("rolled back{}", time(&now.time))),
         NodePhase::Gone => {
             (Tone::Notice, "has left the cluster; the rollout continues without it".to_owned())

@@ -81,8 +81,8 @@ impl View for DiffView {
     fn table(&self, paint: Paint) -> String {
         if self.differences.is_empty() {
             return match &self.rollout {
-                Some(plan) => format!("The document matches the rollout of plan {plan}.\n"),
-                None => "Every node runs the version that the document specifies.\n".to_owned(),
+                Some(plan) => format!("The UpgradePlan matches the current rollout ({plan}).\n"),
+                None => "Every node runs the version that the UpgradePlan specifies.\n".to_owned(),
             };
         }
         let text = |value: &Value| match value {
@@ -90,7 +90,7 @@ impl View for DiffView {
             Value::Null => String::new(),
             other => other.to_string(),
         };
-        let mut table = Table::new(&["FIELD", "DOCUMENT", "RUNS", "WHERE"]);
+        let mut table = Table::new(&["FIELD", "DESIRED", "ACTUAL", "WHERE"]);
         for difference in &self.differences {
             let place = match (&difference.node, difference.component) {
                 (Some(node), Some(component)) => format!("{node}, {component}"),

@@ -72,10 +72,10 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
         );
     }
     if !joins.is_empty() && edits.iter().any(|EditView { edit, .. }| edit.is_in_a_file()) {
-        let missing = "do not get the edits made on other nodes, because kubeadm generates their files \
+        let missing = "do not get these settings, because kubeadm generates a new node's files \
              from kubeadm-config and kubelet-config";
         let _ =
-            writeln!(text, "  Machines that join ({}) {missing}", paint.paint(Tone::Notice, &named(joins)));
+            writeln!(text, "  New nodes ({}) {missing}", paint.paint(Tone::Notice, &named(joins)));
     }
     text
 }

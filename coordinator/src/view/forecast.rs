@@ -166,11 +166,11 @@ impl RoleDurationView {
     fn what(&self) -> String {
         let role = self.role;
         match self.part.as_deref() {
-            None => format!("a {role}"),
-            Some("join") => format!("a {role} that joins"),
+            None => format!("upgrading a {role}"),
+            Some("join") => format!("adding a {role}"),
             Some("empty") => format!("draining a {role}"),
-            Some("leave") => format!("a {role} that leaves"),
-            Some(_) => format!("a {role} that removes other nodes"),
+            Some("leave") => format!("removing a {role}"),
+            Some(_) => format!("the cleanup on a {role}"),
         }
     }
 }
@@ -189,7 +189,9 @@ impl ForecastView {
             ),
             None => (Tone::Notice, self.summary_without_halt()),
         };
-        let mut text = format!("{} {verdict}. {}.\n", paint.paint(tone, "Forecast:"), self.how_long());
+        // Only a label may follow a cause.
+        let label = if self.unknown.is_some() { "Note: " } else { "" };
+        let mut text = format!("{} {verdict}. {label}{}.\n", paint.paint(tone, "Forecast:"), self.how_long());
         if let Some(windows) = &self.windows {
             let _ = writeln!(text, "  Maintenance windows: {windows}");
         }
@@ -263,7 +265,7 @@ impl ForecastView {
         if known.is_empty() {
             "The duration is unknown, because Liftlock has no timings from a comparable upgrade".to_owned()
         } else {
-            format!("The total duration is unknown, but {}", known.join(", "))
+            format!("The total duration is unknown. Based on earlier rollouts, {}", known.join(", "))
         }
     }
 }

@@ -112,15 +112,15 @@ impl View for GatesView {
                 let _ = writeln!(text, "{name} {finding}\n");
             }
         }
-        let mut table = Table::new(&["GATE", "STATE", "ACCEPTABLE", "CHECKED", "CONDITION"])
-            .optional_columns(&["CHECKED", "ACCEPTABLE"]);
+        let mut table = Table::new(&["GATE", "STATE", "CAN USE --accept", "CHECKED", "CONDITION"])
+            .optional_columns(&["CHECKED", "CAN USE --accept"]);
         for gate in gates {
             table.row(vec![
                 Cell::plain(&gate.name).full(),
                 Cell::new(gate.tone(), &gate.state),
                 Cell::plain(match gate.consent {
                     "always" => "yes",
-                    "unknown" => "if unknown",
+                    "unknown" => "if it cannot be checked",
                     _ => "no",
                 }),
                 Cell::plain(if gate.between_nodes {

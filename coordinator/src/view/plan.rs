@@ -360,7 +360,7 @@ impl PlanAnswerView {
         }
         for (field, hooks) in self.conduct.hooks.lists().into_iter().filter(|(_, hooks)| !hooks.is_empty()) {
             let each: Vec<String> = hooks.iter().map(|hook| hook.target.to_string()).collect();
-            let _ = writeln!(text, "The coordinator calls the {field} hooks: {}", each.join(", "));
+            let _ = writeln!(text, "The coordinator calls the `{field}` hooks: {}", each.join(", "));
         }
         text
     }
@@ -518,7 +518,7 @@ impl PlanView {
         if self.policy.workers_skip_stops {
             let _ = writeln!(
                 text,
-                "Workers skip some stops, because Kubernetes allows a kubelet to be older than the API \
+                "Workers skip some intermediate versions, because Kubernetes allows a kubelet to be older than the API \
                     server"
             );
         }
@@ -559,13 +559,13 @@ impl PlanView {
 
     fn undo_text(&self, reversal: Reversal) -> String {
         match reversal {
-            Reversal::Nothing => "nothing to undo".to_owned(),
-            Reversal::Automatic => "undo: by the agent".to_owned(),
-            Reversal::Impossible => "undo: impossible".to_owned(),
+            Reversal::Nothing => "(needs no rollback)".to_owned(),
+            Reversal::Automatic => "(a rollback undoes this step)".to_owned(),
+            Reversal::Impossible => "(cannot be rolled back)".to_owned(),
             Reversal::KubeadmForce => {
                 let argv =
                     kubeadm_upgrade_apply_rollback(self.from_version, &self.policy.ignore_preflight_errors);
-                format!("undo: `{}`", argv.join(" "))
+                format!("(a rollback runs `{}`)", argv.join(" "))
             }
         }
     }
@@ -634,9 +634,7 @@ fn point_of_no_return_text(cause: Cause, to: KubernetesVersion) -> String {
              new version writes. After this step, you must finish the upgrade to {minor}. The only way back \
              is to restore the etcd snapshot, which loses all later writes"
         ),
-        Cause::Membership => "Until this step starts, `liftlock rollback --cluster` brings back the old \
-            nodes. After the step has started, a machine that has left the cluster can return only by \
-            joining again. If a node fails, retry it"
+        Cause::Membership => "From this step on, the old nodes are removed from the cluster, and `liftlock rollback --cluster` can no longer bring them back. If a node fails, retry it"
             .to_owned(),
         Cause::Replaced => "This step replaces the node's whole operating system, and no copy of the old \
              system remains. If a node fails, retry it"
@@ -678,7 +676,7 @@ fn write_step(text: &mut String, number: usize, step: &StepView, undone: Option<
         let _ = writeln!(text, "{}", paint.unbreakable(&format!("        $ {}", args.join(" "))));
     }
     if let Some(asks) = &step.asks {
-        let _ = writeln!(text, "        {asks}");
+        let _ = writeln!(text, "        The agent {asks}");
     }
 }
 
@@ -742,10 +740,10 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             "switches this node to the package repositories of {}",
             version.minor_name()
         ),
-        Step::MeasureSpace { .. } => "fails if there is not enough free space for packages and backups".to_owned(),
+        Step::MeasureSpace { .. } => "checks that there is enough free space for packages and backups".to_owned(),
         Step::EtcdQuorumGate { allow_api_outage } => {
             let may_be_missed = if *allow_api_outage {
-                "The plan allows an outage of the API"
+                "This plan allows a Kubernetes API outage while this node's member is down"
             } else {
                 "The other members must have a quorum without this node's member"
             };
@@ -761,11 +759,10 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             "copies kubeconfigs, kubelet files and package versions into the backup folder".to_owned()
         }
         Step::SealProtectedPaths {} => {
-            "records the state of every protected path, and backs up the small files that must not \
-             change".to_owned()
+            "records the state of the paths that are protected from the upgrade, and backs up the small files that must not change".to_owned()
         }
         Step::VerifyControlPlane { version } => {
-            format!("checks that the containers, this node's API server and kubeadm-config are at {version}")
+            format!("checks that the control plane's containers, this node's API server and kubeadm-config are at {version}")
         }
         Step::Drain { timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, allow_only_schedulable_node, on_blocked } => {
             let mut text = format!("cordons the node and evicts its pods within {timeout_seconds} s, respecting disruption budgets");
@@ -773,9 +770,9 @@ fn describe_agent_work(step: &Step) -> Option<String> {
                 (*delete_unmanaged_pods, "The drain also deletes pods that no controller would recreate"),
                 (*delete_empty_dir_data, "The drain also deletes pods with emptyDir data"),
                 (*allow_only_schedulable_node, "The drain continues even if no other node accepts pods"),
-                (*on_blocked == OnBlocked::Skip, "If these budgets still block the drain after the time \
+                (*on_blocked == OnBlocked::Skip, "If disruption budgets still block the drain after the time \
                     limit, the node is rolled back and skipped"),
-                (*on_blocked == OnBlocked::Force, "If these budgets still block the drain after the time \
+                (*on_blocked == OnBlocked::Force, "If disruption budgets still block the drain after the time \
                     limit, the remaining pods are deleted"),
             ];
             for (_, what) in also.into_iter().filter(|(wanted, _)| *wanted) {
@@ -790,8 +787,7 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         Step::KubeadmJoin { role, .. } => {
             let also = if role.is_control_plane() { " and a key that decrypts the cluster's certificates" } else { "" };
             format!(
-                "joins the cluster with a bootstrap token{also}. A control plane creates these credentials \
-                 for this lease. The credentials are never shown. They are kept in a private file that \
+                "joins the node to the cluster with a bootstrap token{also}. A control plane creates these credentials for this join. They are never shown, and are kept in a private file that \
                  exists only while kubeadm runs"
             )
         }
@@ -822,7 +818,7 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             digest.get(..12).unwrap_or(digest)
         ),
         Step::VerifyProtectedPaths {} => {
-            "checks every protected path, undoes forbidden changes, and fails if it cannot undo one".to_owned()
+            "checks the protected paths and undoes forbidden changes to them. The step fails if such a change cannot be undone".to_owned()
         }
     })
 }

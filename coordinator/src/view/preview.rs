@@ -77,7 +77,7 @@ impl Preview {
         match (self.rollout.phase, self.rollout.onward.first()) {
             (phase @ (RolloutPhase::Paused | RolloutPhase::Halted), _) => {
                 let reason = self.rollout.reason.as_ref();
-                let reason = reason.map_or_else(|| ".".to_owned(), |reason| format!(": {reason}"));
+                let reason = reason.map_or_else(|| ".".to_owned(), |reason| format!(". Cause: {reason}"));
                 let resume = if phase == RolloutPhase::Paused {
                     "To continue the rollout, run `liftlock resume`.\n"
                 } else {
@@ -160,7 +160,7 @@ impl Preview {
         let heading = self.heading("Rolls back", back.len(), from, to);
         let mut text = format!("{}\n{}", paint.paint(Tone::Strong, &heading), numbered(&back));
         text.push_str(if self.rollout.membership.is_some() {
-            "The new machines leave the cluster again. Pods can be scheduled on the old nodes again.\n"
+            "The nodes that this rollout added are removed from the cluster. Pods can be scheduled on the old nodes again.\n"
         } else {
             "Each node gets back the packages and files that it had before the upgrade.\n\
              Settings that you have changed in these files since then are lost.\n"
@@ -202,9 +202,9 @@ impl Preview {
         let is_old =
             |phase| matches!(phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::RolledBack);
         for (fate, nodes) in [
-            ("Finishes first", self.in_phase(|phase| phase == NodePhase::Leased)),
-            ("Is not upgraded", self.in_phase(is_old)),
-            ("Stays as it is", self.in_phase(|phase| phase != NodePhase::Leased && !is_old(phase))),
+            ("Finishes its steps before the rollout ends", self.in_phase(|phase| phase == NodePhase::Leased)),
+            ("Will not be upgraded", self.in_phase(is_old)),
+            ("Keeps its current state", self.in_phase(|phase| phase != NodePhase::Leased && !is_old(phase))),
         ] {
             let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
             if !names.is_empty() {

@@ -193,12 +193,12 @@ impl View for ProtectionVerdictView {
                 (counted(self.paths, "protected path"), paint.paint(Tone::Good, "unchanged"));
             return format!("{}: {paths}, {intact} since {since}\n", self.node);
         }
-        let mut table = Table::new(&["PATH", "CHANGE", "IF AN UPGRADE ENDED NOW"]);
+        let mut table = Table::new(&["PATH", "CHANGE", "WHAT LIFTLOCK WOULD DO"]);
         for finding in &self.findings {
             let cure = match &finding.why_not {
-                None if finding.curable => Cell::plain("it would be restored"),
-                None => Cell::plain("the change would be kept, because the upgrade did not cause it"),
-                Some(why) => Cell::new(Tone::Bad, format!("the rollout would halt: {why}")),
+                None if finding.curable => Cell::plain("restore the path"),
+                None => Cell::plain("keep the change, because the upgrade did not cause it"),
+                Some(why) => Cell::new(Tone::Bad, format!("halt the rollout. Cause: {why}")),
             };
             let differences = Cell::plain(finding.differences.join(", "));
             table.row(vec![Cell::plain(&finding.path).full(), differences.full(), cure.full()]);
@@ -208,7 +208,7 @@ impl View for ProtectionVerdictView {
             1 => "1 path has".to_owned(),
             count => format!("{count} paths have"),
         };
-        let _ = writeln!(text, "{}: {things} changed since {since}.", self.node);
+        let _ = writeln!(text, "{}: {things} changed since {since}. Liftlock acts on such changes only at the end of a node's upgrade.", self.node);
         text
     }
 }

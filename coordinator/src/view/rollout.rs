@@ -372,14 +372,30 @@ impl RolloutView {
             }
             (None, None) => (format!("{} → {}", self.from_version, self.to_version), "upgraded"),
         };
+        let (count, total, done) = match self.rollback_progress() {
+            Some((count, total)) => (count, total, "rolled back"),
+            None => (self.raised(), self.total(), done),
+        };
         format!(
-            "Rollout {}, {what}{}: {}, {} of {} nodes {done}",
+            "Rollout {}, {what}{}: {}, {count} of {total} nodes {done}",
             self.plan,
             self.stop_of_several(),
-            paint.paint(self.tone(), &self.phase_name()),
-            self.raised(),
-            self.total()
+            paint.paint(self.tone(), &self.phase_name())
         )
+    }
+
+    /// How many nodes are rolled back, and how many nodes the rollback covers. `None` unless the
+    /// rollout is rolling back or was rolled back.
+    pub fn rollback_progress(&self) -> Option<(usize, usize)> {
+        let is_covered = |node: &&RolloutNodeView| match node.phase {
+            NodePhase::ToRollBack | NodePhase::RolledBack => true,
+            NodePhase::Leased | NodePhase::Failed => node.rolls_back,
+            _ => false,
+        };
+        let total = self.nodes.iter().filter(is_covered).count();
+        let count = self.nodes.iter().filter(|node| node.phase == NodePhase::RolledBack).count();
+        let is_rollback = matches!(self.phase, RolloutPhase::RollingBack | RolloutPhase::RolledBack);
+        (is_rollback && total > 0).then_some((count, total))
     }
 
     /// Returns a text that says when the rollout is expected to end, such as `expected end
@@ -476,7 +492,7 @@ impl RolloutView {
         }
         if *resume {
             let what =
-                if self.is_raised() { "check the next stop again" } else { "continue without the node" };
+                if self.is_raised() { "try again to start the next stop" } else { "continue without the node" };
             ways.push(format!("{what} with `liftlock resume`"));
         }
         if self.membership.is_some() {
@@ -492,9 +508,9 @@ impl RolloutView {
             ways.push("roll back the other nodes as well with `liftlock rollback --cluster`".to_owned());
         }
         if ways.is_empty() {
-            return "`liftlock abort` ends the rollout here.".to_owned();
+            return "To cancel the rest of the rollout, run `liftlock abort`.".to_owned();
         }
-        sentence(&format!("{}. Or end the rollout here with `liftlock abort`", ways.join(". Or ")))
+        sentence(&format!("{}. Or cancel the rest of the rollout with `liftlock abort`", ways.join(". Or ")))
     }
 }
 
@@ -626,7 +642,7 @@ impl RolloutView {
         let _ = writeln!(text, "{}", self.headline(paint));
         let _ = write!(text, "Started {} by {}", format_timestamp(self.started_at), self.started_by);
         if let Some(document) = &self.document {
-            let _ = write!(text, ", document {document}");
+            let _ = write!(text, ", from the UpgradePlan {document}");
         }
         if self.ended_at.is_some() {
             let _ = write!(text, ", ended {}", format_timestamp(self.ended_at));
@@ -649,7 +665,7 @@ impl RolloutView {
             let _ = writeln!(text, "{}{}", hold.unwrap_or_default(), paint.paint(self.tone(), reason));
         }
         if let Some(plans) = &self.plans {
-            let _ = writeln!(text, "{} {plans}", paint.paint(Tone::Notice, "Document not applied:"));
+            let _ = writeln!(text, "{} {plans}", paint.paint(Tone::Notice, "UpgradePlan:"));
         }
         if let Some(taint) = &self.taint {
             let _ = writeln!(text, "{} {taint}", paint.paint(Tone::Notice, "Taint:"));

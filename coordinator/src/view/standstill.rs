@@ -94,7 +94,7 @@ impl RolloutView {
             node: None,
             cause: Cause::Store,
             why: self.reason.clone().unwrap_or_else(|| "the coordinator cannot store changes".to_owned()),
-            help: "To restart the coordinator, run `systemctl restart liftlock` on its machine.".to_owned(),
+            help: "When the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine.".to_owned(),
         }
     }
 
@@ -182,7 +182,7 @@ impl RolloutView {
 impl RolloutNodeView {
     fn stuck_under_lease(&self, now: Timestamp) -> Option<Standstill> {
         if !self.connected {
-            return self.without_agent("holds a lease", now);
+            return self.without_agent("is being changed", now);
         }
         let (name, since) = (&self.name, self.progressed_at?);
         let lasts = now.duration_since(since);
@@ -194,7 +194,7 @@ impl RolloutNodeView {
             return Some(Standstill { stuck: lasts >= STEP_THRESHOLD, ..waits });
         }
         if step == "drain" && output.contains(NOT_EVICTED) && lasts >= BLOCKED_DRAIN_THRESHOLD {
-            let why = format!("the drain of {name} is blocked. The agent reports \"{output}\"");
+            let why = format!("the drain of {name} is blocked. Last state: {output}");
             let help = "`kubectl get pdb -A` shows which disruption budgets allow no eviction.";
             return Some(self.stuck(Cause::DrainBlocked, Some(since), why, help.to_owned()));
         }
