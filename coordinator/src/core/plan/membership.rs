@@ -78,10 +78,10 @@ impl fmt::Display for Membership {
         let s = |names: &[NodeName]| if names.len() == 1 { "s" } else { "" };
         match (self.joins.len(), self.empties.is_empty(), self.leaves.len()) {
             (1, true, 1) => write!(f, "{joins} takes the place of {leaves}"),
-            (0, true, _) => write!(f, "{leaves} leave{}", s(&self.leaves)),
+            (0, true, _) => write!(f, "{leaves} leave{} the cluster", s(&self.leaves)),
             (_, true, _) => write!(f, "{joins} take the places of {leaves}"),
             (_, false, _) => {
-                write!(f, "{joins} join{} and take{} the pods of {empties}", s(&self.joins), s(&self.joins))
+                write!(f, "{joins} join{} the cluster and take{} over the pods of {empties}", s(&self.joins), s(&self.joins))
             }
         }
     }

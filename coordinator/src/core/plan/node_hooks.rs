@@ -50,18 +50,17 @@ fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) 
         Some(None) => None,
         Some(Some(why)) => Some(refusal!(
             "hook-refused",
-            "the hook {name} in spec.hooks.{field} cannot be run on {}. Cause: {why}",
+            "the hook `{name}` in `spec.hooks.{field}` cannot be run on {}. Cause: {why}",
             node.name
         )),
         None => {
             let allowed = listed_if_any(hooks.keys()).map_or_else(
                 || "That node has no hooks".to_owned(),
-                |names| format!("That node's hooks are {names}"),
+                |names| format!("That node has these hooks: {names}"),
             );
             Some(refusal!(
                 "unknown-hook",
-                "spec.hooks.{field} names \"{name}\", which is not a hook in the configuration of {}. \
-                 {allowed}. Hint: Add a section [hooks.{name}] with the hook's command to \
+                "the hook `{name}` in `spec.hooks.{field}` is not defined on {}. Note: {allowed}. Hint: Add a section [hooks.{name}] with the hook's command to \
                  /etc/liftlock/agent.toml on that node. Then restart liftlock-agent",
                 node.name
             ))

@@ -478,8 +478,7 @@ impl StopVersion {
             let minor = minor.minor_name();
             refusal!(
                 rule,
-                "kubeadm upgrades one minor version at a time, so the upgrade to {target} must stop at \
-                 {minor}. But {why}"
+                "{minor} cannot be installed, and kubeadm cannot skip this minor version on the way to {target}. Cause: {why}"
             )
         })
     }
@@ -538,19 +537,18 @@ fn not_approved(
     let what_to_do = match listed_if_any(catalogue.approved().filter(|version| version.minor == minor.minor))
     {
         None => format!(
-            "The catalogue approves no release of {} at all. Hint: Add one of the available releases to the \
+            "Note: The catalogue approves no release of {} at all. Hint: Add one of the available releases to the \
              catalogue",
             minor.minor_name()
         ),
         Some(approved) => {
             format!(
-                "The catalogue approves only {approved}. On every node, add a repository that offers an \
-                 approved release"
+                "Hint: On every node, add a repository that offers an approved release ({approved})"
             )
         }
     };
     format!(
-        "the catalogue approves none of the {} releases that are available on every node ({}). {what_to_do}",
+        "your version catalogue approves none of the {} releases that are available on every node ({}). {what_to_do}",
         minor.minor_name(),
         listed(for_all)
     )

@@ -153,9 +153,7 @@ pub fn plan_for_etcd(
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",
-            "etcd must run {release} before the upgrade to the next Kubernetes minor version. But Liftlock \
-             cannot tell which etcd release is set in kubeadm-config. Cause: {why}. The agents may be too \
-             old to report this setting. On every control plane, install the same version of Liftlock as on \
+            "cannot plan the upgrade of etcd to {release}, which the next Kubernetes minor version needs. Cause: it is unknown which etcd release is set in the ConfigMap kubeadm-config. Cause: {why}. Hint: The agents may be too old to report this setting. On every control plane, install the same version of Liftlock as on \
              the coordinator"
         ));
     }
@@ -200,7 +198,7 @@ pub(in crate::core) fn seal(
     let unreadable = |error: String| {
         vec![refusal!(
             "unreadable-plan",
-            "the plan cannot be applied, because Liftlock cannot compute its ID. Cause: {error}. \
+            "internal error in Liftlock: cannot compute the plan's ID. Cause: {error}. \
              Hint: Please report this error"
         )]
     };
@@ -220,7 +218,7 @@ fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
             "redeploy-not-configured",
             "{name} cannot be redeployed, because its agent has no settings for replacing the operating \
              system. Hint: Add the section [redeploy] with the settings `command` and `store` to \
-             /etc/liftlock/agent.toml on {name}. Then restart liftlock-agent. Hint: Alternatively, plan \
+             /etc/liftlock/agent.toml on {name}. Then restart liftlock-agent. Hint: Or plan \
              without --redeploy"
         )),
         Some(Redeploy { refusal: Some(why), .. }) => {
@@ -238,8 +236,7 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         .map(|name| {
             refusal!(
                 "preflight-name",
-                "\"{name}\" is not the name of a kubeadm preflight check. Hint: Use only letters, digits \
-                 and dashes, such as CoreDNSMigration"
+                "\"{name}\" is not the name of a kubeadm preflight check. Hint: Use a name that has only letters, digits and dashes, such as CoreDNSMigration"
             )
         })
         .collect();
@@ -249,7 +246,7 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if policy.drain_timeout_seconds == 0 {
         refusals.push(Refusal::of(
             "drain-timeout",
-            "a drain time limit of 0 s can never be met. Hint: Use at least 1 s",
+            "the drain timeout is 0 s, so every drain would time out. Hint: Set --drain-timeout to at least 1s",
         ));
     }
     refusals
@@ -276,14 +273,14 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     if target < present {
         refusals.push(refusal!(
             gates::DOWNGRADE.name,
-            "{target} is older than {present}, the cluster's current version. kubeadm does not support \
+            "{target} is older than {present}, the cluster's current version. Note: kubeadm does not support \
              downgrades. Hint: Use {present} or later. Hint: To undo a rollout that has not ended, run \
              `liftlock rollback`"
         ));
     } else if target.minor > present.minor + 1 {
         refusals.push(refusal!(
             "skipped-minor",
-            "the cluster runs {present} and kubeadm upgrades one minor version at a time. Hint: Upgrade the \
+            "the upgrade from {present} to {target} would skip a minor version, which kubeadm does not allow. Hint: Upgrade the \
              cluster to {} first",
             KubernetesVersion::new(1, present.minor + 1, 0).minor_name()
         ));

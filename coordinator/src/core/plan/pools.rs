@@ -178,7 +178,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     for share in shares.flatten().filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
             "max-unavailable",
-            "maxUnavailable is {share}, so no worker can be upgraded. Hint: Use 1 or more, or \"1%\" to \
+            "the setting `maxUnavailable` cannot be {share}. Hint: Use 1 or more, or \"1%\" to \
              \"100%\""
         ));
     }
@@ -190,19 +190,18 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         if !names.insert(&pool.name) {
             refusals.push(refusal!(
                 "pool-name",
-                "two pools are named {}. Hint: Rename one of them",
+                "two pools are named `{}`. Hint: Rename one of them",
                 pool.name
             ));
         }
         if let Err(error) = pool.selector.parse::<Selector>() {
-            refusals.push(refusal!("pool-selector", "in pool {}, {error}", pool.name));
+            refusals.push(refusal!("pool-selector", "the pool `{}` is invalid. Cause: {error}", pool.name));
         }
     }
     if workers.failure_budget > 0 && policy.on_failure != OnFailure::Halt {
         refusals.push(refusal!(
             "failure-budget",
-            "failureBudget and onFailure conflict. failureBudget is {}, which lets the rollout continue \
-             after a worker has failed. But onFailure is {}, which starts a rollback. Hint: Set only one of \
+            "the settings `failureBudget` and `onFailure` conflict. Cause: when a worker fails, `failureBudget: {}` continues the rollout, but `onFailure: {}` starts a rollback. Hint: Set only one of \
              the two",
             workers.failure_budget,
             policy.on_failure
@@ -215,7 +214,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
 pub fn bad_pool_name(name: &str) -> String {
     format!(
         "\"{name}\" is not a valid name for a pool. Hint: Use up to {LONGEST_NAME} lower-case letters, \
-         digits and dashes. The name \"{OTHERS}\" is reserved for the workers that no other pool selects"
+         digits and dashes. Note: The name \"{OTHERS}\" is reserved for the workers that no other pool selects"
     )
 }
 
@@ -246,9 +245,7 @@ fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal
     all.then(|| {
         refusal!(
             "max-unavailable",
-            "with this maxUnavailable, Liftlock could drain all nodes that accept pods ({}) at the same \
-             time, so the evicted pods could not run anywhere. Hint: Set maxUnavailable to at most {}, or \
-             accept the risk with --accept {DRAIN_ONLY_NODE}",
+            "the setting `maxUnavailable` lets Liftlock drain all nodes that accept pods ({}) at the same time. Note: The evicted pods could not run anywhere. Hint: Set `maxUnavailable` to at most {}. Hint: To continue anyway, use --accept {DRAIN_ONLY_NODE}",
             listed(takers.iter().map(|node| node.name)),
             others.len()
         )
@@ -266,9 +263,7 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     if let Some(names) = listed_if_any(labels_unknown.map(|node| node.name)) {
         return vec![refusal!(
             "labels-unknown",
-            "workers cannot be assigned to pools, because the labels of {names} are unknown. These labels \
-             are too large for the report that a control plane's agent sends. Hint: Make the plan without \
-             pools"
+            "cannot assign {names} to a pool. Cause: pools select workers by their Node labels, and the labels exceed Liftlock's size limit (8 KiB for one Node, 256 KiB for all Nodes). Hint: Remove Node labels that you do not need. Hint: Or make the plan without pools"
         )];
     }
     let selectors = Selectors::of(workers);
@@ -282,7 +277,7 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
             "selects no worker of this cluster. Hint: To see the labels, run `kubectl get nodes \
              --show-labels`. Then fix the selector, or remove the pool"
         };
-        refusal!("pool-empty", "the selector \"{selector}\" of pool {name} {why}")
+        refusal!("pool-empty", "the selector \"{selector}\" of the pool `{name}` {why}")
     };
     empty.map(refusal).collect()
 }

@@ -37,7 +37,7 @@ enum Rule {
 /// The error for a text that is not a label selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{text}\" is not a label selector. Cause: {why}. A selector is a comma-separated list of \
+    "\"{text}\" is not a label selector. Cause: {why}. Hint: Write a comma-separated list of \
      requirements, such as `pool=gpu`, `tier!=db`, `zone in (a,b)`, `zone notin (a,b)`, `ssd` or `!ssd`"
 )]
 pub struct SelectorError {

@@ -31,8 +31,7 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,
-        "the catalogue requires a stop at {version} for every node. But workers.strategy is {}, so the \
-         workers are replaced only after the last stop. The workers would skip the required version. \
+        "the workers would skip {version}, which your version catalogue requires for every node. Cause: the strategy `{}` replaces the workers with machines that start at the target version. \
          Hint: Upgrade the cluster to {version} first",
         policy.workers.strategy
     )
@@ -46,8 +45,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let without = |field: &str, allowed: &str| {
         refusal!(
             RULE,
-            "workers.{field} has no effect, because workers.strategy is {strategy}. Hint: Remove {field}, \
-             or use {allowed}"
+            "the setting `workers.{field}` has no effect, because `workers.strategy` is {strategy}. Hint: Remove `workers.{field}`, or use the {allowed}"
         )
     };
     let mut refusals = control_plane_rules(policy);
@@ -57,7 +55,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if let Some(share) = workers.max_surge.filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
             RULE,
-            "maxSurge is {share}, so no machine can join. Hint: Use 1 or more, or \"1%\" to \"100%\""
+            "the setting `maxSurge` cannot be {share}. Hint: Use 1 or more, or \"1%\" to \"100%\""
         ));
     }
     if workers.soak_seconds.is_some() && strategy != Strategy::BlueGreen {
@@ -88,18 +86,17 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         || workers.pools.iter().any(|pool| pool.on_blocked == Some(OnBlocked::Skip));
     let redeploys = policy
         .redeploy
-        .then_some(("redeploy", "keeps a worker in the cluster and replaces its operating system"));
+        .then_some(("`redeploy`", "keeps a worker in the cluster and replaces its operating system"));
     let skips = skips.then_some(("`onBlocked: skip`", "keeps a worker that cannot be drained"));
     refusals.extend([redeploys, skips].into_iter().flatten().map(|(setting, why)| {
         refusal!(
             RULE,
-            "the setting {setting} {why}. This conflicts with workers.strategy {strategy}, which removes \
-             the old workers. Hint: Remove {setting}, or use strategy in-place"
+            "the settings {setting} and `workers.strategy: {strategy}` conflict. Cause: {setting} {why}, but {strategy} removes the old workers. Hint: Remove {setting}, or use the strategy in-place"
         )
     }));
     let mut named = BTreeSet::new();
     if let Some(twice) = workers.with.iter().find(|name| !named.insert(name.as_str())) {
-        refusals.push(refusal!(RULE, "workers.with names {twice} twice. Hint: Name each machine once"));
+        refusals.push(refusal!(RULE, "the setting `workers.with` lists {twice} twice. Hint: List each machine once"));
     }
     refusals
 }
@@ -111,46 +108,39 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     match strategy {
         Strategy::InPlace if nodes.is_empty() => {}
         Strategy::InPlace => refuse(
-            "controlPlanes.nodes has no effect, because controlPlanes.strategy is in-place. Hint: Remove \
-             controlPlanes.nodes, or use strategy surge",
+            "the setting `controlPlanes.nodes` has no effect, because `controlPlanes.strategy` is in-place. Hint: Remove `controlPlanes.nodes`, or use the strategy surge",
         ),
         Strategy::BlueGreen => refuse(
-            "controlPlanes.strategy cannot be blue-green, because blue-green needs two sets of etcd \
+            "the setting `controlPlanes.strategy` cannot be blue-green. Cause: blue-green would need two sets of etcd \
              members, and a cluster has only one set. Hint: Use in-place or surge (surge replaces one \
              control plane after the other)",
         ),
         Strategy::Surge if nodes.is_empty() => refuse(
-            "controlPlanes.strategy is surge, but controlPlanes.nodes is empty. Hint: List every control \
-             plane that the cluster will have at the end. Include the control planes that stay and the new \
-             machines that will join",
+            "the setting `controlPlanes.nodes` is required, because `controlPlanes.strategy` is surge. Hint: In `controlPlanes.nodes`, list the control planes that stay and the new machines that become control planes",
         ),
         Strategy::Surge => {}
     }
     let mut named = BTreeSet::new();
     if let Some(twice) = nodes.iter().find(|name| !named.insert(name.as_str())) {
-        refuse(&format!("controlPlanes.nodes names {twice} twice. Hint: Name each control plane once"));
+        refuse(&format!("the setting `controlPlanes.nodes` lists {twice} twice. Hint: List each control plane once"));
     }
     let workers = &policy.workers;
     if let Some(both) = workers.with.iter().find(|name| named.contains(name.as_str())) {
         refuse(&format!(
-            "{both} is in controlPlanes.nodes and in workers.with, but a machine can join only once. \
+            "{both} is listed both as a control plane (`controlPlanes.nodes`) and as a new worker (`workers.with`). \
              Hint: Remove {both} from one of the two lists"
         ));
     }
     // The operator must list the machines that will join as workers. Otherwise the machine of an
     // old control plane could rejoin the cluster as a worker.
     if strategy == Strategy::Surge && replaces_workers(policy) && workers.with.is_empty() {
-        refuse(&format!(
-            "controlPlanes.strategy is surge and workers.strategy is {}, but workers.with is empty. \
-             Hint: List the machines that join as workers",
-            workers.strategy
-        ));
+        refuse(
+            "the list of new worker machines is missing. Note: Liftlock needs this list when it replaces both control planes and workers, so that it does not reuse an old control plane as a worker. Hint: List the new worker machines in the option --with, or in the UpgradePlan's field `workers.with`",
+        );
     }
     if strategy == Strategy::Surge && policy.redeploy {
         refuse(
-            "the setting redeploy keeps a control plane in the cluster and replaces its operating system. \
-             But controlPlanes.strategy is surge, which replaces control planes with new machines. \
-             Hint: Remove redeploy, or use strategy in-place",
+            "the settings `redeploy` and `controlPlanes.strategy: surge` conflict. Cause: `redeploy` keeps a control plane in the cluster and replaces its operating system, but surge replaces control planes with new machines. Hint: Remove `redeploy`, or use the strategy in-place",
         );
     }
     refusals

@@ -38,7 +38,7 @@ pub(super) static MISSING: Gate = Gate {
         is_missing.then(|| {
             Finding::closed(if situation.is_enrolled(node) {
                 format!(
-                    "{}'s agent has not connected since the coordinator started. Agents normally reconnect \
+                    "{}'s agent has not connected since the coordinator started. Note: Agents normally reconnect \
                      within {MAX_RECONNECT_S} s. Hint: If this agent takes longer, see `systemctl status \
                      liftlock-agent` on that node",
                     node.name
@@ -88,11 +88,11 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
         let errors = if agent.errors.is_empty() {
             String::new()
         } else {
-            format!(". The node's agent also reports: {}", message::joined(&agent.errors))
+            format!(". Also: the node's agent reports a problem. Cause: {}", message::joined(&agent.errors))
         };
         Some(Finding::closed(format!(
             "{}'s package repositories do not offer kubeadm, kubelet and kubectl at {target} (they offer \
-             {offered}). Hint: Add {} on that node, or choose a version that `liftlock versions` \
+             {offered}). Hint: Add {} on that node. Hint: Or choose a version that `liftlock versions` \
              shows{errors}",
             node.name,
             agent.missing_repository(target)

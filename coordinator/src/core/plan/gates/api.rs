@@ -14,7 +14,7 @@ pub(super) static UNREADY: Gate = Gate {
         node.check("whether the API server is ready", server, |server| {
             (!server.unready.is_empty()).then(|| {
                 format!(
-                    "the API server of {} is not ready. Cause: {}. The API server's log is in \
+                    "the API server of {} is not ready. Cause: {}. Hint: See the API server's log in \
                      /var/log/pods/kube-system_kube-apiserver-… on that node",
                     node.name, server.unready
                 )

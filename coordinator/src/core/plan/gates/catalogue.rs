@@ -6,7 +6,7 @@ use crate::core::plan::catalogue::Entry;
 /// Refuses a target version that the catalogue lists as bad.
 pub(super) static KNOWN_BAD: Gate = Gate {
     name: "known-bad",
-    about: "the catalogue does not list the target version as bad",
+    about: "your version catalogue does not list the target version as bad",
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -14,7 +14,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
         let found = match situation.catalogue().entry(target) {
             Some(Entry::KnownBad { why }) if needs_upgrade(situation) => {
                 let why = why.trim().trim_end_matches('.');
-                Some(format!("the catalogue lists {target} as bad. Cause: {why}. {}", allowed(situation)))
+                Some(format!("your version catalogue lists {target} as bad. Cause: {why}. {}", allowed(situation)))
             }
             _ => None,
         };
@@ -25,13 +25,13 @@ pub(super) static KNOWN_BAD: Gate = Gate {
 /// Refuses a target version that the operator has not approved in the catalogue.
 pub(super) static OFF_CATALOGUE: Gate = Gate {
     name: "off-catalogue",
-    about: "the catalogue, if there is one, approves the target version",
+    about: "your version catalogue, if you have one, approves the target version",
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
         let (target, catalogue) = (situation.target, situation.catalogue());
         let off = !catalogue.is_open() && catalogue.entry(target).is_none() && needs_upgrade(situation);
-        let found = off.then(|| format!("{target} is not in the catalogue. {}", allowed(situation)));
+        let found = off.then(|| format!("{target} is not in your catalogue of approved versions. {}", allowed(situation)));
         found.map(Finding::closed).into_iter().collect()
     }),
 };
@@ -40,7 +40,7 @@ pub(super) static OFF_CATALOGUE: Gate = Gate {
 /// skip such a version.
 pub(super) static REQUIRED_STOP: Gate = Gate {
     name: "required-stop",
-    about: "the upgrade includes every stop that the catalogue requires",
+    about: "the upgrade skips no version that your version catalogue requires",
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {
@@ -48,7 +48,7 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
         let passed = situation.catalogue().required_between(present, target);
         let found = passed.map(|stop| {
             Finding::closed(format!(
-                "the catalogue requires a stop at {stop} on the way from {present} to {target}. \
+                "the upgrade from {present} to {target} would skip {stop}, which your version catalogue marks as required. \
                  Hint: Upgrade every node to {stop} first"
             ))
         });
@@ -68,9 +68,9 @@ fn needs_upgrade(situation: &Situation<'_>) -> bool {
 fn allowed(situation: &Situation<'_>) -> String {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     match (situation.catalogue().nearest(situation.target, present).as_slice(), present) {
-        ([before, after], _) => format!("The nearest approved versions are {before} and {after}"),
-        ([one], _) => format!("The nearest approved version is {one}"),
-        (_, Some(present)) => format!("No approved version is newer than {present}"),
-        (_, None) => "No version is approved".to_owned(),
+        ([before, after], _) => format!("Hint: Use an approved version. The nearest are {before} and {after}"),
+        ([one], _) => format!("Hint: Use an approved version. The nearest is {one}"),
+        (_, Some(present)) => format!("Note: The catalogue approves no version newer than {present}"),
+        (_, None) => "Note: The catalogue approves no version at all".to_owned(),
     }
 }

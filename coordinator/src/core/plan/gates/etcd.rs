@@ -28,9 +28,8 @@ pub(super) static EXTERNAL: Gate = Gate {
     check: GateCheck::Once(|_, cluster| {
         has_external_etcd(cluster).then(|| {
             Finding::closed(
-                "etcd does not run on the control planes, so Liftlock takes no snapshot of it and cannot \
-                 check its members. Hint: Take a snapshot yourself, and check that the new Kubernetes \
-                 version supports this version of etcd",
+                "Liftlock cannot back up etcd or check its members, because etcd does not run on the control planes. Hint: Take an etcd snapshot yourself, and check that the new Kubernetes \
+                 version supports your version of etcd",
             )
         })
     }),
@@ -53,8 +52,8 @@ pub(super) static QUORUM: Gate = Gate {
             let silent = known.filter(|member| member.version.is_empty()).map(|member| &member.name);
             let silent = listed_if_any(silent).map(|silent| format!(" (no answer from {silent})"));
             Finding::closed(format!(
-                "{healthy} of {members} etcd members are healthy{}. All members must be healthy, because \
-                 the upgrade restarts each of them. The log of each member is in \
+                "{healthy} of {members} etcd members are healthy{}. Note: All members must be healthy, because \
+                 the upgrade restarts each of them. Hint: See each member's log in \
                  /var/log/pods/kube-system_etcd-… on its node",
                 silent.unwrap_or_default()
             ))
@@ -75,9 +74,7 @@ pub(super) static LEARNER: Gate = Gate {
             let learners = etcd.members.iter().filter(|member| member.learner);
             let learners = listed_if_any(learners.map(|member| &member.name))?;
             Some(format!(
-                "{learners} has no vote in etcd yet (it is a learner). Hint: To find the member's ID, run \
-                 `{} member list`. Hint: To give the member a vote, run the same command with `member \
-                 promote ID` instead of `member list`. Hint: To remove the member, use `member remove ID`",
+                "{learners} has no vote in etcd yet (it is a learner). Hint: Find the member's ID with `{} member list`. Then give the member a vote: run the same command with `member promote ID` instead of `member list`. Hint: Or remove the member with `member remove ID`",
                 etcd.etcdctl()
             ))
         })
@@ -97,14 +94,20 @@ pub(super) static ALARM: Gate = Gate {
 /// Describes the alarms that etcd has raised, and what to do; `None` if there are no alarms.
 pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     let alarms = listed_if_any(&etcd.alarms)?;
-    Some(format!(
-        "etcd has raised an alarm ({alarms}). Hint: If the alarm is CORRUPT, `liftlock etcd restore --node \
-         NODE` shows how to replace the damaged member. Hint: If the alarm is NOSPACE, first find etcd's \
-         Revision with `{} endpoint status --cluster --write-out=fields`. Then run these etcdctl \
+    let is_raised = |kind: &str| etcd.alarms.iter().any(|alarm| alarm.starts_with(kind));
+    let mut parts = vec![format!("etcd has raised an alarm ({alarms})")];
+    if is_raised("CORRUPT") {
+        parts.push("Hint: To see how to replace the corrupt member, run `liftlock etcd restore --node NODE`".to_owned());
+    }
+    if is_raised("NOSPACE") {
+        parts.push(format!(
+            "Hint: To free space, first read the field `Revision` from `{} endpoint status --cluster --write-out=fields`. Then run these etcdctl \
          subcommands in order, with the same connection options: `compact REVISION`, `{DEFRAGMENT}`, `alarm \
          disarm`",
-        etcd.etcdctl()
-    ))
+            etcd.etcdctl()
+        ));
+    }
+    Some(parts.join(". "))
 }
 
 /// Refuses an upgrade unless all of these conditions are true:
@@ -130,9 +133,8 @@ pub(super) static VERSION: Gate = Gate {
                 let too_old =
                     too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
                 Finding::closed(format!(
-                    "the upgrade to Kubernetes {} installs etcd {}, but these members are too old for it: \
-                     {}. Every member must first run etcd {} or later. Otherwise, {}. Hint: Run `liftlock \
-                     plan {target}`, which adds a stop that upgrades etcd to {} first",
+                    "the upgrade to Kubernetes {} installs etcd {}, but these members are too old to be upgraded directly: {}. Note: Every member must first run etcd {} or later. Otherwise, {}. Hint: Run `liftlock \
+                     plan {target}`, which makes a plan that upgrades etcd to {} first",
                     target.minor_name(),
                     minor.name(),
                     listed(too_old),
@@ -160,7 +162,7 @@ pub(super) static SPACE: Gate = Gate {
             let full = full.map(|member| format!("{} ({} MiB)", member.name, member.db_bytes >> 20));
             Some(format!(
                 "etcd's database uses more than {FULL_PERCENT} % of its quota ({} MiB) on these members: \
-                 {}. When the database is full, etcd accepts no more writes. Hint: To shrink the database, \
+                 {}. Note: When the database is full, etcd accepts no more writes. Hint: To shrink the database, \
                  run `{} {DEFRAGMENT}`. The API may answer slowly while this command runs",
                 etcd.quota_bytes >> 20,
                 listed_if_any(full)?,
@@ -186,17 +188,14 @@ pub(super) static API_OUTAGE: Gate = Gate {
         match cluster.etcd_members {
             0 if has_external_etcd(cluster) && situation.control_planes().count() == 1 => {
                 Some(Finding::closed(
-                    "the cluster has 1 control plane, so the API is unavailable while its API server \
-                     restarts",
+                    "the cluster has 1 control plane, so the Kubernetes API will be unavailable while the upgrade restarts the API server",
                 ))
             }
             1 => Some(Finding::closed(
-                "etcd has 1 member, so the API is unavailable while this member restarts",
+                "etcd has 1 member, so the Kubernetes API will be unavailable while the upgrade restarts this member",
             )),
             2 => Some(Finding::closed(
-                "etcd has 2 members and needs both for its quorum. So the API is unavailable while either \
-                 member restarts, and stays unavailable if a member is lost. A single member is safer than \
-                 two. Hint: Use 1 or 3 members",
+                "etcd has 2 members and needs both for its quorum, so the Kubernetes API will be unavailable while the upgrade restarts either member. Note: Two members are less safe than one, because the loss of either member stops etcd. Hint: Use 1 or 3 members",
             )),
             _ => None,
         }
@@ -239,7 +238,7 @@ fn too_many_versions(etcd: &Etcd) -> Option<String> {
     };
     (versions.len() > 2 || apart).then(|| {
         format!(
-            "etcd's members run {}. An upgrade allows at most two different etcd versions, which must be at \
+            "the versions of etcd's members differ too much ({}). Note: An upgrade allows at most two different etcd versions, which must be at \
              most one minor version apart. Hint: Upgrade all members to the same version first",
             listed(versions)
         )

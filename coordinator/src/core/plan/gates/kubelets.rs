@@ -42,7 +42,7 @@ pub(super) static SKEW: Gate = Gate {
         let (name, target, kubelet) = (node.name, situation.target, node.kubelet_version()?);
         if kubelet > target {
             return Some(Finding::closed(format!(
-                "{name}'s kubelet runs {kubelet}, and a kubelet must not be newer than the API server. \
+                "{name}'s kubelet runs {kubelet}, which is newer than the target version. Note: A kubelet must not be newer than the API server. \
                  Hint: Upgrade the cluster to {kubelet} or later instead of {target}"
             )));
         }
@@ -143,10 +143,7 @@ pub(super) static AHEAD: Gate = Gate {
             node.check("whether the kubelet connects to its own API server", &both, |(server, own)| {
                 (own != server).then(|| {
                     format!(
-                        "{name}'s kubelet connects to {server}, which is not {name}'s own API server \
-                         ({own}). As soon as the kubelet runs 1.{minor}, it sends requests that the API \
-                         servers of the other control planes do not understand yet. The kubelet then \
-                         starts no pods (kubernetes/kubernetes issue 127316). On {name}, set `server` in \
+                        "{name}'s kubelet may be unable to start pods during the upgrade. Cause: the kubelet connects to {server} instead of {name}'s own API server ({own}), so it may reach an API server that is not upgraded yet. Note: Older API servers do not understand the requests of kubelet 1.{minor} (kubernetes/kubernetes issue 127316). Hint: On {name}, set `server` in \
                          /etc/kubernetes/kubelet.conf to the node's own API server, and restart the \
                          kubelet"
                     )

@@ -17,7 +17,7 @@ use crate::core::plan::situation::Situation;
 /// runtimes lack.
 pub(super) static CONTAINER_RUNTIME: Gate = Gate {
     name: "container-runtime",
-    about: "every node's container runtime is new enough for the target's kubelet",
+    about: "every node's container runtime is new enough for the kubelet of the target version",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {
@@ -89,7 +89,7 @@ pub(super) static DISK_SPACE: Gate = Gate {
     check: GateCheck::Machines(|situation| {
         let finding = |(name, found): (&NodeName, &str)| {
             let message = format!(
-                "{name} does not have enough disk space: {found}. Hint: Free some space, for example with \
+                "{name} does not have enough disk space. Cause: {found}. Hint: Free some space, for example with \
                  `liftlock backups prune {name} --keep 1`"
             );
             Finding::closed(message).on(name)
@@ -137,7 +137,7 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
             if enters && !starts {
                 causes.push(format!("kubelet 1.{target} would not start"));
                 ways.push(
-                    "set failCgroupV1: false in /var/lib/kubelet/config.yaml and in the ConfigMap \
+                    "set `failCgroupV1: false` in /var/lib/kubelet/config.yaml and in the ConfigMap \
                      kubelet-config"
                         .to_owned(),
                 );
@@ -151,7 +151,7 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
             (!v2 && !causes.is_empty()).then(|| {
                 format!(
                     "{} has cgroup v1, so {}. Hint: Boot the machine with cgroup v2 \
-                     (systemd.unified_cgroup_hierarchy=1). Hint: Alternatively, {}",
+                     (systemd.unified_cgroup_hierarchy=1). Hint: Or {}",
                     node.name,
                     causes.join(", and "),
                     ways.join(", and ")
@@ -175,10 +175,9 @@ pub(crate) fn cannot_join_on_cgroup_v1(
         && !argv::ignores(&policy.ignore_preflight_errors, SYSTEM_VERIFICATION);
     (refuses && agent.findings.cgroup_v2 == Ok(false)).then(|| {
         format!(
-            "{name} has cgroup v1, so kubeadm {} fails its {SYSTEM_VERIFICATION} check. Hint: Boot the \
-             machine with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Hint: Alternatively, let kubeadm \
-             ignore this check (--ignore-preflight-errors {SYSTEM_VERIFICATION}) and set failCgroupV1: \
-             false in the ConfigMap kubelet-config",
+            "{name} has cgroup v1, so kubeadm {} would fail its {SYSTEM_VERIFICATION} check. Hint: Boot the \
+             machine with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Hint: Or let kubeadm \
+             ignore this check (--ignore-preflight-errors {SYSTEM_VERIFICATION}) and set `failCgroupV1: false` in the ConfigMap kubelet-config",
             version.minor_name()
         )
     })
@@ -198,9 +197,9 @@ pub(super) static SWAP: Gate = Gate {
             let fails = findings.kubelet.as_ref().map_or(true, |kubelet| kubelet.fails_on_swap);
             let swap = listed_if_any(swap).filter(|_| fails)?;
             Some(format!(
-                "{} has active swap ({swap}), and its kubelet does not start while swap is on. Hint: To \
+                "{} has active swap ({swap}), so its kubelet would not start after the upgrade. Hint: To \
                  turn swap off, run `swapoff --all` on that node and remove the swap entries from \
-                 /etc/fstab. Hint: Alternatively, set failSwapOn: false in the kubelet's configuration",
+                 /etc/fstab. Hint: Or set `failSwapOn: false` in the kubelet's configuration",
                 node.name
             ))
         })

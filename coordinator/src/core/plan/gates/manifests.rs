@@ -66,9 +66,7 @@ pub(super) static DRIFT: Gate = Gate {
             (_, Some(Ok(edits))) => {
                 let lost = lost(edits.iter().filter(|edit| edit.is_in_a_file()))?;
                 let found = Finding::closed(format!(
-                    "an upgrade overwrites manifests on {name}, and Liftlock cannot keep some of your \
-                     edits. {lost}. Hint: To keep the edits, add them to kubeadm-config (extraArgs, \
-                     imageRepository)"
+                    "the upgrade would undo some of your edits of the manifests on {name}. {lost}. Hint: To keep the edits, add them to the ConfigMap kubeadm-config (in `extraArgs` or `imageRepository`)"
                 ));
                 Some(found.on(name))
             }
@@ -76,9 +74,7 @@ pub(super) static DRIFT: Gate = Gate {
                 let edited = edited.iter().map(shortened).collect::<Vec<_>>().join("; ");
                 (!edited.is_empty()).then(|| {
                     Finding::closed(format!(
-                        "the manifests on {name} differ from what kubeadm generates from kubeadm-config. \
-                         These lines differ: {edited}. An upgrade overwrites the manifests. Hint: To keep \
-                         these changes, add them to kubeadm-config (extraArgs, extraVolumes)"
+                        "the upgrade would undo edits of the manifests on {name}. Note: These lines differ from what kubeadm generates: {edited}. Hint: To keep the edits, add them to the ConfigMap kubeadm-config (in `extraArgs` or `extraVolumes`)"
                     ))
                     .on(name)
                 })
@@ -86,9 +82,8 @@ pub(super) static DRIFT: Gate = Gate {
         });
         let objects = lost(objects).map(|lost| {
             Finding::closed(format!(
-                "an upgrade overwrites some edited Kubernetes objects, and Liftlock cannot keep some of \
-                 your edits. {lost}. Hint: To keep the edits, put them into an add-on for the target \
-                 version"
+                "the upgrade would undo some of your edits of Kubernetes objects. {lost}. Hint: To have Liftlock set your values again after the control planes are upgraded, put a manifest with these values into Liftlock's add-on folder (by default /etc/liftlock/addons/{}/) on every control plane",
+                situation.target.minor_name()
             ))
         });
         found.chain(objects).collect()
@@ -104,7 +99,7 @@ fn lost<'a>(edits: impl IntoIterator<Item = &'a Edit>) -> Option<String> {
         } else {
             format!("become {}", plain(&edit.instead))
         };
-        format!("In {}, {} would {fate}", edit.file, edit.describe_current())
+        format!("Note: In {}, {} would {fate}", edit.file, edit.describe_current())
     });
     Some(lost.collect::<Vec<_>>().join(". ")).filter(|lost| !lost.is_empty())
 }

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use liftlock_proto::message::split_summary;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Policy, Role};
 
@@ -355,9 +356,12 @@ impl Gate {
         match causes.get(cause).filter(|gate| **gate != self.name) {
             Some(gate) => {
                 let on = found.nodes.first().map(|node| format!(" on {node}")).unwrap_or_default();
-                format!("this gate cannot be checked{on}. For the reason, see the gate {gate}")
+                format!("this gate cannot be checked{on}. Hint: For the reason, see the gate {gate}")
             }
-            None => format!("{}. Cause: {cause}", found.message),
+            None => {
+                let (summary, advice) = split_summary(&found.message);
+                format!("{summary}. Cause: {cause}{advice}")
+            }
         }
     }
 

@@ -23,7 +23,7 @@ pub(super) static NOT_READY: Gate = Gate {
 /// The message about a node that is not Ready.
 pub(in crate::core::plan) fn not_ready(name: &NodeName) -> String {
     format!(
-        "{name} is not Ready. Hint: Repair the node first. Hint: To see what is wrong, run `kubectl \
+        "{name} is not Ready. Hint: Repair the node first. To see what is wrong, run `kubectl \
          describe node {name}`"
     )
 }
@@ -42,7 +42,7 @@ pub(super) static ONE_ZONE: Gate = Gate {
         let (first, others) = zones.split_first()?;
         let zone = first.filter(|_| !others.is_empty() && others.iter().all(|zone| zone == first))?;
         Some(Finding::closed(format!(
-            "all {} control planes are in the zone {zone}. Hint: If this zone fails during the upgrade, the \
+            "all {} control planes are in the zone {zone}. Note: If this zone fails during the upgrade, the \
              API is unavailable and no node can be rolled back",
             zones.len()
         )))
@@ -71,8 +71,7 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     )
                 };
                 Some(Finding::closed(format!(
-                    "{} is the only node that accepts pods. During its upgrade, the evicted pods stay \
-                     pending{instead}",
+                    "{} is the only node that accepts pods, so its evicted pods would stay Pending during its upgrade{instead}",
                     only.name
                 )))
             }
@@ -83,9 +82,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;
                 Some(Finding::closed(format!(
-                    "no node accepts pods, because every node is tainted, cordoned or not Ready. Pods that \
-                     are evicted from {emptied} would stay pending. Hint: To let a cordoned node accept \
-                     pods, run `kubectl uncordon`"
+                    "no node accepts pods, because every node is tainted, cordoned or not Ready. Note: Pods that are evicted from {emptied} would stay Pending. Hint: To let a cordoned node accept \
+                     pods, run `kubectl uncordon NODE`"
                 )))
             }
             _ => None,

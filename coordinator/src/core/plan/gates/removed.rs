@@ -28,22 +28,19 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
         let why = match minors().of(target).map(|row| &row.unread) {
             Some(None) => return None,
             Some(Some(Incomplete { after, announced, .. })) => format!(
-                "this version of Liftlock knows the changes in Kubernetes only up to {after}. Hint: Read \
-                 about later changes in CHANGELOG-1.{target}.md. Kubernetes has announced that in \
-                 v1.{target}, {announced}"
+                "this version of Liftlock knows the changes in Kubernetes only up to {after}. Note: Kubernetes has announced that in v1.{target}, {announced}. Hint: Check Kubernetes' CHANGELOG-1.{target}.md for later changes"
             ),
             None => {
                 if let Some(newest) = minors().newest_complete().filter(|newest| target > *newest) {
                     format!(
                         "this version of Liftlock supports Kubernetes versions up to v1.{newest}. \
-                         Hint: Choose v1.{newest} or an earlier version, install a newer version of \
-                         Liftlock, or read CHANGELOG-1.{target}.md"
+                         Hint: Choose v1.{newest} or an earlier version, or install a newer version of Liftlock. Hint: Or check Kubernetes' CHANGELOG-1.{target}.md for removed features yourself"
                     )
                 } else {
                     let (first, last) = minors().span().unwrap_or_default();
                     format!(
                         "this version of Liftlock knows only the Kubernetes releases from 1.{first} to \
-                         1.{last}. Hint: Read CHANGELOG-1.{target}.md"
+                         1.{last}. Hint: Check Kubernetes' CHANGELOG-1.{target}.md for removed features yourself"
                     )
                 }
             }
@@ -113,7 +110,7 @@ pub(super) static FEATURE_GATE: Gate = Gate {
             let gone = named_in(situation, arguments, Removed::FeatureGate, &["--feature-gates"]);
             Some(format!(
                 "the control plane would not start, because the target version does not know these feature \
-                 gates: {}. Hint: First remove them from kubeadm-config and the manifests",
+                 gates: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static pod manifests",
                 joined(gone)?
             ))
         });
@@ -145,7 +142,7 @@ pub(super) static ARGUMENT: Gate = Gate {
             let values = refused_values(situation, cluster, arguments);
             Some(format!(
                 "the control plane components would not start, because the target version does not accept \
-                 these arguments: {}. Hint: First remove them from kubeadm-config and the manifests",
+                 these arguments: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static pod manifests",
                 joined(gone.chain(groups).chain(values))?
             ))
         })
@@ -166,7 +163,7 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
             let gone = named_in(situation, arguments, Removed::AdmissionPlugin, &flags);
             Some(format!(
                 "the API server would not start, because the target version does not know these admission \
-                 plugins: {}. Hint: First remove them from kubeadm-config and the manifests",
+                 plugins: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static pod manifests",
                 joined(gone)?
             ))
         })
@@ -191,8 +188,7 @@ pub(super) static API: Gate = Gate {
                 (from < minor && minor <= to).then(|| format!("{api} (removed in 1.{minor})"))
             });
             Some(format!(
-                "clients have requested API versions that the target version does not serve: {1}. The API \
-                 server on {0} has received these requests since its last start. Hint: Find the clients in \
+                "clients have requested API versions that the target version does not serve: {1}. Note: The API server on {0} has received these requests since its last start. Hint: Find the clients in \
                  the audit log (annotation k8s.io/deprecated). Then switch them to a later API version \
                  before the upgrade",
                 node.name,
@@ -217,9 +213,9 @@ pub(super) static STORED: Gate = Gate {
                 Some(format!("{kind} (at least {objects} stored, removed in 1.{minor})"))
             });
             Some(format!(
-                "the cluster stores objects that the target version cannot read: {}. After the upgrade, \
+                "the cluster stores objects that the target version cannot read: {}. Note: After the upgrade, \
                  these objects would have no effect, and you could no longer access them. Hint: Before you \
-                 upgrade, set up a replacement, and then delete the old objects",
+                 upgrade, migrate to the feature that replaces these objects. Then delete the objects",
                 joined(gone)?
             ))
         })

@@ -24,7 +24,7 @@ pub(super) static COREDNS_UNREADY: Gate = Gate {
         let consequence = if waits {
             "`kubeadm upgrade apply` would hang silently until a CoreDNS pod is ready"
         } else {
-            "pods cannot find Services by name. Pods that a drain moves may not start"
+            "pods cannot find Services by name. Note: Pods that a drain moves to another node may fail to start"
         };
         let found = Finding::of("whether a CoreDNS pod is ready", &cluster.dns, |dns| {
             dns.filter(|dns| dns.ready == 0).map(|dns| missing(dns, consequence))
@@ -45,7 +45,7 @@ pub(super) static COREDNS_DEGRADED: Gate = Gate {
         // already does.
         let dns = cluster.dns.as_ref().ok().copied().flatten()?;
         let some_ready = dns.ready > 0 && dns.ready < dns.wanted;
-        some_ready.then(|| Finding::closed(missing(dns, "a drain may stop the last ready pod for a moment")))
+        some_ready.then(|| Finding::closed(missing(dns, "a drain may evict the last ready one and briefly interrupt DNS")))
     }),
 };
 
@@ -71,7 +71,7 @@ pub(super) static PODS: Gate = Gate {
             };
             let unready = listed_if_any(unready.iter().map(describe))?;
             Some(format!(
-                "pods of kube-system are not ready: {unready}. Hint: Repair these pods first. Hint: To list \
+                "pods of kube-system are not ready: {unready}. Hint: Repair these pods first. To list \
                  them, run `kubectl -n kube-system get pods -o wide`"
             ))
         })
@@ -87,12 +87,12 @@ pub(super) static PODS: Gate = Gate {
 /// worker must wait.
 pub(super) static KUBE_PROXIES: Gate = Gate {
     name: "kube-proxy-rolling",
-    about: "every node runs the current kube-proxy (checked only if there are at most 10 nodes)",
+    about: "kube-proxy is ready and up to date on every node (checked only if there are at most 10 nodes)",
     acceptable: Acceptable::Always,
     when: When::BeforeWorkers,
     check: GateCheck::Once(|situation, cluster| {
         let workloads = &cluster.findings.unready_workloads;
-        Finding::of("whether every node runs the current kube-proxy", workloads, |unready| {
+        Finding::of("whether kube-proxy is ready and up to date on every node", workloads, |unready| {
             let proxies = unready.iter().find(|workload| workload.name == "DaemonSet kube-proxy")?;
             let Replicas { wanted, ready } = proxies.pods;
             // A missing kube-proxy pod does not matter on nodes that this rollout made unavailable.
@@ -101,9 +101,8 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
             let away = u32::try_from(away).unwrap_or(u32::MAX);
             (wanted <= MAX_NODES_TO_WAIT_FOR && wanted.saturating_sub(ready) > away).then(|| {
                 format!(
-                    "{ready} of {wanted} nodes run the current kube-proxy. On the other nodes, Services may \
-                     still point to pods that a drain has evicted. Hint: To wait until every node runs the \
-                     current kube-proxy, run `kubectl -n kube-system rollout status daemonset kube-proxy`"
+                    "the kube-proxy pod is ready and up to date on {ready} of {wanted} nodes. Note: On the other nodes, Services may \
+                     still point to pods that a drain has evicted. Hint: To wait for the remaining kube-proxy pods, run `kubectl -n kube-system rollout status daemonset kube-proxy`"
                 )
             })
         })

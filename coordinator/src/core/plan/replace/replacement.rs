@@ -73,9 +73,7 @@ pub fn plan(
     if actor.is_none() {
         refusals.push(refusal!(
             "no-other-control-plane",
-            "{with} cannot join and {old} cannot be removed: both steps need a working control plane other \
-             than {old}. On that control plane, the agent must be connected and must be able to reach the \
-             local API server"
+            "no other control plane is available to add {with} to the cluster and remove {old}. Note: Liftlock needs a control plane that stays in the cluster, with a connected agent and a working API server. Hint: See `liftlock nodes`"
         ));
     }
     refusals.retain(|refusal| !refusal.is_accepted(policy));
@@ -141,16 +139,13 @@ pub(super) fn new_node(
         };
         return Some(refusal!(
             "no-fresh-node",
-            "{why}. The new machine must not have joined a cluster, and needs kubeadm, kubelet, kubectl and a \
-             connected agent. Machines that you can use now: {others}"
+            "{why}. Note: The new machine must not be in a cluster, and needs kubeadm, kubelet, kubectl and a connected agent. Available machines: {others}"
         ));
     };
     if report.object(with).is_some() && old != Some(with) {
         return Some(refusal!(
             "node-name-taken",
-            "the new machine {with} has not joined yet, but the cluster still has a Node named {with} from \
-             an earlier machine. Hint: To replace the old Node with the new machine of the same name, run \
-             `liftlock replace {with} --with {with}`"
+            "the new machine {with} cannot join the cluster, because an old Node still has the name {with}. Hint: Choose a machine with another name. Hint: Or replace that old Node instead, with `liftlock replace {with} --with {with}`. The first {with} means the old Node, and the second means the new machine"
         ));
     }
     if !agent.offered.contains(&version) {
@@ -169,14 +164,14 @@ fn disconnected_refusal(old: &NodeName, node: &NodeReport) -> Refusal {
     if node.object.as_ref().is_some_and(|object| object.ready) {
         return refusal!(
             "agent-not-connected",
-            "{old} is Ready, but its agent is not connected, so the node cannot be drained and reset. \
+            "{old} cannot be drained and reset, because its agent is not connected. Note: The Node is Ready, so the machine is still running. \
              Hint: See `systemctl status liftlock-agent` on {old}"
         );
     }
     Refusal {
         rule: NODE_IS_GONE,
         message: format!(
-            "{old} is not Ready and its agent is not connected, but its pods may still be running. Hint: If \
+            "Liftlock cannot tell whether {old} is off or only unreachable. Cause: {old} is not Ready and its agent is not connected. Note: Its pods may still be running. Hint: If \
              the machine is off permanently, confirm this with --accept {NODE_IS_GONE}"
         ),
         acceptable: true,
@@ -196,7 +191,7 @@ pub(super) fn remaining_node_refusals(
     if present != target {
         refusals.push(refusal!(
             "version",
-            "a node can only join at the version that the cluster runs. Hint: Use {present} instead of \
+            "a new node must run the same version as the cluster. Hint: Use {present} instead of \
              {target}"
         ));
     }
@@ -213,18 +208,16 @@ pub(super) fn remaining_node_refusals(
         if let Some(version) = agent.control_plane_version.filter(|version| *version != present) {
             refusals.push(refusal!(
                 "control-plane-behind",
-                "the API server of {name} runs {version}, but kubeadm-config says {present}. Hint: First \
-                 complete the upgrade with `liftlock apply {present}`"
+                "an earlier upgrade is incomplete. Cause: the API server of {name} runs {version}, but the ConfigMap kubeadm-config says {present}. Hint: First complete the upgrade with `liftlock apply {}`",
+                version.max(present)
             ));
         }
         let Ok(server) = &agent.findings.kubelet_api_server else { continue };
         if let Some(old) = leaving.iter().find(|old| address(old).as_ref() == Some(server)) {
             refusals.push(refusal!(
                 "way-in",
-                "the kubelet of {name} connects to {server}, the API server of {old}. The kubelet would \
-                 lose this connection when {old} leaves the cluster. Hint: First set `server` in \
-                 /etc/kubernetes/kubelet.conf on {name} to the address of a load balancer. Then set \
-                 controlPlaneEndpoint in kubeadm-config to the same address"
+                "the kubelet of {name} would lose its API connection when {old} leaves the cluster. Cause: the kubelet connects to {server}, the API server of {old}. Hint: First set `server` in \
+                 /etc/kubernetes/kubelet.conf on {name} to the address of a load balancer. Then set `controlPlaneEndpoint` in the ConfigMap kubeadm-config to the same address"
             ));
         }
     }
@@ -247,8 +240,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     if has_external_etcd(cluster) {
         return vec![Refusal::of(
             "external-etcd",
-            "Liftlock can replace a control plane only if etcd runs on it, but this cluster has an external \
-             etcd. Hint: Replace this control plane by hand with kubeadm",
+            "Liftlock cannot replace a control plane in a cluster with an external etcd. Hint: Replace the control plane by hand with kubeadm",
         )];
     }
     let known = match &cluster.findings.etcd {
@@ -256,8 +248,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         Err(why) => {
             return vec![refusal!(
                 "quorum",
-                "the state of the etcd members is unknown. Cause: {why}. Hint: Fix this error first. Each \
-                 member's log is in /var/log/pods/kube-system_etcd-… on the member's node"
+                "the state of the etcd members is unknown. Cause: {why}. Hint: See each member's log in /var/log/pods/kube-system_etcd-… on the member's node"
             )];
         }
     };
@@ -265,8 +256,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     for member in unhealthy_members(known).filter(|member| answers || *member != old.as_str()) {
         refusals.push(refusal!(
             "quorum",
-            "etcd's member {member} is not healthy. All remaining members must be healthy. Otherwise etcd \
-             could lose its quorum when a member joins or leaves. Hint: To see the problem, run `{} \
+            "etcd's member {member} is not healthy. Note: With an unhealthy member, etcd could lose its quorum when Liftlock adds or removes a member. Hint: To see the problem, run `{} \
              endpoint health --cluster`",
             known.etcdctl()
         ));
@@ -276,7 +266,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         refusals.push(refusal!(
             "quorum",
             "only {healthy} of {members} etcd members are healthy, but {quorum} must be healthy before a \
-             member can be removed. Hint: Repair the other members, or restore etcd with the commands that \
+             member can be removed. Hint: Repair the unhealthy members. Hint: Or restore etcd with the commands that \
              `liftlock etcd restore --cluster` prints"
         ));
     }
@@ -404,11 +394,11 @@ pub fn closed_before_retry(
 pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) -> Option<String> {
     let Some(new) = report.object(with) else { return lost(report, with) };
     if !new.ready {
-        return Some(format!("{with} has joined but is not Ready"));
+        return Some(format!("{with} has joined the cluster but is not Ready"));
     }
     if new.unschedulable {
         return Some(format!(
-            "{with} has joined but is cordoned, so it cannot take over the pods of {old}. Hint: Run \
+            "{with} has joined the cluster but is cordoned, so it cannot take over the pods of {old}. Hint: Run \
              `kubectl uncordon {with}`"
         ));
     }
@@ -417,10 +407,7 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     let keeps_away = new.tainted && report.object(old).is_some_and(|old| !old.tainted);
     keeps_away.then(|| {
         format!(
-            "{with} still has a taint that keeps pods away, and {old} has no such taint. Hint: `kubectl \
-             describe node {with}` shows the taint. Hint: If the taint does not disappear by itself, remove \
-             it with `kubectl taint`. The taint that kubeadm puts on a new control plane never disappears \
-             by itself"
+            "{with} cannot take over the pods of {old}, because {with} has a taint. Note: A new node loses its not-ready taint by itself, but keeps kubeadm's control plane taint. Hint: If the taint stays, find it with `kubectl describe node {with}` and remove it with `kubectl taint`"
         )
     })
 }
@@ -431,8 +418,7 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
 pub fn lost(report: &ClusterReport, with: &NodeName) -> Option<String> {
     report.object(with).is_none().then(|| {
         format!(
-            "{with} has joined, but its Node was deleted. So {with} cannot run pods, and no old node can \
-             leave the cluster. Hint: To create the Node again, run `systemctl restart kubelet` on {with}"
+            "the Node object of {with} was deleted after {with} joined the cluster. Note: {with} cannot take over pods, so Liftlock removes no old node. Hint: To create the Node again, run `systemctl restart kubelet` on {with}"
         )
     })
 }

@@ -127,7 +127,7 @@ fn machines(
     let refusal = |name| {
         refusal!(
             "no-fresh-node",
-            "workers.with names {name}, which cannot join. A machine can join only if it is not in the \
+            "{name} is listed as a new worker (--with or `workers.with`), but cannot join the cluster. Note: A machine can join only if it is not in the \
              cluster yet and its agent is connected. Available machines: {listed_there}"
         )
     };
@@ -149,16 +149,15 @@ fn machines(
         return Ok(given);
     }
     let (machines, fewer) = match needed {
-        1 => ("one machine".to_owned(), ""),
+        1 => ("one spare machine".to_owned(), ""),
         _ => (
-            format!("{needed} machines"),
-            ". Hint: If all pods fit on fewer machines, you can instead name these machines in workers.with",
+            format!("{needed} spare machines"),
+            ". Hint: If all pods fit on fewer machines, list the machines to use in --with or `workers.with`",
         ),
     };
     Err(vec![refusal!(
         "no-fresh-node",
-        "to replace {}, Liftlock needs {machines} outside of the cluster. A new machine must have kubeadm, \
-         kubelet, kubectl and a connected agent. Available machines: {listed_there}. To connect an agent, \
+        "to replace {}, Liftlock needs {machines} (available: {listed_there}). Note: A spare machine is not in the cluster, and has kubeadm, kubelet, kubectl and a connected agent. Hint: To connect a machine's agent, \
          run `liftlock token create --nodes NAME`. Then run the printed command on that machine{fewer}",
         listed(old)
     )])
@@ -218,9 +217,7 @@ pub fn plan(
     let Some(actor) = actor(report, &coming_and_going) else {
         refusals.push(Refusal::of(
             "no-other-control-plane",
-            "no control plane is available to add machines and remove nodes. Liftlock needs a control plane \
-             that stays in the cluster. On that control plane, the agent must be connected and must be able \
-             to reach the local API server",
+            "no control plane is available to add the new nodes and remove the old ones. Note: Liftlock needs a control plane that stays in the cluster, with a connected agent and a working API server. Hint: See `liftlock nodes`",
         ));
         return Err(refusals);
     };
@@ -286,8 +283,7 @@ fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     report.agent(name).is_none_or(|agent| !agent.connected || agent.not_joined).then(|| {
         refusal!(
             "agent-not-connected",
-            "{name} must leave the cluster, but its agent is not connected, so the node cannot be drained \
-             and reset. Hint: See `systemctl status liftlock-agent` on {name}. Hint: To replace a node that \
+            "{name} cannot be drained and removed from the cluster, because its agent is not connected. Hint: See `systemctl status liftlock-agent` on {name}. Hint: To replace a node that \
              is lost permanently, use `liftlock replace {name} --with MACHINE`"
         )
     })

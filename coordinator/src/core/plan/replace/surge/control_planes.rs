@@ -54,8 +54,7 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
     let refusal = |name| {
         refusal!(
             "no-fresh-node",
-            "controlPlanes.nodes names {name}, which is neither a control plane ({listed}) nor a machine \
-             that can join. A machine can join only if it is not in the cluster yet and its agent is \
+            "the setting `controlPlanes.nodes` lists {name}, which is neither a current control plane ({listed}) nor a machine that can join the cluster. Note: A machine can join only if it is not in the cluster yet and its agent is \
              connected. Available machines: {}",
             listed_or_none(&machines)
         )
@@ -64,7 +63,7 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
     if wanted.len() != there.len() {
         refusals.push(refusal!(
             RULE,
-            "controlPlanes.nodes lists {}, but the cluster has {} ({listed}). Hint: List exactly {}, \
+            "the setting `controlPlanes.nodes` lists {}, but the cluster has {} ({listed}). Hint: List exactly {}, \
              because a rollout cannot change the number of control planes",
             counted(wanted.len(), "name"),
             counted(there.len(), "control plane"),
