@@ -139,10 +139,13 @@ pub fn accepted_orders(orders: AcceptedOrders) -> v1::AcceptedOrders {
 /// upgrade continues despite the pause. `None` if no node holds a lease.
 fn pause_note(rollout: &Rollout) -> Option<String> {
     let names: Vec<&str> = rollout.leased().map(|(planned, _)| planned.name.as_str()).collect();
-    match names.as_slice() {
-        [] => None,
-        [name] => Some(format!("Liftlock first finishes its work on {name}")),
-        names => Some(format!("Liftlock first finishes its work on {}", names.join(", "))),
+    let names = names.join(", ");
+    if names.is_empty() {
+        None
+    } else if rollout.finishes_despite_pause() {
+        Some(format!("Liftlock finishes its work on {names} despite the pause"))
+    } else {
+        Some(format!("the pause takes effect when Liftlock has finished its work on {names}"))
     }
 }
 

@@ -83,8 +83,7 @@ impl Keeper {
         let refusal = |node: &NodeName| Refusal {
             rule: "agent-silent",
             message: format!(
-                "{node}'s agent is connected but has sent no facts within {} s. Hint: Check `journalctl -u \
-                 liftlock-agent` there",
+                "{node}'s agent is connected but did not report the node's state within {} s. Hint: Check `journalctl -u liftlock-agent` on that node",
                 LIMIT.as_secs()
             ),
             acceptable: false,

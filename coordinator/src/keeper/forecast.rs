@@ -26,7 +26,7 @@ impl Keeper {
     /// Returns the current workloads of the cluster, or the reason why they are unknown. Asks the
     /// control planes in turn until one of them answers. Changes nothing.
     pub async fn workloads(&self) -> Result<Workloads, String> {
-        let mut why = "no control plane's agent is connected".to_owned();
+        let mut why = "no agent on a control plane is connected".to_owned();
         let asked = self.lock().connected_control_planes();
         for node in asked {
             match self.workloads_by(&node).await {
@@ -56,7 +56,7 @@ impl Keeper {
         match self.ask(node, asked, LIMIT).await?.kind {
             Some(Kind::Workloads(description)) => Ok(workloads(description)),
             _ => Err(KeeperError::Agent(format!(
-                "the agent on {node} sent an unexpected answer to a question about workloads. Hint: Install \
+                "the agent on {node} sent an unexpected answer when asked for the cluster's workloads. Hint: Install \
                  the same version of Liftlock on {node} and on the coordinator"
             ))),
         }

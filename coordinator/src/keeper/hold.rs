@@ -48,9 +48,8 @@ impl State {
             refusals.push(Refusal {
                 rule: "alerts-not-configured",
                 message:
-                    "spec.alerts is set, but no Prometheus is configured for this coordinator. Hint: Add \
-                     [alerts] with the url of your Prometheus to /etc/liftlock/coordinator.toml and restart \
-                     liftlock, or remove spec.alerts"
+                    "the UpgradePlan sets `spec.alerts`, but no Prometheus is configured for this coordinator. Hint: Add \
+                     [alerts] with the `url` of your Prometheus to /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`. Hint: Or remove `spec.alerts`"
                         .to_owned(),
                 acceptable: false,
             });

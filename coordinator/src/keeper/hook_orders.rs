@@ -161,8 +161,7 @@ impl State {
                 refusals.push(of(
                     "hooks-without-pools",
                     format!(
-                        "spec.hooks.{field} needs pools, but this plan has none, because spec.workers is \
-                         not set. Hint: Use beforeNode or afterNode, or set spec.workers (docs/workers.md)"
+                        "the hooks in `spec.hooks.{field}` would never run, because this plan has no worker pools. Hint: Use `beforeNode` or `afterNode` instead. Hint: Or define pools in `spec.workers` (docs/workers.md)"
                     ),
                 ));
             }
@@ -173,7 +172,7 @@ impl State {
                         let refused = |why| {
                             of(
                                 "hook-url",
-                                format!("spec.hooks.{field}[{index}].url is refused. Cause: {why}"),
+                                format!("the URL in `spec.hooks.{field}[{index}].url` is refused. Cause: {why}"),
                             )
                         };
                         refusals.extend(self.hook_urls.check(url).err().map(refused));
@@ -191,9 +190,9 @@ impl State {
                     refusals.push(of(
                         "unknown-hook",
                         format!(
-                            "spec.hooks.{field}[{index}].name is \"{name}\", but this coordinator has no \
+                            "`spec.hooks.{field}[{index}].name` is \"{name}\", but this coordinator has no \
                              hook with that name ({allowed}). Hint: Add a section [hooks.{name}] with the \
-                             hook's command to /etc/liftlock/coordinator.toml and restart liftlock"
+                             hook's command to /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`"
                         ),
                     ));
                 }

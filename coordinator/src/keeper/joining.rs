@@ -38,14 +38,15 @@ impl State {
         now_ms: u64,
     ) -> Result<(), String> {
         let role = self.joins_as(node, token).ok_or_else(|| {
-            format!(
-                "{node} cannot join the cluster, because it does not hold lease {token}, or that lease does \
-                 not allow it to join"
-            )
+            let why = if self.holds(node, token) {
+                format!("the plan has no step kubeadm-join for {node}")
+            } else {
+                format!("the agent's permission to change {node} (lease {token}) is no longer valid")
+            };
+            format!("{node} may not join the cluster, because {why}. Hint: See `liftlock status`")
         })?;
         let host = self.choose_credential_issuer(node).ok_or(
-            "no control plane can create the credentials to join the cluster. They must come from a control \
-             plane that stays in the cluster. Its agent must be connected, and its API server must answer. \
+            "no control plane can create the credentials for `kubeadm join`. Note: Liftlock needs a control plane that stays in the cluster and has a connected agent and a working API server. \
              Hint: See `liftlock nodes`",
         )?;
         let invite = v1::Invite {
@@ -110,11 +111,11 @@ impl State {
                 Joined::Invitation(invitation)
             }
             Outcome::Reply(_) => Joined::Failure(format!(
-                "the coordinator does not know the kind of answer that the agent on {host} sent. \
+                "the agent on {host} sent an answer that the coordinator does not understand. \
                  Hint: Install the same version of Liftlock on {host} and on the coordinator"
             )),
             Outcome::Refusal(why) | Outcome::Failure(why) => {
-                Joined::Failure(format!("{host}: {}", clipped(&why)))
+                Joined::Failure(format!("{host} did not create the credentials for `kubeadm join`. Cause: {}", clipped(&why)))
             }
         };
         self.send_join_answer(node, token, answer);

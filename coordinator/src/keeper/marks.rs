@@ -78,8 +78,7 @@ impl Keeper {
             return false;
         }
         tracing::warn!(
-            "the agent on {} did not update the taint {} in time: the rollout continues without waiting for \
-             this update",
+            "the agent on {} did not update the taint {} in time. Note: This taint marks the nodes that are not upgraded yet. The rollout continues without the update",
             order.node,
             not_raised::KEY
         );
@@ -154,7 +153,7 @@ impl State {
             let names = |names: &[String]| clipped(&names.join(", "));
             if !answer.added.is_empty() {
                 let nodes = names(&answer.added);
-                tracing::info!(nodes, "the agent on {node} added the taint {}", not_raised::KEY);
+                tracing::info!(nodes, "the agent on {node} added the taint {} to nodes that are not upgraded yet", not_raised::KEY);
             }
             if !answer.removed.is_empty() {
                 let nodes = names(&answer.removed);
@@ -183,7 +182,7 @@ impl State {
         let marks = self.marks.as_ref()?;
         if let Some((node, failure)) = &marks.trouble {
             return Some(format!(
-                "{node} could not update the taint {} and will try again. Cause: {failure}",
+                "the agent on {node} could not update the taint {}, which marks the nodes that are not upgraded yet. Cause: {failure}. Note: Liftlock will try again",
                 not_raised::KEY
             ));
         }
@@ -196,7 +195,7 @@ impl State {
         let left = rollout.is_final() && may_be_there && self.choose_taint_updater(now_ms).is_none();
         left.then(|| {
             format!(
-                "nodes that were not upgraded may still have the taint {}. Liftlock removes the taint as \
+                "the rollout has ended, but some nodes may still have the taint {}. Note: This taint marks nodes that are not upgraded, so that new pods prefer other nodes. Liftlock removes the taint as \
                  soon as the agent of a control plane connects",
                 not_raised::KEY
             )

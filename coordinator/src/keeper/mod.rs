@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::{PlannedNode, Purpose};
-use liftlock_proto::v1;
+use liftlock_proto::{message, v1};
 use tokio::sync::watch;
 
 use crate::clock::Clock;
@@ -341,7 +341,7 @@ impl Keeper {
             && let Some(failure) = &after.answered
         {
             let text = format!(
-                "a rollback follows, because onFailure is {}. Cause: {failure}",
+                "a failure has triggered an automatic rollback (the setting `onFailure` is {}). Cause: {failure}",
                 after.plan.policy.on_failure
             );
             change.history.push(self.record(HistoryKind::RollbackOrdered, text));
@@ -356,8 +356,7 @@ impl Keeper {
         }
         for node in after.quarantined.keys().filter(|node| !before.quarantined.contains_key(*node)) {
             let text = format!(
-                "{node} could not be drained, so it is rolled back. The rollout continues without this node. \
-                 When nothing blocks the drain any more, run `liftlock retry {node}`"
+                "{node} could not be drained, so it is rolled back. The rollout continues without this node. Hint: When nothing blocks the drain any more, run `liftlock retry {node}`"
             );
             let record = self.record(HistoryKind::NodeQuarantined, text);
             change.history.push(HistoryRecord { node: Some(node.clone()), ..record });
@@ -415,7 +414,7 @@ impl Keeper {
         let token = FencingToken(state.saved.fence.0.saturating_add(1));
         if token == state.saved.fence {
             return Err(KeeperError::NotNow(
-                "no lease can be granted, because every possible fencing token was used".to_owned(),
+                "internal error in Liftlock: no node can be changed, because the coordinator has run out of lease numbers. Hint: Report this error".to_owned(),
             ));
         }
         let soak_time_ms = state.soak_time_ms(self.clock.as_ref());
@@ -470,7 +469,7 @@ impl State {
         self.saved.newest().ok_or_else(|| {
             let none = "there is no rollout yet. Hint: Start one with `liftlock apply VERSION`";
             let parts = std::iter::once(none).chain(self.plans.iter().map(String::as_str));
-            KeeperError::NotFound(parts.collect::<Vec<_>>().join("; "))
+            KeeperError::NotFound(message::joined(&parts.collect::<Vec<_>>()))
         })
     }
 
@@ -524,5 +523,5 @@ impl State {
 
 /// Joins the messages of all refusals into one line.
 fn reasons(refusals: &[Refusal]) -> String {
-    refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>().join("; ")
+    message::joined(&refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>())
 }

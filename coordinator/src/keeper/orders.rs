@@ -124,7 +124,7 @@ impl Keeper {
     ) -> Result<()> {
         if let Some(plan) = path.unsealed() {
             return Err(KeeperError::Invalid(format!(
-                "plan {} was changed after it was made, so its hash is wrong. Hint: Make a new plan with \
+                "plan {} was changed after it was made, so it cannot be applied. Hint: Make a new plan with \
                  `liftlock plan`",
                 plan.id
             )));
@@ -136,7 +136,7 @@ impl Keeper {
         let mut change = match document {
             Some((followed, document)) if state.acted_on(followed) == Some(&document) => {
                 return Err(KeeperError::NotNow(
-                    "the rollout of this document was already started".to_owned(),
+                    "the rollout of this UpgradePlan was already started".to_owned(),
                 ));
             }
             Some((followed, document)) => followed.remember(document, Some(number)),
@@ -170,20 +170,19 @@ impl Keeper {
             && let Some(call) = present.hook_after()
         {
             let hook = match call.failure() {
-                None => format!("The coordinator waits for {call}"),
-                Some(_) => format!("So far, {}", call.waiting()),
+                None => format!("Note: The coordinator waits for {call}"),
+                Some(why) => format!("Note: The coordinator retries {call} every minute. Cause: {why}"),
             };
             return Err(KeeperError::NotNow(format!(
                 "the rollout of plan {} has ended, but no other rollout can start until its hooks have \
-                 finished. {hook}. Hint: See `liftlock status`. Hint: To stop waiting for the hook, remove \
-                 it from spec.hooks in the UpgradePlan and run `liftlock edit`",
+                 finished. {hook}. Hint: To stop waiting for the hook, remove it from `spec.hooks` in the UpgradePlan and run `liftlock edit`",
                 present.plan.id
             )));
         }
         let (plan, target) = (&path.first, path.last().to_version);
         let catalogue = self.catalogue()?;
         let refused = |refusals: Vec<Refusal>| {
-            KeeperError::NotNow(format!("plan {} cannot be started now: {}", plan.id, reasons(&refusals)))
+            KeeperError::NotNow(format!("plan {} cannot be started now. Cause: {}", plan.id, reasons(&refusals)))
         };
         let now = make_path(&state.report(), target, &plan.policy, &catalogue).map_err(refused)?;
         let refusals = state.conduct_refusals(path, conduct, self.clock.as_ref());
@@ -192,8 +191,7 @@ impl Keeper {
         }
         if !now.is(path) {
             return Err(KeeperError::NotNow(format!(
-                "plan {} is outdated, because the cluster has changed. The new plan is {}. Hint: Check it \
-                 with `liftlock plan {target}`, then apply it",
+                "plan {} is outdated, because the cluster has changed. Hint: Check the new plan {} with `liftlock plan {target}`, then apply it",
                 plan.id, now.first.id
             )));
         }
@@ -203,7 +201,7 @@ impl Keeper {
             (None, None) => format!("to {}", plan.to_version),
         };
         let way: Vec<String> = path.plans().map(way).collect();
-        let named = name.map(|name| format!(", document {name}")).unwrap_or_default();
+        let named = name.map(|name| format!(", UpgradePlan {name}")).unwrap_or_default();
         let nodes = counted(plan.nodes.len(), "node");
         change.history.push(HistoryRecord {
             plan: Some(plan.id.clone()),

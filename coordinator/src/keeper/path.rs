@@ -118,8 +118,7 @@ impl Keeper {
         let against = lost.or_else(|| match &now {
             Ok(plan) => next.difference(plan, &state.gone(&next)).map(|difference| {
                 format!(
-                    "Liftlock has planned this upgrade again, and the result differs from the applied \
-                     plan ({difference})"
+                    "the remaining upgrade is no longer the same as when it was planned ({difference})"
                 )
             }),
             Err(refusals) => Some(reasons(refusals)),
@@ -175,8 +174,7 @@ impl Keeper {
         let target = reached.path.onward.last().unwrap_or(next).to_version;
         let why = format!(
             "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start. \
-             Cause: {against}. Hint: To try again, run `liftlock resume`. Hint: Alternatively, plan the \
-             rest of the upgrade again with `liftlock plan {target}`, then start it with `liftlock apply \
+             Cause: {against}. Hint: To try again, run `liftlock resume`. Hint: Or make a new plan for the rest of the upgrade with `liftlock plan {target}`, then start it with `liftlock apply \
              {target}`",
             reached.path.stop,
             reached.path.stops(),
@@ -230,7 +228,7 @@ impl State {
         let against = self.look.as_ref().and_then(|look| look.against.as_ref()).map(|(_, why)| why.clone());
         let silent = || {
             self.node_without_fresh_facts(&reached.path)
-                .map(|node| format!("{node} has not sent new facts yet"))
+                .map(|node| format!("{node} has not reported its current state yet"))
         };
         against
             .or_else(silent)

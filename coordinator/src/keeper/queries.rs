@@ -29,7 +29,7 @@ use crate::messages::{self, Live};
 /// A warning that a node's facts may be outdated. [`Keeper::nodes`] adds it if the agent has sent
 /// no facts since the node's last lease ended.
 const OUTDATED: &str =
-    "these facts can be outdated, because the agent has sent no new facts since the node's last lease ended";
+    "this node's details may be outdated, because its agent has sent no report since Liftlock last changed the node";
 
 impl Keeper {
     /// The newest rollout of `plan`. If `plan` is `None`, the newest rollout of any plan.
@@ -323,11 +323,9 @@ impl State {
         let unknown_lease = || {
             self.holder_of_unknown_lease().map(|node| {
                 let left = self.last_output.get(&node).filter(|line| line.contains(LEFT_RUNNING));
-                let left = left.map(|line| format!(". On {node}, {line}")).unwrap_or_default();
+                let left = left.map(|line| format!(". Also: on {node}, {line}")).unwrap_or_default();
                 format!(
-                    "{node} holds a lease that this coordinator never granted. This means that the \
-                     coordinator's database was restored from an old backup. No other node is upgraded \
-                     until {node} has reported the end of this lease. Hint: If the machine is lost, switch \
+                    "{node} holds a lease (permission to change the node) that this coordinator does not know. Cause: the coordinator's database was restored from an old backup. Note: No other node is upgraded until {node} reports that its work has ended. Hint: If the machine is lost, switch \
                      it off and revoke its join token (`liftlock token list`, `liftlock token revoke ID \
                      --fenced`){left}"
                 )
@@ -337,7 +335,7 @@ impl State {
             self.node_not_yet_connected().filter(|_| self.awaits_agents(now_ms)).map(|node| {
                 format!(
                     "the coordinator has just started, and upgrades no node until {node}'s agent has \
-                     reconnected. The agent should reconnect within {MAX_RECONNECT_S} s of the \
+                     reconnected. Note: The agent should reconnect within {MAX_RECONNECT_S} s of the \
                      coordinator's start"
                 )
             })
@@ -345,9 +343,7 @@ impl State {
         let away = || {
             self.node_not_yet_connected().map(|node| {
                 format!(
-                    "this coordinator started more than {MAX_RECONNECT_S} s ago, and {node} has not \
-                     connected since. {node} may hold a lease, so no node is upgraded until {node} has \
-                     connected. Hint: Check `systemctl status liftlock-agent` on {node}. Hint: If the \
+                    "{node}'s agent has not connected since the coordinator started, more than {MAX_RECONNECT_S} s ago. Note: The agent may still be changing {node}, so no node is upgraded until the agent connects. Hint: Check `systemctl status liftlock-agent` on {node}. Hint: If the \
                      machine is lost, switch it off and revoke its join token (`liftlock token list`, \
                      `liftlock token revoke ID --fenced`)"
                 )

@@ -106,12 +106,12 @@ impl State {
         {
             format!("{} failed in the rollout of plan {plan}", failed.name)
         } else if self.unknown_leases.contains_key(node) {
-            format!("{node} holds a lease that this coordinator does not know")
+            format!("the agent on {node} may still be changing that node")
         } else {
             return Ok(());
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to remove backups, because {why}. A rollback could still need the backups. Hint: See \
+            "refusing to remove backups, because {why}. Note: A rollback could still need the backups. Hint: See \
              `liftlock status`"
         )))
     }
@@ -155,7 +155,7 @@ impl State {
                 ))
             } else if known {
                 KeeperError::NotNow(format!(
-                    "{node}'s agent is not connected. Hint: Check `systemctl status liftlock-agent` there"
+                    "{node}'s agent is not connected. Hint: Check `systemctl status liftlock-agent` on {node}"
                 ))
             } else {
                 KeeperError::NotFound(format!(

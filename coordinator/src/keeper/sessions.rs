@@ -95,7 +95,7 @@ impl Keeper {
     ) -> Result<SessionId> {
         if hello.step_list_version != STEP_LIST_VERSION {
             return Err(KeeperError::NotNow(format!(
-                "the agent on {node} and the coordinator support different steps. The agent runs Liftlock \
+                "the agent on {node} and the coordinator are incompatible. Cause: the agent runs Liftlock \
                  {} (step list version {}), and the coordinator runs Liftlock {} (step list version \
                  {STEP_LIST_VERSION}). Hint: Install the same version of Liftlock on both machines",
                 clipped(&hello.agent_version),
@@ -167,8 +167,7 @@ impl Keeper {
         state.seen(node, self.clock.unix_ms());
         let heard = match message {
             FromAgent::Hello(_) => Err(KeeperError::Invalid(format!(
-                "the agent on {node} sent the message Hello twice. Only the first message of a connection \
-                 may be Hello"
+                "the agent on {node} sent its opening message (Hello) twice. Hint: Report this internal error in Liftlock"
             ))),
             FromAgent::Facts(facts) => {
                 state.report_facts(node, *facts, self.clock.unix_ms());
@@ -256,14 +255,11 @@ impl Keeper {
         }
         if reported.0.saturating_sub(known.0) > MAX_FENCING_TOKEN_GAP {
             return Err(KeeperError::Invalid(format!(
-                "the agent on {node} reports fencing token {reported}, which is far above the coordinator's \
-                 highest token ({known}). The agent's state folder is damaged. Hint: Move the folder away \
-                 and enrol the agent again"
+                "the agent on {node} has a damaged state folder. Note: The agent reports lease number {reported}, but the coordinator's numbers only go up to {known}. Hint: On {node}, move the agent's state folder away and enrol the agent again"
             )));
         }
         let text = format!(
-            "{node} reports lease {reported}, which is missing in the coordinator's database. This means that the \
-             database was restored from an older copy. New leases get numbers above {}",
+            "{node} reports lease {reported}, which is missing in the coordinator's database. Cause: the database was restored from an older copy. Note: New leases get numbers above {}",
             reported.max(known)
         );
         tracing::warn!("{text}");
@@ -655,8 +651,8 @@ impl State {
             Part::UpgradeEtcd => "has a newer etcd".to_owned(),
             Part::End if ended.is_empty() => {
                 let snapshot = planned.is_some_and(|planned| planned.steps.contains(&Step::EtcdSnapshot {}));
-                let saved = if snapshot { "saved an etcd snapshot" } else { "backed itself up" };
-                format!("has {saved}; new machines join next")
+                let saved = if snapshot { "saved an etcd snapshot" } else { "backed up its files" };
+                format!("has {saved}; the new machines join the cluster next")
             }
             Part::End => format!("has removed {} from the cluster", ended.join(", ")),
         };

@@ -88,7 +88,7 @@ impl Keeper {
             }
             _ => {
                 return Err(KeeperError::Invalid(format!(
-                    "the token for {subject} cannot have the scope \"{scope}\". A node's token can only \
+                    "the token for {subject} cannot have the scope \"{scope}\". Note: A node's token can only \
                      have a node role, such as worker. An operator's token can only have rights, such as \
                      rollouts"
                 )));
@@ -271,33 +271,30 @@ impl State {
     fn refuse_revoking_lease_holder(&self, node: &NodeName, id: &str, now_ms: u64) -> Result<()> {
         let goes_on = self.rollout().is_some_and(|rollout| !rollout.is_final());
         let holds = if let Some(lease) = self.lease_of(node) {
-            format!("holds lease {}", lease.token)
+            format!("is changing that node (lease {})", lease.token)
         } else if let Some(token) = self.unknown_leases.get(node) {
-            format!("holds lease {token}, which this coordinator never granted")
+            format!("is changing that node (lease {token}, which this coordinator does not know)")
         } else if goes_on && self.awaits_first_connection(node) {
-            "may hold a lease".to_owned()
+            "may be changing that node".to_owned()
         } else {
             return Ok(());
         };
         if self.awaits_first_connection(node) && self.awaits_agents(now_ms) {
             return Err(KeeperError::NotNow(format!(
-                "cannot revoke the join token yet, because {node} {holds}. The coordinator has just started \
-                 and is waiting for {node}'s agent to reconnect. Hint: Try again when the coordinator has \
+                "cannot revoke the join token yet, because the agent on {node} {holds}. Note: Revoking the token also revokes the agent's certificate, so the agent could not report the end of its work. Note: The coordinator has just started and is waiting for the agent to reconnect. Hint: Try again when the coordinator has \
                  run for {MAX_RECONNECT_S} s"
             )));
         }
         let heard = match self.last_seen_ms.get(node) {
-            _ if self.sessions.contains_key(node) => "Its agent is connected".to_owned(),
+            _ if self.sessions.contains_key(node) => "The agent is connected".to_owned(),
             Some(seen_ms) => {
-                format!("Its agent sent its last message {} s ago", now_ms.saturating_sub(*seen_ms) / 1000)
+                format!("The agent sent its last message {} s ago", now_ms.saturating_sub(*seen_ms) / 1000)
             }
-            None => "Its agent has not connected since this coordinator started".to_owned(),
+            None => "The agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token, because {node} {holds}. {heard}. Revoking the token would \
-             end the lease, so the next node's upgrade could start while kubeadm still runs on {node}. \
-             Hint: If the machine is healthy, run `liftlock pause` and wait until the lease has ended. \
-             Otherwise switch the machine off or isolate it from the cluster, and confirm this with \
+            "refusing to revoke the join token, because the agent on {node} {holds}. {heard}. Note: Revoking the token also revokes the agent's certificate, so the agent could not report the end of its work. The next node's upgrade could then start while kubeadm still runs on {node}. \
+             Hint: If the machine is healthy, run `liftlock pause` and wait until the work on {node} has ended. Hint: Otherwise switch the machine off or isolate it from the cluster, and confirm this with \
              `liftlock token revoke {id} --fenced`. The node then counts as failed, and the rollout halts \
              until you decide how to continue"
         )))

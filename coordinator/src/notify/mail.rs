@@ -96,7 +96,7 @@ impl Mail {
         }
         let to: Vec<Address> = to.iter().map(|to| address("to", to)).collect::<Result<_, _>>()?;
         if to.is_empty() {
-            return Err("the list `to` is empty. Hint: Add the address that gets the mails".to_owned());
+            return Err("the list `to` is empty. Hint: Add the address of a recipient".to_owned());
         }
         let port = url.port_u16().unwrap_or(usual_port);
         Ok(Self { host, port, encryption, from: address("from", from)?, to, login, ca_file })

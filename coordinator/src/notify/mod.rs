@@ -68,8 +68,7 @@ impl Notifier {
             && let Err(error) = files::make_folder(folder)
         {
             tracing::warn!(
-                "cannot record which notifications were sent; if the coordinator restarts, some \
-                 notifications may be repeated or lost: {error}"
+                "cannot record which notifications were sent. Cause: {error}. Note: If the coordinator restarts, some notifications may be repeated or lost"
             );
         }
         Self { coordinator, posts: to.into_iter().map(|to| DestinationQueue::open(to, folder)).collect() }
@@ -100,7 +99,7 @@ impl DestinationQueue {
         let file = folder.join(format!("{}.json", to.name));
         let outbox = load(&file).unwrap_or_else(|why| {
             tracing::warn!(
-                "cannot read {} ({why}), so all pending notifications for the destination {} are lost",
+                "cannot read {}, so all pending notifications for the destination {} are lost. Cause: {why}",
                 file.display(),
                 to.name
             );
@@ -148,7 +147,7 @@ impl DestinationQueue {
                 } else {
                     "The coordinator will not try again"
                 };
-                tracing::warn!("could not send the notification \"{title}\" to {name}: {why}. {next}");
+                tracing::warn!("could not send the notification \"{title}\" to {name}. Cause: {why}. Note: {next}");
             }
         }
     }
@@ -168,8 +167,7 @@ impl DestinationQueue {
             let stored = blocking(move || store(&file, &outbox)).await;
             if let Err(error) = stored {
                 tracing::warn!(
-                    "cannot record which notifications the destination {} has accepted; if the \
-                     coordinator restarts, some notifications may be repeated or lost: {error}",
+                    "cannot record which notifications the destination {} has accepted. Cause: {error}. Note: If the coordinator restarts, some notifications may be repeated or lost",
                     self.to.name
                 );
             }

@@ -106,7 +106,7 @@ impl Table {
         let via = match self.kind {
             Kind::Webhook => Via::Webhook(self.webhook(Format::Json)?),
             Kind::Slack if self.secret_file.is_some() => {
-                return Err("secret-file works only with the type webhook, because Slack does not check \
+                return Err("the setting `secret-file` works only with the type webhook, because Slack does not check \
                     signatures"
                     .to_owned());
             }
@@ -130,7 +130,7 @@ impl Table {
                 Place::Url(url)
             }
             (None, Some(file)) => Place::File(file),
-            _ => return Err("set either url or url-file".to_owned()),
+            _ => return Err("exactly one of `url` and `url-file` must be set".to_owned()),
         };
         Ok(Webhook { format, place, secret_file, ca_file })
     }
@@ -139,7 +139,7 @@ impl Table {
         let Self { url, url_file, secret_file, ca_file, smtp, from, to, user, password_file, .. } = self;
         if url.is_some() || url_file.or(secret_file).is_some() {
             return Err(
-                "the settings url, url-file and secret-file do not work with the type email".to_owned()
+                "the settings `url`, `url-file` and `secret-file` do not work with the type email".to_owned()
             );
         }
         let (Some(smtp), Some(from), Some(to)) = (smtp, from, to) else {
@@ -148,7 +148,7 @@ impl Table {
         let login = match (user, password_file) {
             (None, None) => None,
             (Some(user), Some(file)) => Some((user, file)),
-            _ => return Err("you must set both user and password-file, or neither".to_owned()),
+            _ => return Err("you must set both `user` and `password-file`, or neither".to_owned()),
         };
         Mail::new(&smtp, &from, &to, login, ca_file)
     }

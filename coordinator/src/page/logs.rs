@@ -50,7 +50,7 @@ async fn answer(keeper: &Keeper, node: &NodeName, kind: Asked) -> Result<Option<
 
 fn unexpected(node: &NodeName) -> KeeperError {
     KeeperError::Agent(format!(
-        "the agent on {node} sent an answer that this coordinator does not understand. Install the same \
+        "the agent on {node} sent an answer that this coordinator does not understand. Hint: Install the same \
          version of Liftlock on both machines"
     ))
 }

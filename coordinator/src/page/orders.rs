@@ -104,7 +104,7 @@ pub(super) struct Confirmed {
 fn order_of(visitor: &Visitor, name: &str, node: &str) -> Result<Order, Failure> {
     if !visitor.may_order() {
         let why = format!(
-            "{} may only view the rollout. Ask an operator for a token with the role operator, and run \
+            "{} may only view the rollout. Hint: Ask an operator for a token with the role operator, and run \
              `liftlock login`.",
             visitor.peer.subject
         );

@@ -214,8 +214,8 @@ impl Upgrade {
         let notes = [
             ("Reason", reason.clone().filter(|reason| !is_shown(reason))),
             ("Next stops", some(stops.join(" → "))),
-            ("Document", document.clone()),
-            ("Document not applied", plans.clone()),
+            ("Started from UpgradePlan", document.clone()),
+            ("UpgradePlan", plans.clone()),
             ("Taint", taint.clone()),
             ("No longer in the cluster", some(gone.join(", "))),
             ("Left unfinished", some(left_behind.join("\n"))),
@@ -280,7 +280,7 @@ impl Upgrade {
                 p { (prose(node.failure.as_deref().unwrap_or_default())) }
                 @match self.outputs.get(&node.name) {
                     Some(Ok(output)) => { (logs::commands(output, medium)) }
-                    Some(Err(why)) => p { "The output is missing: " (prose(why)) }
+                    Some(Err(why)) => p { (prose(&format!("The output of the commands is not available. Cause: {why}"))) }
                     None if medium.is_page() => {
                         p { a id={ "output-" (node.name) } href={ "/nodes/" (node.name) } { "Output" } }
                     }

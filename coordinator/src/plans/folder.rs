@@ -18,19 +18,19 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FolderError {
     #[error(
-        "{} cannot be {}: {}. The coordinator needs read access to this path",
+        "{} cannot be {}. Cause: {}. Note: The coordinator needs read access to this path",
         .0.path.display(), .0.what, .0.source
     )]
     File(#[from] FileError),
     /// A symbolic link points to a file outside the folder. Such links are refused, so that users
     /// who can write to the folder cannot make the coordinator read other files.
-    #[error("{} links to a file outside of {}. Only files in the folder are read", path.display(), folder.display())]
+    #[error("{} is not read, because it links to a file outside of {}. Hint: Replace the link with the file itself", path.display(), folder.display())]
     Elsewhere { path: PathBuf, folder: PathBuf },
     /// The file's name contains invisible characters or control characters. The field `name`
     /// contains the name with these characters escaped.
-    #[error("\"{name}\" in {} is not a valid name for a document. Hint: Use visible characters only", folder.display())]
+    #[error("the file name \"{name}\" in {} contains invisible characters. Hint: Rename the file", folder.display())]
     Unseen { name: String, folder: PathBuf },
-    #[error("{} has more than {LARGEST} bytes. Hint: Keep only the UpgradePlan in this file, without its \
+    #[error("{} is larger than the limit of {LARGEST} bytes. Hint: Keep only the UpgradePlan in this file, without its \
              `status` field", path.display())]
     TooLarge { path: PathBuf },
 }

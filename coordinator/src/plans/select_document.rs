@@ -26,18 +26,18 @@ pub(super) fn only_one(folder: &Path, found: &[Found]) -> Result<Wanted, String>
         let names: Vec<&str> = found.iter().map(|found| found.name.as_str()).collect();
         return Err(match names.as_slice() {
             [] => format!(
-                "the folder {} contains no UpgradePlan document, so no upgrade starts",
+                "the folder {} contains no UpgradePlan file, so no upgrade starts",
                 folder.display()
             ),
             names => format!(
-                "{} has several documents ({}). Hint: Keep exactly one and remove the others",
+                "the folder {} contains several UpgradePlan files ({}), so none is applied. Hint: Keep exactly one and remove the others",
                 folder.display(),
                 names.join(", ")
             ),
         });
     };
     let document = document::parse_file(content)
-        .map_err(|error| format!("{name} is not an upgrade plan. Cause: {error}"))?;
+        .map_err(|error| format!("{name} is not a valid UpgradePlan. Cause: {error}"))?;
     let hash = hash(&document).map_err(|error| format!("cannot convert {name} to JSON. Cause: {error}"))?;
     Ok(Wanted { file: name.clone(), document, hash })
 }

@@ -17,7 +17,7 @@ pub(crate) fn authenticated<T>(keeper: &Keeper, request: &Request<T>) -> Result<
     let certificates = request.peer_certs().unwrap_or_default();
     let Some(certificate) = certificates.first() else {
         return Err(Status::unauthenticated(
-            "this call needs a client certificate. An agent gets one with `liftlock-agent join`, and an \
+            "this request needs a client certificate. Hint: An agent gets one with `liftlock-agent join`, and an \
              operator gets one with `liftlock login`",
         ));
     };

@@ -146,13 +146,13 @@ impl Conversation {
     async fn listen(&mut self, outbox: &Outbox) -> Result<(), Status> {
         let first = timeout(HELLO_WITHIN, self.next()).await.map_err(|_| {
             Status::deadline_exceeded(format!(
-                "the agent did not send Hello within {} s. Hint: Connect again",
+                "the agent connected, but did not send its opening message (Hello) within {} s",
                 HELLO_WITHIN.as_secs()
             ))
         })?;
         let Some(FromAgent::Hello(hello)) = first? else {
             return Err(Status::invalid_argument(
-                "the first message of an agent must be Hello. Hint: Install the same version of Liftlock on \
+                "the agent did not start the connection with the expected message (Hello). Hint: Install the same version of Liftlock on \
                  the node and on the coordinator",
             ));
         };
@@ -186,7 +186,7 @@ impl Conversation {
         };
         if node != self.node.as_str() {
             return Err(Status::permission_denied(format!(
-                "the certificate is for {}, but the message is from \"{}\". Each agent may only send \
+                "the agent's certificate is for the node {}, but the agent sent a message for \"{}\". Note: Each agent may only send \
                  messages for its own node",
                 self.node,
                 node.escape_default().take(64).collect::<String>(),
@@ -194,7 +194,7 @@ impl Conversation {
         }
         match message {
             None => Err(Status::invalid_argument(
-                "the coordinator does not know the kind of message that the agent sent. Hint: Install the \
+                "the agent sent a message that the coordinator does not understand. Hint: Install the \
                  same version of Liftlock on both machines",
             )),
             known => Ok(known),

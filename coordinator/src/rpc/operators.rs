@@ -197,7 +197,7 @@ impl OperatorService for Operators {
         let name = name.transpose().map_err(invalid)?;
         let plan = plan.ok_or_else(|| {
             Status::invalid_argument(
-                "the request has no plan. Hint: Send the plan that MakePlan has returned",
+                "the request has no plan. Hint: Send the plan that the gRPC method MakePlan returned",
             )
         })?;
         let read = |plan| Plan::try_from(plan).map_err(invalid);
@@ -509,7 +509,7 @@ impl OperatorService for Operators {
         let peer = caller(&self.keeper, &request, READERS)?;
         let page = self.page.as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "this coordinator serves no web page. On the coordinator's machine, set page-listen in \
+                "this coordinator serves no web page. Hint: On the coordinator's machine, set `page-listen` in \
                  /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`",
             )
         })?;
@@ -529,7 +529,7 @@ impl OperatorService for Operators {
 fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
     if !refreshed && refusal.rule == "version-not-offered" {
         refusal.message.push_str(
-            ". The nodes' package lists may be outdated, and you do not have permission to update them. \
+            ". Note: The nodes' package lists may be outdated, and you do not have permission to update them. \
              Hint: Ask an operator to run `liftlock versions`, which updates the lists",
         );
     }

@@ -39,7 +39,7 @@ pub(super) struct Prometheus {
 enum AskError {
     #[error(transparent)]
     Https(#[from] HttpsError),
-    #[error("the server answered {0} instead of 200. The setting url or bearer-token-file may be wrong")]
+    #[error("the server answered {0} instead of 200. Hint: Check `url` and `bearer-token-file` in the section [alerts] of the coordinator's configuration")]
     Status(StatusCode),
     #[error(transparent)]
     Answer(#[from] AnswerError),
@@ -51,16 +51,16 @@ impl Prometheus {
     pub(super) fn checked(self) -> Result<Self, String> {
         if self.url.contains('@') {
             return Err(
-                "the url in [alerts] has a user name. Hint: Remove the user name, and use bearer-token-file"
+                "the URL in [alerts] has a user name. Hint: Remove the user name, and set `bearer-token-file`"
                     .to_owned(),
             );
         }
         let url =
-            self.address().map_err(|why| format!("[alerts] url = \"{}\" is invalid. {why}", self.url))?;
+            self.address().map_err(|why| format!("[alerts] url = \"{}\" is invalid. Cause: {why}", self.url))?;
         if self.bearer_token_file.is_some() && url.scheme() != Some(&Scheme::HTTPS) {
             return Err(format!(
                 "[alerts] url = \"{}\" would send the token unencrypted. Hint: Start the URL with https://, \
-                 or remove bearer-token-file",
+                 or remove `bearer-token-file`",
                 self.url
             ));
         }
@@ -71,18 +71,17 @@ impl Prometheus {
         let allowed = "Use a URL such as https://prometheus.example:9090";
         let base = self.url.parse::<Uri>().map_err(|error| {
             format!(
-                "The URL cannot be parsed ({error}). \
-            {allowed}"
+                "the URL cannot be parsed ({error}). Hint: {allowed}"
             )
         })?;
         let known = base.scheme().is_some_and(|scheme| *scheme == Scheme::HTTPS || *scheme == Scheme::HTTP);
         if !known || base.query().is_some() {
             return Err(format!(
-                "The URL must start with http:// or https:// and must not have a query. {allowed}"
+                "the URL must start with http:// or https:// and must not have a query. Hint: {allowed}"
             ));
         }
         let whole = format!("{}/api/v1/alerts", self.url.trim_end_matches('/'));
-        whole.parse::<Uri>().map_err(|error| format!("The URL cannot be parsed ({error}). {allowed}"))
+        whole.parse::<Uri>().map_err(|error| format!("the URL cannot be parsed ({error}). Hint: {allowed}"))
     }
 
     async fn ask(&self) -> Result<Vec<Alert>, AskError> {

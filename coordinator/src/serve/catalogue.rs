@@ -26,11 +26,11 @@ enum FetchError {
     #[error(transparent)]
     Https(#[from] HttpsError),
     #[error(
-        "the server answered {0} instead of 200. Hint: Check that `catalogue` is the URL of the file itself"
+        "the server answered {0} instead of 200. Hint: Check that the setting `catalogue` is the URL of the file itself"
     )]
     Status(StatusCode),
     #[error(
-        "the fetched file has the SHA-256 {0}, which is not the one in catalogue-sha256. Hint: Check the \
+        "the fetched file has the SHA-256 {0}, which differs from the setting `catalogue-sha256`. Hint: Check the \
          file, or correct the setting and run `systemctl restart liftlock`"
     )]
     OtherContent(Checksum),
@@ -48,7 +48,7 @@ pub(super) async fn fetch_with_retries(source: Option<CatalogueSource>) {
         match obtain(&fetched).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::warn!(url = %fetched.url, %error, "could not fetch the catalogue; trying again in a minute");
+                tracing::warn!(url = %fetched.url, %error, "could not fetch the catalogue of approved versions; trying again in a minute");
             }
         }
         tokio::time::sleep(RETRY).await;

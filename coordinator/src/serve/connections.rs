@@ -96,7 +96,7 @@ impl Connections {
                 }
                 Err(error) => {
                     if !logged {
-                        tracing::error!(%error, "the coordinator cannot accept a new connection: close other connections, or increase the limit of open files (LimitNOFILE in systemd)");
+                        tracing::error!(%error, "the coordinator cannot accept a new connection. Hint: Close other connections, or increase the limit of open files (LimitNOFILE in systemd)");
                         logged = true;
                     }
                     sleep(ACCEPT_RETRY_DELAY).await;

@@ -141,7 +141,7 @@ impl HookTargets {
         if !self.0.is_empty()
             && let Some(why) = files::untrusted_reason(file).map_err(|error| error.to_string())?
         {
-            return Err(format!("the [hooks] cannot be trusted, because {why}"));
+            return Err(format!("refusing to use the hooks in this configuration. Cause: {why}"));
         }
         for (name, target) in &self.0 {
             check_name(name).map_err(|why| why.to_string())?;
@@ -206,7 +206,7 @@ impl HookTarget {
                 if !Path::new(program).is_absolute() {
                     return Err(format!(
                         "the first item of command = {argv:?} must be the absolute path of a program, as in \
-                         [\"/usr/local/sbin/x\", \"--y\"]. The command is not run in a shell"
+                         [\"/usr/local/sbin/x\", \"--y\"]. Note: The command is not run in a shell"
                     ));
                 }
                 Ok(())
@@ -215,14 +215,13 @@ impl HookTarget {
                 let uri = address(url).map_err(|why| format!("`url` is invalid. Cause: {why}"))?;
                 if self.bearer_token_file.is_some() && uri.scheme() != Some(&Scheme::HTTPS) {
                     return Err(
-                        "the token would be sent unencrypted. Hint: Start the URL with https://, or remove \
-                         bearer-token-file"
+                        "the token would be sent unencrypted. Hint: Start the URL with https://, or remove `bearer-token-file`"
                             .to_owned(),
                     );
                 }
                 Ok(())
             }
-            _ => Err("the hook must have either `command` or `url`".to_owned()),
+            _ => Err("the hook must have exactly one of `command` and `url`".to_owned()),
         }
     }
 }
@@ -393,7 +392,7 @@ async fn call_one(keeper: &Arc<Keeper>, hooks: &Hooks, order: HookOrder) -> Resu
     tracing::info!("calling {}", order.call);
     let failure = hooks.call(&order).await.err().map(|error| error.to_string());
     if let Some(failure) = &failure {
-        tracing::warn!("{} failed: {failure}", order.call);
+        tracing::warn!("{} failed. Cause: {failure}", order.call);
     }
     let keeper = Arc::clone(keeper);
     blocking(move || keeper.hook_ended(&order, failure.as_deref())).await

@@ -141,7 +141,7 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
     };
     if !cluster.server.starts_with("https://") {
         return Err(format!(
-            "the server {} in `clusters` is not allowed. Hint: Use https://HOST:PORT",
+            "the server {} in `clusters` does not use HTTPS. Hint: Use https://HOST:PORT",
             cluster.server
         ));
     }
@@ -153,7 +153,7 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
         },
         _ => {
             return Err(format!(
-                "the entry {} in `users` must have either a token, or both client-certificate-data and client-key-data",
+                "the entry {} in `users` must have either a token, or both `client-certificate-data` and `client-key-data`",
                 context.user
             ));
         }
@@ -171,9 +171,9 @@ fn redacted_parse_error(error: &Error) -> String {
     let error = error.without_snippet();
     match error {
         Error::SerdeUnknownField { field, expected, .. } => {
-            format!("the field {field} is not supported. The allowed fields are {}", expected.join(", "))
+            format!("the field `{field}` is not supported. Note: The allowed fields are {}", expected.join(", "))
         }
-        Error::SerdeMissingField { field, .. } => format!("the field {field} is missing"),
+        Error::SerdeMissingField { field, .. } => format!("the field `{field}` is missing"),
         error => match error.location() {
             Some(place) => {
                 format!("its content is invalid at line {}, column {}", place.line(), place.column())
@@ -184,7 +184,7 @@ fn redacted_parse_error(error: &Error) -> String {
 }
 
 fn decoded(field: &str, data: &str) -> Result<Vec<u8>, String> {
-    STANDARD.decode(data.trim()).map_err(|_| format!("{field} is not base64"))
+    STANDARD.decode(data.trim()).map_err(|_| format!("the field `{field}` is not valid base64"))
 }
 
 #[cfg(test)]

@@ -138,7 +138,7 @@ impl ResourceFollower {
             let acceptance = self.accept(object).await;
             match &acceptance {
                 Acceptance::Waiting(why) => {
-                    messages.push(format!("upgradeplan {} waits. Cause: {why}", object.name));
+                    messages.push(format!("upgradeplan {} is not applied yet. Cause: {why}", object.name));
                 }
                 Acceptance::Refused { why, .. } => {
                     messages.push(format!("upgradeplan {} is refused. Cause: {why}", object.name));
@@ -176,7 +176,7 @@ impl ResourceFollower {
             return self.messages.clone();
         }
         vec![format!(
-            "cannot list the UpgradePlan objects in the cluster, because {error}. Hint: To set up the \
+            "cannot list the UpgradePlan objects in the cluster. Cause: {error}. Hint: To set up the \
              kubeconfig {} and its permissions, see docs/objects.md",
             self.kubeconfig.display()
         )]
@@ -208,7 +208,7 @@ impl ResourceFollower {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Started,
                     Err(why) => Acceptance::Waiting(format!(
-                        "{waits}. The new spec cannot be applied to this rollout. Cause: {why}"
+                        "{waits}, and cannot switch to the changed spec. Cause: {why}"
                     )),
                 };
             }
@@ -264,7 +264,7 @@ impl ResourceFollower {
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
                 "another program keeps changing the status of upgradeplan {}. Hint: Make sure that only one \
-                 coordinator follows the UpgradePlans of this cluster. Also make sure that the \
+                 coordinator watches the UpgradePlans of this cluster. Hint: Make sure that the \
                  CustomResourceDefinition is from the coordinator's version of Liftlock (`liftlock schema \
                  --crd` prints it)",
                 object.name
@@ -286,7 +286,7 @@ impl ResourceFollower {
             }
             Err(error) => {
                 let message = format!(
-                    "the status of upgradeplan {} cannot be written, because {error}. The upgrade continues \
+                    "the status of upgradeplan {} cannot be written. Cause: {error}. Note: The upgrade continues \
                      anyway",
                     object.name
                 );

@@ -347,8 +347,7 @@ fn accepted(acceptance: &Acceptance, plan: Option<&v1::Plan>) -> Verdict {
         Acceptance::StartedElsewhere => (
             Is::True,
             "BegunElsewhere".to_owned(),
-            "another coordinator has started this upgrade, or this coordinator has lost its state. The \
-             upgrade starts again only if you change the spec, or delete the UpgradePlan and create it \
+            "another coordinator has started this upgrade, or this coordinator has lost its database. Note: The upgrade starts again only if you change the spec, or delete the UpgradePlan and create it \
              again"
                 .to_owned(),
         ),
@@ -382,7 +381,7 @@ fn progress(rollout: &v1::Rollout) -> String {
     });
     let details = [rollout.reason.as_str(), rollout.taint.as_str()];
     let details: Vec<&str> = details.into_iter().filter(|detail| !detail.is_empty()).collect();
-    let details = if details.is_empty() { String::new() } else { format!("; {}", details.join("; ")) };
+    let details = if details.is_empty() { String::new() } else { format!("; {}", liftlock_proto::message::joined(&details)) };
     format!(
         "{}{}{raised} of {total} nodes are upgraded{details}",
         path.unwrap_or_default(),
@@ -430,7 +429,7 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
         Phase::Unknown => {
             (Is::Unknown, phase_reason(phase), "the state of the upgrade is unknown".to_owned())
         }
-        _ => (Is::False, phase_reason(phase), "no operator is needed".to_owned()),
+        _ => (Is::False, phase_reason(phase), "no action is needed".to_owned()),
     }
 }
 
@@ -460,7 +459,7 @@ fn reconciling(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollo
             (Is::False, "Refused".to_owned(), "the upgrade was refused".to_owned())
         }
         (_, Phase::Paused) => {
-            let message = "the rollout is paused: to continue it, run `liftlock resume`";
+            let message = "the rollout is paused. Hint: To continue it, run `liftlock resume`";
             (Is::True, phase_reason(phase), message.to_owned())
         }
         _ => {
@@ -476,17 +475,17 @@ fn stalled(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>)
         return (Is::True, reason, message);
     }
     match (acceptance, phase) {
-        (Acceptance::Waiting(_), _) => (Is::False, "Waiting".to_owned(), "it waits".to_owned()),
+        (Acceptance::Waiting(_), _) => (Is::False, "Waiting".to_owned(), "the upgrade is waiting to start".to_owned()),
         (_, Phase::Halted) => degraded(phase, rollout),
         (_, Phase::Aborted | Phase::RolledBack) => {
             let (_, reason, message) = succeeded(acceptance, phase);
             let message = format!(
-                "{message}; the upgrade starts again only if you change the spec, or delete the \
+                "{message}. Note: The upgrade starts again only if you change the spec, or delete the \
                  UpgradePlan and create it again"
             );
             (Is::True, reason, message)
         }
-        _ => (Is::False, phase_reason(phase), "no operator is needed".to_owned()),
+        _ => (Is::False, phase_reason(phase), "no action is needed".to_owned()),
     }
 }
 
