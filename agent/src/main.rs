@@ -79,7 +79,7 @@ fn print_usage(error: &clap::Error) -> ExitCode {
     match error.print() {
         Err(cause) if cause.kind() != std::io::ErrorKind::BrokenPipe => {
             log(LogFormat::Text);
-            tracing::error!("cannot write the output: {cause}");
+            tracing::error!("cannot write the output. Cause: {cause}");
             ExitCode::FAILURE
         }
         _ => ExitCode::SUCCESS,
@@ -191,9 +191,7 @@ impl Start {
         {
             bail!(
                 "the node name in the agent's configuration is {node}, but the agent's certificate is for \
-                 {}. Hint: Correct the name in the configuration, or enrol this node again. To enrol it, \
-                 run `liftlock token create --nodes {node}` on the coordinator's machine, then run the \
-                 printed command here",
+                 {}. Hint: Correct the name in the configuration. Hint: Or enrol this node as {node}. Run `liftlock token create --nodes {node}` on the coordinator's machine, then run the printed command on this node",
                 enrolled.node
             );
         }
@@ -263,7 +261,7 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
 async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     let listener = match &listen {
         Some(path) => half::listen(path).with_context(|| {
-            format!("cannot create the socket {path} (--listen needs an unused path in an existing folder)")
+            format!("cannot create the socket {path} for --listen, which needs an unused path in an existing folder")
         })?,
         None => io::stdin().as_fd().try_clone_to_owned()?.into(),
     };
@@ -271,7 +269,7 @@ async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
         .local_addr()
         .context("--listen SOCKET is required, because standard input is not a Unix socket")?;
     listener.set_nonblocking(true)?;
-    half::serve(listener.try_into()?).await.context("cannot accept connections from the agent's root half")
+    half::serve(listener.try_into()?).await.context("the agent's network service cannot accept connections from the service liftlock-agent")
 }
 
 async fn enroll(args: NodeArgs) -> Result<()> {
@@ -310,7 +308,7 @@ async fn join(args: JoinArgs) -> Result<()> {
     if let Some(expected) = expected.filter(|expected| *expected != own) {
         bail!(
             "the join token is for {expected}, but this machine has the name {own}. Hint: Run this command \
-             on {expected}. Hint: If this machine is {expected}, add `--node {expected}`"
+             on {expected}. Hint: Or, if this machine's Node is named {expected} in Kubernetes, add `--node {expected}`"
         );
     }
     if from_input {
@@ -339,7 +337,7 @@ async fn join(args: JoinArgs) -> Result<()> {
     let config = start.config.host(node.clone());
     let started = RealCommands::new(&config.layout, config.path).start_agent().await;
     started.map_err(|error| {
-        anyhow::anyhow!("{node} has enrolled, but its service liftlock-agent has not started. {error:#}")
+        anyhow::anyhow!("{node} has enrolled, but its service liftlock-agent has not started. Cause: {error:#}")
     })?;
     tracing::info!(
         %node, %coordinator,
@@ -378,8 +376,7 @@ async fn keys(args: NodeArgs) -> Result<()> {
     let config = start.config.host(start.config.node_name(start.disk.as_ref())?);
     let key = invitation::own_key(start.disk.as_ref(), &config.layout.state_dir).with_context(|| {
         format!(
-            "this machine's key for joining a cluster is kept in {}, which only root may access. The agent \
-             cannot read or create the key",
+            "cannot read or create this machine's key for joining a cluster (its folder {} requires root access)",
             config.layout.state_dir
         )
     })?;
@@ -391,7 +388,7 @@ async fn keys(args: NodeArgs) -> Result<()> {
     };
     let signers = start.config.resources().signing.signers.clone().map_or_else(
         || "none; this node accepts unsigned plans".to_owned(),
-        |signers| format!("{} of {}", signers.required, Vec::from_iter(signers.keys).join(", ")),
+        |signers| format!("each plan must be signed with at least {} of these keys ({})", signers.required, Vec::from_iter(signers.keys).join(", ")),
     );
     writeln!(
         io::stdout(),

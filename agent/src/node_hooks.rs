@@ -49,8 +49,7 @@ impl TryFrom<BTreeMap<String, RawHook>> for HookCommands {
             // treat the path as a variable assignment.
             if program.contains('=') {
                 return Err(format!(
-                    "`command` under [hooks.{name}] is invalid: the program {program:?} has a `=` in its \
-                     path. Hint: Use another path"
+                    "`command` under [hooks.{name}] is invalid. Cause: the program {program:?} has a `=` in its path. Hint: Move the program to a path without `=`"
                 ));
             }
         }
@@ -85,7 +84,7 @@ impl Hooks {
     pub async fn refusal(&self, argv: &Argv, host: &Host) -> HostResult<Option<String>> {
         let program = Utf8Path::new(argv.first().map(String::as_str).unwrap_or_default());
         if !host.files.exists(program).await? {
-            return Ok(Some(format!("its program {program} is missing. Hint: Install the program")));
+            return Ok(Some(format!("the hook's program {program} is missing. Hint: Install the program")));
         }
         match untrusted_reason(host.trees.as_ref(), &host.layout, &self.file).await? {
             Some(why) => Ok(Some(why)),

@@ -46,7 +46,7 @@ impl Record {
             return Ok(None);
         };
         serde_json::from_slice(&json).map(Some).map_err(|error| HostError::Malformed {
-            what: format!("cannot read {path}, which records that this host's system was replaced"),
+            what: format!("cannot read {path}, which records that this node's operating system was replaced"),
             why: error.to_string(),
         })
     }

@@ -200,7 +200,7 @@ impl Access {
 }
 
 pub(super) fn unreadable(error: &serde_json::Error) -> Refusal {
-    Refusal::Other(format!("cannot parse the answer. Cause: {error}"))
+    Refusal::Other(format!("cannot parse the API server's response. Cause: {error}"))
 }
 
 /// Whether an error with this HTTP status code is permanent, so that a retry would fail in the same
@@ -217,7 +217,13 @@ pub(super) fn error_text(status: &kube::core::Status) -> String {
         .chain(causes)
         .filter(|message| !message.is_empty())
         .collect();
-    format!("{} ({} {})", messages.join(" "), status.code, status.reason)
+    let reason = if status.reason.is_empty() {
+        StatusCode::from_u16(status.code).ok().and_then(|code| code.canonical_reason()).unwrap_or("Unknown")
+    } else {
+        status.reason.as_str()
+    };
+    let text = if messages.is_empty() { "the API server returned an error".to_owned() } else { messages.join(" ") };
+    format!("{text} ({} {reason})", status.code)
 }
 
 impl From<Error> for Refusal {

@@ -34,7 +34,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The error that is reported if rustls rejects the certificates.
 fn certificates_error(error: &rustls::Error) -> anyhow::Error {
-    anyhow::anyhow!("the certificates in the kubeconfig are invalid ({error})")
+    anyhow::anyhow!("a certificate or key in the kubeconfig is invalid. Cause: {error}")
 }
 
 /// Creates a client for the server in `config`. The client has a time limit for connecting, but
@@ -46,7 +46,7 @@ pub(super) fn client(config: &Config) -> Result<Client> {
     let mut https = HttpsConnectorBuilder::new().with_tls_config(tls(config)?).https_or_http();
     if let Some(name) = &config.tls_server_name {
         let name =
-            ServerName::try_from(name.clone()).ok().context("`tls-server-name` is not a valid host name")?;
+            ServerName::try_from(name.clone()).ok().context("the field `tls-server-name` is not a valid host name")?;
         https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
     }
     let https = https.enable_http1().wrap_connector(http);
@@ -89,7 +89,7 @@ fn identity(user: &AuthInfo) -> Result<Option<ClientIdentity>> {
     let certificates: Result<Vec<_>, pem::Error> =
         match (&user.client_certificate_data, &user.client_certificate) {
             (Some(data), _) => {
-                let data = decoded(data).context("`client-certificate-data` is not valid Base64")?;
+                let data = decoded(data).context("the field `client-certificate-data` is not valid Base64")?;
                 CertificateDer::pem_slice_iter(&data).collect()
             }
             (None, Some(path)) => CertificateDer::pem_file_iter(Path::new(path)).and_then(Iterator::collect),
@@ -98,7 +98,7 @@ fn identity(user: &AuthInfo) -> Result<Option<ClientIdentity>> {
     let certificates = certificates.context("cannot parse the client certificate")?;
     let key = match (&user.client_key_data, &user.client_key) {
         (Some(data), _) => {
-            let data = decoded(data.expose_secret()).context("`client-key-data` is not valid Base64")?;
+            let data = decoded(data.expose_secret()).context("the field `client-key-data` is not valid Base64")?;
             PrivateKeyDer::from_pem_slice(&data)
         }
         (None, Some(path)) => PrivateKeyDer::from_pem_file(Path::new(path)),

@@ -55,7 +55,7 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
     let local = configuration.pointer_mut("/etcd/local").and_then(Value::as_object_mut);
     let local = local.ok_or_else(|| {
         malformed(
-            "the configuration has no etcd.local section, so kubeadm does \
+            "the configuration has no `etcd.local` section, so kubeadm does \
          not manage etcd",
         )
     })?;
@@ -84,7 +84,7 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
 
 fn configuration(map: &Value) -> HostResult<Value> {
     let text = map.pointer("/data/ClusterConfiguration").and_then(Value::as_str);
-    let text = text.ok_or_else(|| malformed("it is missing"))?;
+    let text = text.ok_or_else(|| malformed("the field `data.ClusterConfiguration` is missing"))?;
     yaml::read(text).map_err(|why| malformed(&why))
 }
 

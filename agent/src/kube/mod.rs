@@ -161,16 +161,16 @@ impl Kube for RealKube {
     async fn wait_for_node(&self, condition: NodeCondition, limit: Duration) -> HostResult<NodeState> {
         let path = self.own_node();
         let expected = condition.kubelet_version.map(|version| version.to_string());
-        let mut last = "nothing".to_owned();
+        let mut last = "the API server did not report the Node's state".to_owned();
         let decide = |seen: WatchUpdate<Node>| {
             let Some(node) = seen.objects().into_iter().next().map(NodeState::from) else {
-                "no such Node".clone_into(&mut last);
+                "the Node did not exist".clone_into(&mut last);
                 return None;
             };
             last = format!(
-                "kubelet {}, {}",
-                node.kubelet_version,
-                if node.ready { "Ready" } else { "not Ready" }
+                "the Node was {} and reported kubelet {}",
+                if node.ready { "Ready" } else { "not Ready" },
+                node.kubelet_version
             );
             let at_version = expected.as_ref().is_none_or(|expected| node.kubelet_version == *expected);
             (node.ready && at_version).then_some(node)
@@ -180,7 +180,7 @@ impl Kube for RealKube {
             Err(missed) => missed,
         };
         if let WatchFailure::Unasked(error) = missed {
-            last = format!("{last}. Note: The agent then lost sight of the Node. Cause: {error}");
+            last = format!("{last}. Note: The Node's current state is unknown. Cause: {error}");
         }
         let version = expected.map(|expected| format!(" with kubelet {expected}")).unwrap_or_default();
         let what = format!("the Node {} to be Ready{version}", self.node);
@@ -389,7 +389,7 @@ impl Kube for RealKube {
         let access = self.admin.to_server(self.own_server().await?);
         let (ready, asked) = (get("/readyz")?, get("/version")?);
         let expected = version.to_string();
-        let mut last = "nothing".to_owned();
+        let mut last = "the API server did not answer".to_owned();
         let asking = async {
             loop {
                 let running = async {
@@ -429,7 +429,7 @@ impl Kube for RealKube {
 
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>> {
         let access = self.admin.to_server(self.own_server().await?);
-        let what = "cannot read which APIs are in use";
+        let what = "cannot find out which deprecated APIs are in use";
         let mut requested = BTreeSet::new();
         let found =
             access.lines(&get("/metrics")?, |line| requested.extend(metrics::deprecated_api(line))).await;
@@ -585,8 +585,7 @@ impl RealKube {
         let Some(manifest) = self.files.read(&path).await? else {
             return Err(HostError::Malformed {
                 what: format!("cannot read the manifest {path}"),
-                why: "the file is missing. kubeadm may have been interrupted while it replaced the file. \
-                      Hint: Restore the newest copy from /etc/kubernetes/tmp"
+                why: "the file is missing. Note: An interrupted `kubeadm upgrade` can cause this. Hint: Restore the newest copy of the file from kubeadm's backups in /etc/kubernetes/tmp"
                     .to_owned(),
             });
         };
@@ -699,5 +698,5 @@ fn with_body(method: Method, path: &str, kind: &str, body: &Value) -> HostResult
 }
 
 fn malformed_request(path: &str, error: &http::Error) -> HostError {
-    HostError::Malformed { what: format!("cannot build the request {path}"), why: error.to_string() }
+    HostError::Malformed { what: format!("cannot build the API request for {path}"), why: error.to_string() }
 }

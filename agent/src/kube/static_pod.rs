@@ -57,7 +57,7 @@ impl StaticPod {
         let container = manifest.spec.containers.into_iter().find(|container| container.name == name);
         let container = container.ok_or_else(|| HostError::Malformed {
             what: format!("cannot use {path}"),
-            why: format!("it has no container {name}"),
+            why: format!("the manifest has no container named {name}"),
         })?;
         let command = container.command.into_iter().chain(container.args).collect();
         Ok(Self { name: name.to_owned(), image: container.image, command })
@@ -86,8 +86,7 @@ impl StaticPod {
         self.flag(flag).ok_or_else(|| HostError::Malformed {
             what: format!("cannot use {}", path(&self.name)),
             why: format!(
-                "the manifest has no --{flag}, although kubeadm always writes this flag. Hint: Add the flag \
-                 again"
+                "the manifest has no --{flag} flag, which the agent needs. Hint: Add the flag to the container's command"
             ),
         })
     }

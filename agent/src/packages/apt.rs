@@ -49,11 +49,9 @@ impl Apt {
             return Ok(Vec::new());
         };
         serde_json::from_slice(&note).map_err(|error| HostError::Malformed {
-            what: format!("the file {} is damaged", self.pending_holds_path()),
+            what: format!("the file {}, which lists the packages that the agent must put back on hold, is damaged", self.pending_holds_path()),
             why: format!(
-                "{error}. The agent uses this file to remember which packages to put back on hold. Hint: If \
-                 the packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm kubelet \
-                 kubectl`. In any case, remove this file"
+                "{error}. Hint: Remove the file. If the packages of Kubernetes should stay on hold, also run `apt-mark hold kubeadm kubelet kubectl`"
             ),
         })
     }
@@ -194,10 +192,10 @@ impl Manager for Apt {
             Some(found) if found == expected => Ok(path),
             Some(found) => Err(malformed(format!(
                 "the file is damaged. Its checksum is {found}, but the repository lists {expected}. \
-                 Hint: Remove the file. Hint: If the file is part of a local repository, replace it"
+                 Hint: Remove the file, so that apt downloads it again. Hint: Or, if the file is part of a local repository, replace it with an intact copy"
             ))),
             None => Err(malformed(
-                "the file is missing. Hint: Either apt did not download it, or a setting in \
+                "the file is missing. Hint: Check whether apt's download failed, or whether a setting in \
                  /etc/apt/apt.conf.d deletes packages after the download"
                     .to_owned(),
             )),

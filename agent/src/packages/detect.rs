@@ -216,8 +216,8 @@ impl Packages for NodePackages {
         let scratch = Scratch::for_kubeadm(&self.machine.layout)?;
         let kubeadm = manager.unpack(&package, &scratch).await?;
         let map = self.kube.config_map("kubeadm-config").await?.ok_or_else(|| HostError::Malformed {
-            what: "the ConfigMap kubeadm-config is missing".to_owned(),
-            why: "`kubeadm upgrade` needs it. Hint: Restore the ConfigMap from a backup".to_owned(),
+            what: "cannot find out which images the upgrade needs".to_owned(),
+            why: "the ConfigMap kubeadm-config is missing. Hint: Restore the ConfigMap from a backup".to_owned(),
         })?;
         let configuration =
             scratch.write("cluster-configuration.yaml", &image_configuration(&map, version)?)?;
@@ -236,7 +236,7 @@ impl Packages for NodePackages {
         match self.chosen().await?.directory() {
             Some(directory) => directory.take_file(archive).await,
             None => Err(HostError::Malformed {
-                what: format!("cannot use the archive {archive}"),
+                what: format!("cannot use the image archive {archive}"),
                 why: "this node gets its images from registries and not from archives".to_owned(),
             }),
         }

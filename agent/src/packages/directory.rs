@@ -120,7 +120,7 @@ impl Directory {
     /// Reads a `SHA256SUMS` file, and returns the SHA-256 of each file that it lists.
     async fn read(&self, list: &Utf8Path) -> HostResult<BTreeMap<String, String>> {
         let malformed =
-            |why: String| HostError::Malformed { what: format!("cannot use the list {list}"), why };
+            |why: String| HostError::Malformed { what: format!("cannot use the list of checksums {list}"), why };
         let Some(text) = self.files.read(list).await? else { return Err(no_list(list)) };
         parse(&String::from_utf8_lossy(&text)).map_err(malformed)
     }
@@ -243,8 +243,7 @@ impl Directory {
             return Err(HostError::Malformed {
                 what: format!("cannot find {name} {version}"),
                 why: format!(
-                    "{} does not list this {}. Hint: Copy the file {} into the same folder and add it to \
-                     the list",
+                    "{} does not list this {}. Hint: Copy the file {} into the folder that contains {LIST}, and add its checksum to {LIST}",
                     self.path.join(LIST),
                     if self.format == PackageFormat::Program { "program" } else { "package" },
                     spelled(self.format, name, &version),
@@ -268,7 +267,7 @@ impl Directory {
         let sum = listed.get(file).ok_or_else(|| HostError::Malformed {
             what: format!("cannot use the file {path}"),
             why: format!(
-                "the file is no longer listed in {LIST}. Hint: Add it to the list, then run `liftlock \
+                "the file is no longer listed in {LIST}. Hint: Add its checksum to {LIST}, then run `liftlock \
                  retry` for this node"
             ),
         })?;
@@ -283,8 +282,7 @@ impl Directory {
         let refused = |why: String| HostError::Malformed { what: format!("cannot use the file {path}"), why };
         if self.path.starts_with(self.copies_folder()) {
             return Err(refused(format!(
-                "{} is the agent's own folder. Hint: Put packages and images into another folder, and set \
-                 `directory` in /etc/liftlock/agent.toml to that folder",
+                "the folder {} is reserved for the agent's own copies. Hint: Put packages and images into another folder, and set `directory` under [packages] in /etc/liftlock/agent.toml to that folder",
                 self.copies_folder()
             )));
         }
@@ -297,7 +295,7 @@ impl Directory {
             Some(found) if found.sha256 != expected => {
                 self.files.discard(&copy).await?;
                 Err(refused(format!(
-                    "the file has the SHA-256 {}, but {LIST} lists {expected}. Hint: Replace the file",
+                    "the file has the SHA-256 {}, but {LIST} lists {expected}. Hint: Replace the file with an intact copy",
                     found.sha256
                 )))
             }

@@ -141,13 +141,13 @@ impl<'a> Wait<'a> {
     async fn pause(&mut self, lock: String) -> HostResult<()> {
         if self.since.elapsed() >= self.terms.patience {
             return Err(HostError::Timeout {
-                what: "another package manager to end".to_owned(),
+                what: "another package manager to finish".to_owned(),
                 limit: self.terms.patience,
                 seen: lock,
             });
         }
         self.printed_earlier.append(self.printed_now.get_mut().unwrap_or_else(PoisonError::into_inner));
-        let line = format!("waiting for another package manager to end: {lock}");
+        let line = format!("waiting for another package manager to finish: {lock}");
         if !self.printed_earlier.contains(&line) {
             // Also write the line to the log. Package queries run during planning too, and nobody
             // sees their output at that stage.

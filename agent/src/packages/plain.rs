@@ -126,7 +126,7 @@ impl Manager for PlainFiles {
         // Pass `false`, so that no files are prepared for a rollback. A rollback does not use the
         // package folder: the agent keeps its own copy of each program that the upgrade replaces.
         for file in self.required()?.prepare(&self.installed().await?, version, false).await? {
-            lines.line(&format!("{file} has the checksum that SHA256SUMS lists"));
+            lines.line(&format!("verified {file} against SHA256SUMS"));
         }
         Ok(())
     }

@@ -53,7 +53,7 @@ fn accept_success_codes(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<
     if let Err(HostError::Command { status, .. }) = &ended
         && let Some((_, meaning)) = SUCCESS_EXIT_CODES.iter().find(|(done, _)| done == status)
     {
-        lines.line(&format!("zypper ended with {status}, which counts as success but means that {meaning}"));
+        lines.line(&format!("zypper finished with a warning ({status}): {meaning}"));
         return Ok(());
     }
     ended

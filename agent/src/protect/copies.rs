@@ -55,9 +55,8 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
             let place = Place { root: cx.host.layout.at(tree.path.as_str()), path };
             let slice = pack.add(cx, &place, hash).await?.ok_or_else(|| {
                 StepFailure::Unproven(format!(
-                    "{} changed while the agent was copying it. Hint: Stop the program that writes to this \
-                     path. Hint: Or, if the path is allowed to change, add the line `except PATH` to a \
-                     .conf file in /etc/liftlock/protect.d. Then run `liftlock retry {}`",
+                    "the protected file {0} changed while the agent was copying it. Hint: Stop the program that writes to this path, then run `liftlock retry {1}`. Hint: Or, if the path is allowed to change, add the line `except {0}` to a \
+                     .conf file in /etc/liftlock/protect.d. Then run `liftlock retry {1}`",
                     place.display(),
                     cx.node
                 ))

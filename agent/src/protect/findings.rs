@@ -216,7 +216,7 @@ impl RepairPlanner<'_> {
         let Some(entry) = self.tree.tree.entry(path) else {
             let is_ours = path.split().is_some_and(|(_, name)| name.as_bytes() == PART.as_bytes());
             return match path.as_bytes() {
-                [] => RepairAction::None("it did not exist before the upgrade"),
+                [] => RepairAction::None("the agent does not remove a protected path, even if it did not exist before the upgrade"),
                 _ if self.tree.kept || is_ours => RepairAction::Aside,
                 _ => RepairAction::None(NEW_FILE_NOT_REMOVED),
             };
@@ -226,7 +226,7 @@ impl RepairPlanner<'_> {
         }
         let metadata = [Difference::Owner, Difference::Mode, Difference::Attributes, Difference::Time];
         match &entry.kind {
-            Kind::MountPoint => RepairAction::None("it was a mount point before the upgrade"),
+            Kind::MountPoint => RepairAction::None("a file system was mounted at this path before the upgrade, and the agent cannot restore mounts"),
             Kind::File { .. } if found.iter().all(|difference| metadata.contains(difference)) => {
                 RepairAction::Metadata(entry.clone())
             }

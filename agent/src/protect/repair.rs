@@ -62,8 +62,7 @@ fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
     }
     let kept = if restored.iter().any(Finding::is_kept_aside) {
         format!(
-            ". The changed files are in {aside} on {}. Hint: If a person or a network add-on made these \
-             changes on purpose, copy these files back",
+            ". Note: The changed versions are kept in {aside} on {}. Hint: If the changes were intended (made by you or your CNI plugin, for example), copy these versions back",
             cx.node
         )
     } else {
@@ -87,13 +86,10 @@ fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
         cx.reporter.line(cx.step, &format!("a protected path changed and cannot be restored: {finding}"));
     }
     Err(StepFailure::Unproven(format!(
-        "protected paths of {} changed and cannot be restored: {}. Hint: Correct them by hand. Hint: If \
-         another program is allowed to change a path, add the line `except PATH` to a .conf file in \
-         /etc/liftlock/protect.d on {}. Then run `liftlock retry {}`",
+        "protected paths of {0} changed and cannot be restored: {1}. Hint: Correct them by hand, then run `liftlock retry {0}`. Hint: Or, if another program is allowed to change a path, add the line `except PATH` to a .conf file in \
+         /etc/liftlock/protect.d on {0}. Then run `liftlock retry {0}`",
         cx.node,
-        named(&left),
-        cx.node,
-        cx.node
+        named(&left)
     )))
 }
 
@@ -168,7 +164,7 @@ impl Repair<'_> {
             RepairAction::Content(entry, hash, slice) => {
                 let content = self.contents.get(*slice, *hash).ok_or_else(|| {
                     StepFailure::Unproven(format!(
-                        "cannot restore {0}: the copy in the backup is damaged. Hint: Restore {0} by hand",
+                        "cannot restore {0}. Cause: the copy in the backup is damaged. Hint: Restore the file by hand",
                         finding.path
                     ))
                 })?;

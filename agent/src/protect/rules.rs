@@ -85,7 +85,7 @@ impl Rules {
         Self::read(&state_dir, &[etcd, behind_links], redeploy.as_deref(), &files).map_err(|error| {
             HostError::Malformed {
                 what: "the list of protected paths is invalid".to_owned(),
-                why: format!("{error}. Hint: Correct this line, then try again"),
+                why: format!("{error}. Hint: Correct or remove this line"),
             }
         })
     }
@@ -137,7 +137,7 @@ impl Rules {
                 match configured.iter().find(|there| there.path == rule.path) {
                     Some(there) if there.class != rule.class => {
                         return refuse(format!(
-                            "{} already has the class `{}` in {}",
+                            "{} already has a different protection class (`{}`, set at {})",
                             rule.path, there.class, there.source
                         ));
                     }
@@ -229,12 +229,10 @@ fn class(class_name: &str) -> Result<Class, String> {
         "live" => Ok(Class::Live),
         "except" => Ok(Class::Except),
         "managed" => Err(format!(
-            "you cannot set the class `managed`. It is reserved for {KUBERNETES}, which has this class by \
-             default"
+            "the protection class `managed` is not allowed. Only Liftlock's built-in rule for {KUBERNETES} uses it"
         )),
         other => Err(format!(
-            "{other:?} is not a protection class. Hint: Write `sealed`, `live` or `except` before the path, \
-             or write only the path"
+            "{other:?} is not a protection class. A line must start with `sealed`, `live`, `except` or an absolute path"
         )),
     }
 }

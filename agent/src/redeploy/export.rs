@@ -45,7 +45,7 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     };
     if key.is_none() {
         let text = format!(
-            "the files that are saved in {store} contain this node's secrets and are not encrypted. \
+            "the agent saves this node's files in {store} before it replaces the operating system. These files contain secrets and are not encrypted. \
              Hint: To encrypt them, set `key-file` under [redeploy] in /etc/liftlock/agent.toml"
         );
         cx.reporter.warn(cx.step, &text);
@@ -150,10 +150,7 @@ async fn require_space(cx: &Context, store: &Utf8Path, index: &Index) -> Result<
     let largest: Vec<String> =
         largest.iter().take(3).map(|(size, path)| format!("{path} ({} MiB)", mebibytes(*size))).collect();
     Err(StepFailure::Refused(format!(
-        "the files that the agent must save need {} MiB in {store}, but only {} MiB are free. The largest \
-         folders to save are {}. Hint: Free some space, or move these folders to a file system that \
-         survives the replacement of this node's operating system. If you move them, list them under \
-         `keeps` in /etc/liftlock/agent.toml and restart liftlock-agent. Then run `liftlock retry {}`",
+        "cannot save this node's files before its operating system is replaced. Cause: they need {0} MiB in {store}, but only {1} MiB are free. Note: The largest folders to save are {2}. Hint: Free some space, then run `liftlock retry {3}`. Hint: Or move these folders to a file system that will not be erased, and list them under `keeps` in /etc/liftlock/agent.toml. Then restart liftlock-agent and run `liftlock retry {3}`",
         mebibytes(need),
         mebibytes(free),
         largest.join(", "),

@@ -71,16 +71,13 @@ pub enum ImportError {
     /// The folder for saved files is missing. So the agent cannot tell whether any files were saved
     /// before the host's system was replaced.
     #[error(
-        "the folder {0} is missing. Without it, the agent cannot tell whether this node saved files before \
-         its operating system was replaced. Nothing was changed. Hint: Mount the folder. Then run \
+        "cannot look for files saved from this node's previous operating system. Cause: the folder {0} is missing. Note: Nothing was changed. Hint: Mount the folder. Then run \
          `systemctl start liftlock-agent` to restore any saved files and start the agent"
     )]
     NoStore(Utf8PathBuf),
     /// The folder contains saved files of other nodes, but none of this node.
     #[error(
-        "the folder {store} contains files saved by {others}, but no files saved by {node}. Nothing was \
-         changed. Hint: If this machine is {node}, find the folder that contains its saved files, and mount \
-         that folder at {store}. Otherwise specify this machine's name: `liftlock-agent redeploy import \
+        "cannot restore the files from this node's previous operating system. Cause: the folder {store} contains files saved by {others}, but no files saved by {node}. Note: Nothing was changed. Hint: Mount the folder with the files of {node} at {store}. Hint: Or, if {node} is the wrong name for this node, run `liftlock-agent redeploy import \
          --node NAME`"
     )]
     OtherNodes {
@@ -94,10 +91,7 @@ pub enum ImportError {
     /// The file with the fencing token is damaged, and this system has no journal from which to
     /// recover the token.
     #[error(
-        "the agent cannot tell whether the saved files are outdated, because the record of this node's \
-         newest lease is damaged. Nothing was changed. Hint: If the operating system was just replaced and \
-         needs the saved files, remove the damaged record {fence}. Hint: If instead the node has been in \
-         use since the files were saved, move {saved} to another folder. In both cases, then run `systemctl \
+        "cannot tell whether the files saved from this node's previous operating system are outdated. Cause: the file {fence}, which the agent needs for this check, is damaged. Note: Nothing was changed. Hint: If the operating system was just replaced and needs the saved files, remove {fence} and run `systemctl start liftlock-agent`. Hint: Or, if the node has been in use since the files were saved, move {saved} to another folder and run `systemctl \
          start liftlock-agent`"
     )]
     Fence {
@@ -108,22 +102,19 @@ pub enum ImportError {
     },
     /// Users other than root can write to the folder for the saved files.
     #[error(
-        "{0}. Nothing was changed. After the fix, run `systemctl start liftlock-agent` to restore the saved \
+        "cannot restore the files from this node's previous operating system, so nothing was changed. Cause: {0}. Hint: After the fix, run `systemctl start liftlock-agent` to restore the saved \
          files and start the agent"
     )]
     Distrusted(String),
     /// Data that should have survived the replacement of the node's system is missing.
     #[error(
-        "{0} is missing or empty, but it should have survived the replacement of the operating system. \
-         Nothing was changed. Hint: Mount this path. Then run `systemctl start liftlock-agent` to restore \
-         the saved files and start the agent"
+        "{0} is missing or empty, but it should have survived the replacement of the operating system. Note: Nothing was changed. Hint: Mount this path. Then run `systemctl start liftlock-agent` to restore this node's other files and start the agent"
     )]
     NotKept(Utf8PathBuf),
     /// The content of a file in the export is damaged or missing.
     #[error(
-        "the saved files in {folder} are damaged: the content of {path} has changed or is missing. The \
-         import has stopped. Hint: Replace the folder with an intact copy. Then run `systemctl start \
-         liftlock-agent` to repeat the import"
+        "cannot finish restoring the files from this node's previous operating system. Cause: the copy of {path} in {folder} is damaged or missing. Hint: Replace the folder with an intact copy. Then run `systemctl start \
+         liftlock-agent` to try again"
     )]
     Damaged {
         /// The folder of the export.
@@ -169,8 +160,7 @@ pub async fn import(
     };
     if let Some(seen) = seen_since(host, export, fence.as_deref()).await? {
         return Ok(Imported::Nothing(format!(
-            "the files in {} are outdated. They were saved during lease {}, and this operating system has \
-             already received lease {seen}. Saved files are restored only on a newly installed system",
+            "the files in {} are outdated, because this operating system is not newly installed. Note: They were saved during lease {}, and this system has already received lease {seen}",
             export.folder, export.token
         )));
     }
@@ -189,7 +179,7 @@ pub async fn import(
             index.token, index.node
         );
         return Err(HostError::Malformed {
-            what: format!("cannot use the saved files in {}", export.folder),
+            what: format!("cannot restore the files of this node's previous operating system from {}", export.folder),
             why,
         }
         .into());

@@ -99,14 +99,13 @@ impl Index {
     pub async fn read(host: &Host, folder: &Utf8Path, key: Option<&SecretKey>) -> HostResult<Self> {
         let path = key::path(folder, NAME, key.is_some());
         let malformed =
-            |why: String| HostError::Malformed { what: format!("cannot use the index {path}"), why };
+            |why: String| HostError::Malformed { what: format!("cannot use {path}, the index of the files saved from this node's previous operating system"), why };
         let missing = match key {
             Some(_) => {
-                "it is missing. `key-file` is set, so the agent looks only for an encrypted index. The \
-                 agent refuses saved files that are not encrypted, because anybody could have written them"
+                "the index is missing. Note: With the setting `key-file`, the agent accepts only encrypted files. Anybody could have written unencrypted ones"
             }
             None => {
-                "it is missing. Hint: If the saved files are encrypted, set `key-file` under [redeploy] in \
+                "the index is missing. Hint: If the saved files are encrypted, set `key-file` under [redeploy] in \
                  /etc/liftlock/agent.toml"
             }
         };
@@ -125,7 +124,7 @@ impl Index {
         }
         if index.sha256().map_err(|error| malformed(error.to_string()))? != sha256 {
             return Err(malformed(
-                "the checksum of the index is wrong, so the agent does not use the saved files".to_owned(),
+                "the index is damaged (its checksum is wrong)".to_owned(),
             ));
         }
         Ok(index)

@@ -65,7 +65,7 @@ impl TryFrom<RawSettings> for Replacement {
         let limit = |limit: Option<SignedDuration>, usual: Duration| {
             let limit = limit.map_or(Ok(usual), Duration::try_from).ok().filter(|limit| !limit.is_zero());
             limit.ok_or_else(|| {
-                "time-limit or silence-limit is zero or negative. Hint: Set a positive duration, such as \
+                "the settings `time-limit` and `silence-limit` must be positive durations, such as \
                  '30m'"
                     .to_owned()
             })
@@ -133,20 +133,19 @@ impl Replacement {
         let program = Utf8Path::new(command.first().map(String::as_str).unwrap_or_default());
         if !files.exists(program).await? {
             return Ok(Some(format!(
-                "the program {program}, which replaces the system, is missing. Hint: Install the program"
+                "the program {program}, which replaces this node's operating system, is missing. Hint: Install the program"
             )));
         }
         if !files.exists(&store).await? {
             return Ok(Some(format!(
-                "the folder {store} for this node's saved files is missing. Hint: Mount or create the folder"
+                "the folder {store} is missing. Note: The agent saves this node's files there before it replaces the operating system. Hint: Mount or create the folder"
             )));
         }
         let root = files.space(&host.layout.root).await?.device;
         if files.space(&store).await?.device == root && !self.keeps(&self.store) {
             return Ok(Some(format!(
-                "the folder {store} for this node's saved files is on the root file system. The files would \
-                 be lost when the operating system is replaced. Hint: Put the folder on a separate file \
-                 system. Hint: Or, if your replacement command leaves the folder intact, add the folder to \
+                "the folder {store} is on the root file system, so the files that the agent saves there would be lost when the operating system is replaced. Hint: Put the folder on a separate file \
+                 system. Hint: Or, if your `command` under [redeploy] leaves the folder intact, add the folder to \
                  `keeps` in /etc/liftlock/agent.toml"
             )));
         }
@@ -156,7 +155,7 @@ impl Replacement {
         if let Some(file) = &self.key_file {
             if file.starts_with(&self.store) {
                 return Ok(Some(format!(
-                    "the key {file} is in the folder for the saved files, so anybody who can read that \
+                    "the key {file} is in the same folder as the files that it encrypts, so anybody who can read that \
                      folder can decrypt the files. Hint: Put the key into the image of the new operating \
                      system, or on another file system"
                 )));
@@ -168,10 +167,9 @@ impl Replacement {
         let state = host.layout.on_node(&host.layout.state_dir);
         if self.outlives(host, &state).await? {
             return Ok(Some(format!(
-                "the agent's state folder {state} would survive the replacement of the operating system, so \
-                 the agent could not detect that the system was replaced. Hint: If the setting `keeps` in \
+                "the agent's state folder {state} would survive the replacement of the operating system. Note: This folder must be erased, because that is how the agent recognises the new system. Hint: If the setting `keeps` in \
                  /etc/liftlock/agent.toml lists {state}, remove that entry. Hint: If the state folder \
-                 shares a mount with the saved files in {store}, put the saved files on a separate file \
+                 is on the same mount as {store}, put {store} on a separate file \
                  system"
             )));
         }

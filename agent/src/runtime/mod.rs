@@ -93,7 +93,7 @@ impl RealRuntime {
         };
         tokio::time::timeout(limit, calling)
             .await
-            .unwrap_or_else(|_| Err(error(format!("no answer within {limit:?}"), true)))
+            .unwrap_or_else(|_| Err(error(format!("the container runtime did not answer within {limit:?}"), true)))
     }
 }
 
@@ -216,7 +216,7 @@ where
 {
     let path: PathAndQuery = format!("/runtime.{version}.{method}")
         .parse()
-        .map_err(|_| Status::internal("the name of the CRI method is not a valid URL path"))?;
+        .map_err(|_| Status::internal("internal error in Liftlock: the name of the CRI method is not a valid URL path"))?;
     let mut grpc = tonic::client::Grpc::new(channel.clone()).max_decoding_message_size(LARGEST_ANSWER);
     grpc.ready().await.map_err(|error| Status::unavailable(causes(&error)))?;
     let codec: ProstCodec<M, R> = ProstCodec::default();

@@ -40,13 +40,12 @@ pub(crate) enum Refused {
     #[error("{0}")]
     Unsigned(#[from] SignatureError),
     #[error(
-        "the coordinator's order differs from the signed plan. Cause: {0}. Hint: Check who has access to \
-         the coordinator's machine"
+        "this node refuses the coordinator's request, because it differs from the signed plan. Cause: {0}. Hint: Check whether somebody has tampered with the coordinator"
     )]
     Differs(String),
     #[error(
         "this plan is outdated: the node has already run a plan with a newer signature. Hint: Run `liftlock \
-         abort` and apply your plan again. Hint: If that other plan was signed on a machine with a wrong \
+         abort` and apply your plan again. Hint: If the plan that already ran was signed on a machine with a wrong \
          clock, first remove {LAST} from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
@@ -56,11 +55,10 @@ pub(crate) enum Refused {
     )]
     OtherCluster { signed: String, own: String },
     #[error(
-        "this node refuses to run `kubeadm reset`, because {0}. Hint: Check who has access to the \
-         coordinator's machine"
+        "this node refuses the coordinator's request to run `kubeadm reset`. Cause: {0}. Hint: Check whether somebody has tampered with the coordinator"
     )]
     BareReset(&'static str),
-    #[error("the key of the joining machine is invalid. Cause: {0}")]
+    #[error("the machine that is joining the cluster has an invalid encryption key. Cause: {0}")]
     InvitationKey(&'static str),
     #[error("cannot use {path}. Cause: {source}")]
     File { path: Utf8PathBuf, source: io::Error },
@@ -106,7 +104,7 @@ pub(crate) async fn preparations(
 ) -> Result<Vec<String>, Refused> {
     let Some(signers) = &place.resources.signing.signers else { return Ok(Vec::new()) };
     let (share, signed) = open(place, &place.node, approval).await?;
-    same("the plan", &PlanId::of_hash(&share.plan).ok().as_ref(), &Some(plan))?;
+    same("the plan's id", &PlanId::of_hash(&share.plan).ok().as_ref(), &Some(plan))?;
     same("the list of steps", share.prepare.as_slice(), steps)?;
     signers.check(Work::Upgrade, &signed, place.host.clock.unix_ms())?;
     Ok(share.package_digests)
@@ -139,7 +137,7 @@ pub(crate) async fn lease(
             tracing::warn!(
                 plan = %lease.plan,
                 "this node does not check the signatures of plans, so anyone who controls the coordinator \
-                 also controls this node: add [signing] to /etc/liftlock/agent.toml"
+                 also controls this node. Hint: Add [signing] to /etc/liftlock/agent.toml"
             );
             return Ok(Admitted { cluster_ca: pinned(place, lease)?, ..Admitted::default() });
         };
@@ -181,7 +179,7 @@ pub(crate) async fn invitation(
         Step::KubeadmJoin { role, .. } => Some(*role),
         _ => None,
     });
-    same("the role of the joining machine", &signed_role, &Some(role))?;
+    same("the role of the machine that is joining the cluster", &signed_role, &Some(role))?;
     signers.check(Work::Upgrade, &signed, place.host.clock.unix_ms())?;
     share.invitation_key.unwrap_or_default().parse().map(Some).map_err(Refused::InvitationKey)
 }
@@ -220,9 +218,9 @@ async fn open(
     approval: Option<&Approval>,
 ) -> Result<(NodeAuthorization, Vec<Signed>), Refused> {
     let (share, signed) = approval::open(approval.ok_or(Refused::NoApproval)?).map_err(|why| {
-        Refused::Differs(format!("this node's part of the signed plan cannot be parsed ({why})"))
+        Refused::Differs(format!("this node's part of the signed plan cannot be parsed. Cause: {why}"))
     })?;
-    same("the node", &share.node, node)?;
+    same("the node's name", &share.node, node)?;
     let own = own_cluster(place).await?;
     if cluster_ca::filter_known(&share.cluster_ca, &own).is_empty() {
         return Err(Refused::OtherCluster { signed: share.cluster_ca.join(", "), own: own.join(", ") });
@@ -249,7 +247,7 @@ async fn refuse_bare_reset(place: &AgentContext, journals: &Journals, lease: &He
     };
     let before = lease.steps.get(..reset).unwrap_or_default();
     if !matches!(before.last(), Some(Step::Drain { .. })) {
-        return Err(Refused::BareReset("the lease does not drain the node first"));
+        return Err(Refused::BareReset("the request does not drain the node first"));
     }
     let host = &place.host;
     if before.iter().any(|step| matches!(step, Step::EtcdQuorumGate { .. }))
@@ -260,7 +258,7 @@ async fn refuse_bare_reset(place: &AgentContext, journals: &Journals, lease: &He
     {
         return Ok(());
     }
-    Err(Refused::BareReset("the lease has no step that checks etcd's quorum before the reset"))
+    Err(Refused::BareReset("the request has no step that checks etcd's quorum before the reset"))
 }
 
 /// Returns the hashes of the cluster's CA. Looks for them in the agent's configuration, then in the
@@ -297,7 +295,7 @@ fn read<T: DeserializeOwned>(place: &AgentContext, name: &str) -> Result<Option<
     let path = place.host.layout.state_dir.join(name);
     let parse = |json: Vec<u8>| {
         let damaged = |error| {
-            io::Error::other(format!("the file is damaged ({error}). Hint: Remove it, and try again"))
+            io::Error::other(format!("the file is damaged. Cause: {error}. Hint: Remove the file, and try again"))
         };
         serde_json::from_slice(&json).map_err(damaged)
     };

@@ -168,8 +168,7 @@ pub(crate) enum Done {
 /// the agent can continue the lease's steps after a restart.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the agent failed while it ran the steps of a lease ({0}). The agent exits now. After a restart, it \
-     continues from its journal"
+    "the agent exits because of an internal error while it ran this node's steps. Cause: {0}. Note: After a restart, the agent continues where it stopped. Hint: Please report this bug"
 )]
 pub(crate) struct EngineFailed(String);
 
@@ -520,7 +519,7 @@ impl Duties {
                 self.refuse(
                     &plan,
                     token,
-                    "the coordinator revoked this lease before it ended. No step of this lease is running",
+                    "the coordinator revoked this node's lease (its permission to run steps) before the steps had finished. Note: None of these steps is still running",
                 );
             }
             let journals = self.journals.clone();
@@ -602,10 +601,10 @@ fn record_success(place: &AgentContext, token: FencingToken) {
 fn idle(turn: &WorkLock, held: Option<&Held>, unreadable: Option<&str>) -> Idleness {
     match (held, unreadable) {
         (Some(held), _) => {
-            Err(format!("this node holds lease {}. Hint: Wait until the lease has ended", held.token))
+            Err(format!("this node is busy with a rollout (it holds lease {}). Hint: Try again when `liftlock status` shows that the node's steps have ended", held.token))
         }
         (None, Some(why)) => {
-            Err(format!("the agent cannot find out whether this node still holds a lease. Cause: {why}"))
+            Err(format!("the agent cannot find out whether a rollout is still changing this node. Cause: {why}"))
         }
         (None, None) => turn.idle().ok_or_else(|| {
             "the agent on this node is busy with another task, such as testing a backup or finishing a \

@@ -46,8 +46,7 @@ pub(crate) enum Broken {
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
     #[error(
-        "the lease expired before it was renewed. The agent connects again and asks the coordinator for the \
-         same lease"
+        "this node's lease (its permission to run steps) expired before it was renewed. Note: The agent reconnects and asks the coordinator for the same lease"
     )]
     LeaseLapsed,
     /// The agent failed while it ran the steps of a lease. Only a restart of the agent can fix
@@ -193,7 +192,7 @@ impl Agent {
         talk: &mut StreamState,
     ) -> Result<(), Broken> {
         let message = message.map_err(|status| self.ended(&status))?;
-        let message = message.ok_or_else(|| self.ended(&Status::ok("it gave no reason")))?;
+        let message = message.ok_or_else(|| self.ended(&Status::ok("the coordinator gave no reason")))?;
         match order::known(message)? {
             Order::Welcome(welcome) => {
                 talk.welcomed = true;

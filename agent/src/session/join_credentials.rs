@@ -73,7 +73,7 @@ impl Invitations for CredentialRequests {
     async fn ask(&self, permit: &Permit, plan: &PlanId) -> HostResult<Invitation> {
         let token = permit.token();
         let deadline = self.clock.monotonic().saturating_add(LIMIT);
-        let mut last = "no answer".to_owned();
+        let mut last = "the agent received no answer".to_owned();
         while self.clock.monotonic() < deadline {
             permit.still_holds(self.clock.as_ref())?;
             self.outbox
@@ -92,7 +92,7 @@ impl Invitations for CredentialRequests {
             self.clock.sleep(PAUSE).await;
         }
         Err(HostError::Timeout {
-            what: "a control plane to send the credentials for joining".to_owned(),
+            what: "a control plane to send the credentials for joining the cluster".to_owned(),
             limit: LIMIT,
             seen: last,
         })

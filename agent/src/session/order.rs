@@ -35,7 +35,7 @@ pub(crate) fn known(message: CoordinatorMessage) -> Result<Message, Unreadable> 
 /// Parses the coordinator's order to prepare the node. Returns the plan's id, and the preparation
 /// steps in the order in which they run.
 pub(crate) fn preparations(message: Prepare) -> Result<(PlanId, Vec<Step>), Unreadable> {
-    let bad = unreadable("an order to prepare the node");
+    let bad = unreadable("a request to prepare the node");
     let plan = message.plan_id.parse().map_err(|error| bad(&error))?;
     Ok((plan, plan::steps(message.steps).map_err(|error| bad(&error))?))
 }
@@ -43,7 +43,7 @@ pub(crate) fn preparations(message: Prepare) -> Result<(PlanId, Vec<Step>), Unre
 /// Parses the coordinator's request to set and remove taints.
 pub(crate) fn marks(message: &MarkNodes) -> Result<taint_requests::Order, Unreadable> {
     let nodes = message.nodes.iter().map(|name| name.parse()).collect::<Result<_, _>>();
-    let nodes = nodes.map_err(|error: NameError| unreadable("an order to taint Nodes")(&error))?;
+    let nodes = nodes.map_err(|error: NameError| unreadable("a request to taint Nodes")(&error))?;
     Ok(taint_requests::Order { id: message.id, nodes, pause: Duration::from_millis(message.pause_ms.into()) })
 }
 

@@ -52,7 +52,7 @@ impl Preparing {
         };
         let result = work.await;
         let result = result.unwrap_or_else(|error| {
-            Err(format!("the agent failed while it prepared the node. Cause: {error}"))
+            Err(format!("the agent had an internal error while it prepared the node. Cause: {error}. Hint: Please report this bug"))
         });
         match &result {
             Ok(()) => tracing::info!(%plan, "the node is prepared for the plan"),
@@ -76,8 +76,7 @@ async fn prepare(
     for step in &steps {
         let preparation = (place.preparations)(step).ok_or_else(|| {
             format!(
-                "the step {} needs a lease, but the plan lists it as a preparation, which runs without a \
-                lease",
+                "the agent refuses to run the step {} as a preparation. Cause: this step needs a lease (permission to change the node), and preparations run without one",
                 step.name()
             )
         })?;

@@ -59,7 +59,7 @@ enum NoReply {
     #[error(transparent)]
     Host(#[from] HostError),
     /// The task that computes the answer failed.
-    #[error("the agent could not answer, because its task for this request stopped unexpectedly ({0})")]
+    #[error("the agent could not answer, because of an internal error. Cause: {0}. Hint: Please report this bug")]
     Task(#[from] TaskFailed),
 }
 
@@ -85,8 +85,7 @@ impl Questions {
         let node = &place.node;
         let asked = match question.asked.and_then(|asked| asked.kind) {
             None => Err(NoReply::Refused(format!(
-                "the agent on {node} {UNKNOWN_QUESTION}. Hint: Install the same version of Liftlock on this \
-                 node and on the coordinator"
+                "the agent on {node} does not support this request. Cause: the agent is probably older than the coordinator, so it {UNKNOWN_QUESTION}. Hint: Install the same version of Liftlock on {node} and on the coordinator"
             ))),
             // The limit `MAX_CONCURRENT_QUESTIONS` does not apply to a request for join
             // credentials. A joining machine must not have to wait until the agent has answered
@@ -171,8 +170,7 @@ async fn reply(
         Kind::CompareProtectedPaths(_) => {
             let verdict = report::verify(host, node).await?.ok_or_else(|| {
                 NoReply::Refused(format!(
-                    "the protected paths of {node} have not been recorded yet: Liftlock will record them \
-                     during the next upgrade, before it changes the node"
+                    "cannot check the protected paths of {node} for changes, because their state has not been recorded yet. Note: Liftlock records it during the next upgrade, before it changes the node"
                 ))
             })?;
             Ok(ReplyKind::ProtectedPathsVerdict(verdict))
@@ -207,11 +205,11 @@ async fn commands(
         let all = outputs::list(host.files.as_ref(), &host.layout, "").await?;
         let steps: BTreeSet<String> = all.into_iter().map(|command| command.step).collect();
         let others = match steps.len() {
-            0 => "The node has no output for any other step".to_owned(),
-            _ => format!("These steps have output: {}", Vec::from_iter(steps).join(", ")),
+            0 => "Note: The node has no output for any other step".to_owned(),
+            _ => format!("Hint: These steps have output: {}", Vec::from_iter(steps).join(", ")),
         };
         return Err(NoReply::Refused(format!(
-            "{node} has no output for the step {step}. Hint: Either the step never ran a command on this \
+            "{node} has no output for the step {step}. Cause: either the step never ran a command on this \
              node, or the output was removed to make room for newer output. {others}"
         )));
     }
@@ -305,8 +303,7 @@ async fn rehearsed(host: &Host, node: &NodeName, idle: &Idle, name: &str) -> Res
     let Verdict { findings, .. } = Verdict::of(host, backup).await?;
     if !findings.is_empty() {
         return Err(NoReply::Refused(format!(
-            "the backup {name} on {node} is damaged, so the agent does not test whether it can be \
-             restored. The check found: {}",
+            "the backup {name} on {node} is damaged, so the agent does not test whether it can be restored. Cause: {}",
             findings.join("; ")
         )));
     }
