@@ -38,8 +38,7 @@ pub(crate) type HttpsClient = Client<HttpsConnector<HttpConnector>, String>;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpsError {
     #[error(
-        "this machine has no CA certificates that could verify the server. Hint: Install the package \
-         ca-certificates. The TLS library reported \"{0}\""
+        "this machine has no CA certificates that could verify the server. Cause: {0}. Hint: Install the package ca-certificates"
     )]
     Authorities(io::Error),
     #[error("{}", causes(.0))]

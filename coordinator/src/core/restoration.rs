@@ -233,8 +233,7 @@ impl Situation {
         stages.extend(everywhere.map(|node| kubelet(title, node)));
         if !skip_revisions {
             let what = "restart operators, ingress controllers and everything else that watches the API. \
-                The data in their caches is newer than the snapshot, so they could miss changes. You \
-                can skip this step if etcd's tools are version 3.5.10 or later";
+                The data in their caches is newer than the snapshot, so they could miss changes";
             let instructions = vec![Instruction::Do(what.to_owned())];
             stages.push(by_the_operator("restart everything else that watches the API", instructions));
         }

@@ -135,7 +135,7 @@ impl TryFrom<Vec<HookSpec>> for HookList {
         match node.first() {
             None => Ok(Self(coordinator)),
             Some(NodeHook { name, .. }) => Err(ValueError(format!(
-                "the hook {name} has `on: node`, but this works only in the lists beforeNode and afterNode. \
+                "the hook `{name}` has `on: node`, which is allowed only in the lists `beforeNode` and `afterNode`. \
                  Hint: Move the hook to one of these lists, or use `on: coordinator`"
             ))),
         }
@@ -198,7 +198,7 @@ impl TryFrom<HookFields> for HookSpec {
             (Some(name), None) => Target::Name(checked_name(name)?),
             (None, Some(_)) if on.is_some() => {
                 return Err(ValueError(
-                    "a hook with a `url` cannot have `on`, because URLs are always called by the \
+                    "a hook with a `url` cannot have the field `on`, because URLs are always called by the \
                      coordinator. Hint: Remove `on`"
                         .to_owned(),
                 ));
@@ -225,7 +225,7 @@ fn checked_name(name: String) -> Result<String, ValueError> {
     match check_name(&name) {
         Ok(()) => Ok(name),
         Err(why) => Err(ValueError(format!(
-            "{why}. Hint: Use the NAME of a [hooks.NAME] section in coordinator.toml or agent.toml"
+            "{why}. Note: The name must match a [hooks.NAME] section in coordinator.toml or agent.toml"
         ))),
     }
 }
@@ -238,7 +238,7 @@ fn checked_url(url: String) -> Result<String, ValueError> {
         return Ok(url);
     }
     Err(ValueError(
-        "the url is invalid. Hint: Use https://HOST/… without a user name (http://HOST/… also works, but is \
+        "the hook's URL is invalid. Hint: Use https://HOST/… without a user name (http://HOST/… also works, but is \
          not encrypted)"
             .to_owned(),
     ))

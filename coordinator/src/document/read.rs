@@ -99,7 +99,7 @@ fn shown(what: &str) -> String {
 }
 
 fn describe_error(error: &Error, field: &str, value: Option<String>) -> String {
-    let of_document = if field.is_empty() { "the document" } else { field };
+    let of_document = if field.is_empty() { "the UpgradePlan" } else { field };
     match error {
         // The error occurred in the value that a YAML alias refers to. Describe that inner error.
         Error::AliasError { error, .. } => describe_error(error, field, value),
@@ -122,14 +122,14 @@ fn describe_error(error: &Error, field: &str, value: Option<String>) -> String {
         // Liftlock's own validation has refused the value, and `msg` is its message.
         Error::Message { msg, .. } if !field.is_empty() => format!("{field}: {msg}"),
         Error::MultipleDocuments { .. } => {
-            "a second document starts here. Hint: Put each document into a file of its own".to_owned()
+            "a second YAML document starts at this line. Hint: Put each UpgradePlan into a file of its own".to_owned()
         }
-        Error::Eof { .. } => "found no document".to_owned(),
+        Error::Eof { .. } => "found no UpgradePlan".to_owned(),
         Error::Budget { .. }
         | Error::AliasReplayLimitExceeded { .. }
         | Error::AliasExpansionLimitExceeded { .. }
         | Error::AliasReplayStackDepthExceeded { .. } => {
-            "the document is too large. Hint: Use fewer nested lists, mappings and aliases".to_owned()
+            "the UpgradePlan is too large. Hint: Use fewer nested lists, mappings and aliases".to_owned()
         }
         error if is_of_a_value(error) => {
             let allowed = allowed(field).map(|allowed| format!("; expected {allowed}")).unwrap_or_default();
@@ -142,7 +142,7 @@ fn describe_error(error: &Error, field: &str, value: Option<String>) -> String {
             let detail =
                 error.render_with_options(serde_saphyr::render_options! { snippets: SnippetMode::Off });
             let detail = detail.split(" at line ").next().unwrap_or_default();
-            format!("this is not valid YAML: {detail}")
+            format!("this is not valid YAML. Cause: {detail}")
         }
     }
 }

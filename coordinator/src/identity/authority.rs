@@ -48,9 +48,7 @@ pub enum IdentityError {
     File(#[from] FileError),
     /// The CA's key or certificate is missing or damaged.
     #[error(
-        "the CA in {} is damaged ({why}). Hint: Restore a backup with `liftlock restore FILE --replace`. \
-         The coordinator does not create a new CA by itself, because every agent would have to enrol again. \
-         Hint: If you do want a new CA and an empty state, move the whole state folder away", path.display()
+        "the CA in {} is damaged. Cause: {why}. Hint: Restore a backup with `liftlock restore FILE --replace`. Hint: Or move the coordinator's whole state folder away, to start with a new CA and an empty database. Every agent must then enrol again", path.display()
     )]
     Damaged {
         /// The CA's folder.
@@ -60,8 +58,7 @@ pub enum IdentityError {
     },
     /// The certificate request is invalid, or is not signed with the key that it contains.
     #[error(
-        "the certificate request is not valid ({0}). It must be PKCS#10, signed with the key that it \
-         contains"
+        "the certificate request is not valid. Cause: {0}. Note: The request must be in PKCS#10 format, and signed with the private key that belongs to its public key"
     )]
     Request(String),
     /// A name given for the coordinator is invalid: it must be a DNS name or an IP address.
@@ -71,7 +68,7 @@ pub enum IdentityError {
     )]
     Name(String),
     /// The certificate could not be created.
-    #[error("the coordinator cannot create a certificate. Cause: {0}")]
+    #[error("the coordinator cannot create a certificate. Cause: {}", signing_failure(.0))]
     Signing(#[from] rcgen::Error),
     /// The operating system returned no random numbers.
     #[error("the operating system of the coordinator's machine could not provide random numbers. Cause: {0}")]
@@ -95,6 +92,16 @@ impl KeyAndCertificate {
     /// damaged.
     pub fn fingerprint(&self) -> Option<String> {
         fingerprint_of(&self.certificate_pem)
+    }
+}
+
+/// Describes why a certificate could not be created. The text of `RingUnspecified` explains nothing.
+fn signing_failure(error: &rcgen::Error) -> String {
+    match error {
+        rcgen::Error::RingUnspecified => {
+            "the cryptography library could not generate a key or a signature, and gave no reason".to_owned()
+        }
+        other => other.to_string(),
     }
 }
 

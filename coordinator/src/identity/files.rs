@@ -32,7 +32,7 @@ pub struct FileError {
 
 fn hint(source: &io::Error) -> &'static str {
     match source.kind() {
-        io::ErrorKind::InvalidData => ". Hint: Save it as UTF-8",
+        io::ErrorKind::InvalidData => ". Hint: Save the file as UTF-8",
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ". Hint: Free some space on that disk",
         io::ErrorKind::PermissionDenied => {
             ". Hint: Give the coordinator's user read and write access to this path"
@@ -309,7 +309,7 @@ mod tests {
         fs::write(&path, b"names\xff").unwrap();
         let error = read(&path).unwrap_err().to_string();
         assert!(
-            error.ends_with("the text at line 1, column 6 is not valid UTF-8. Save it as UTF-8"),
+            error.ends_with("the text at line 1, column 6 is not valid UTF-8. Save the file as UTF-8"),
             "{error}"
         );
     }

@@ -40,7 +40,7 @@ pub struct Subject {
 /// The error for a client certificate that names no valid role or owner.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the client certificate does not contain a valid role or owner ({why}). Hint: Enrol again with a join \
+    "the client certificate does not contain a valid role or owner. Cause: {why}. Hint: Enrol again with a join \
      token"
 )]
 pub struct ForeignCertificate {
@@ -191,7 +191,7 @@ impl Peer {
         Ok(Self {
             subject: Subject { kind, name },
             scope: Scope::parse(only_text(subject.iter_organizational_unit()).unwrap_or_default())
-                .map_err(|_| foreign("it names an unknown right"))?,
+                .map_err(|_| foreign("it grants an access right that this version of Liftlock does not know"))?,
             key_sha256: certificate_sha256(certificate.public_key().raw),
             not_before_s: certificate.validity().not_before.timestamp(),
             not_after_s: certificate.validity().not_after.timestamp(),

@@ -63,7 +63,7 @@ impl Keeper {
         }
         let Some(version) = state.next_agent(node) else { return Ok(()) };
         let text =
-            format!("the agent on {node} could not be upgraded to version {version}: {}", clipped(why));
+            format!("the agent on {node} could not be upgraded to version {version}. Cause: {}", clipped(why));
         self.set_next_agent(state, node, None, None, text)
     }
 

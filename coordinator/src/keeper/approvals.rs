@@ -83,7 +83,7 @@ impl Keeper {
         }
         let signed = signature.verify(&approved.root()).ok_or_else(|| {
             KeeperError::NotNow(
-                "the signature does not match the current rollout. This can happen if two operators sign \
+                "the signature does not match the current rollout. Note: This can happen if two operators sign \
                  the rollout at the same time. Hint: Run `liftlock approve` again"
                     .to_owned(),
             )
@@ -125,7 +125,7 @@ impl State {
             tracing::warn!(
                 agents = unsigned.len(),
                 "some agents do not check the signatures of plans, so anyone who controls the coordinator \
-                 also controls their nodes: run `liftlock doctor` to see what to do"
+                 also controls their nodes. Hint: Run `liftlock doctor` to see what to do"
             );
         }
         (unsigned.len() < self.sessions.len()).then(|| {
@@ -155,7 +155,7 @@ impl State {
             Decision::Resume { .. } | Decision::Tidy { .. } => return false,
         };
         let Some(why) = self.missing_signatures(node, purpose, clock.unix_ms()) else { return false };
-        self.unsigned.get_or_insert_with(|| format!("{node} waits, because {why}"));
+        self.unsigned.get_or_insert_with(|| format!("{node} must wait. Cause: {why}"));
         true
     }
 

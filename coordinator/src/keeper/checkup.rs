@@ -59,9 +59,9 @@ impl Keeper {
         }
         checks.push(match self.catalogue() {
             Ok(_) if self.catalogue.is_none() => {
-                Check::passed("catalogue", "there is no catalogue that restricts the target version")
+                Check::passed("catalogue", "no catalogue of allowed Kubernetes versions is configured")
             }
-            Ok(_) => Check::passed("catalogue", "the catalogue can be read"),
+            Ok(_) => Check::passed("catalogue", "the catalogue of allowed Kubernetes versions can be read"),
             Err(unread) => Check::failed("catalogue", unread.to_string(), ""),
         });
         checks.extend(self.check_plans());
@@ -78,7 +78,12 @@ impl Keeper {
             Some(why) => Check::failed(
                 "store",
                 format!("the coordinator can no longer store changes. Cause: {why}"),
-                "solve this problem, then run `systemctl restart liftlock` on the coordinator's machine",
+                // Some errors of the store already advise the restart.
+                if why.contains("`systemctl restart liftlock`") {
+                    ""
+                } else {
+                    "when the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine"
+                },
             ),
         }
     }
@@ -151,11 +156,11 @@ fn check_ca(folder: &Path, running: Option<&v1::CaRotation>, clock: &dyn Clock) 
         return Ok(current);
     }
     Ok(if rotation::intact_next_ca(folder, clock)?.is_some() {
-        restart("`liftlock ca rotate` has run, but the coordinator does not use the next CA yet")
+        restart("`liftlock ca rotate` has run, but the coordinator does not use the new CA yet")
     } else {
         let next = rotation::next_folder(folder);
         let fix = format!("remove {}, and run `liftlock ca rotate` again", next.display());
-        Check::failed("ca", "the next CA is damaged, so the coordinator cannot restart", fix)
+        Check::failed("ca", "the new CA that `liftlock ca rotate` created is damaged, so the coordinator cannot restart", fix)
     })
 }
 

@@ -41,7 +41,7 @@ impl Keeper {
         let mut state = self.lock();
         let (number, rollout) = state.require_rollout()?;
         let found = differences(&wanted(rollout).spec, &document.spec).map_err(|error| {
-            KeeperError::Invalid(format!("cannot compare the document with the rollout. Cause: {error}"))
+            KeeperError::Invalid(format!("cannot compare the UpgradePlan with the rollout. Cause: {error}"))
         })?;
         // Hooks that run on nodes are steps of the plan, and the plan never changes. So these hooks
         // cannot be edited.
@@ -56,12 +56,11 @@ impl Keeper {
             let fields: Vec<String> = sealed
                 .iter()
                 .map(|Difference { field, one, other }| {
-                    format!("{field} (the rollout has {one}, the document has {other})")
+                    format!("{field} (the rollout has {one}, the UpgradePlan has {other})")
                 })
                 .collect();
             return Err(KeeperError::NotNow(format!(
-                "these fields cannot change during a rollout: {}. Only {windows}, {alerts} and {hooks} can \
-                 change. Hint: To change other fields, run `liftlock abort` and apply the new document",
+                "these fields cannot change during a rollout: {}. Note: Only `{windows}`, `{alerts}` and the coordinator's hooks in `{hooks}` can change. Hint: To change other fields, run `liftlock abort` and apply the new UpgradePlan",
                 fields.join(", "),
             )));
         }
@@ -72,8 +71,7 @@ impl Keeper {
             if acted_on.is_none() {
                 return Ok(());
             }
-            let why = "the active rollout already has these settings, so the coordinator checks the \
-                 document again after the rollout";
+            let why = "the active rollout already has the settings of this UpgradePlan, so there is nothing to change. Note: The coordinator checks the UpgradePlan again when the rollout has ended";
             return Err(KeeperError::NotNow(why.to_owned()));
         }
         let conduct = document.conduct();

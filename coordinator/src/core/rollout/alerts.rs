@@ -64,7 +64,7 @@ pub enum Alarm {
 pub enum AnswerError {
     /// The answer does not have the format of `/api/v1/alerts`.
     #[error(
-        "the answer from the URL in [alerts] does not have the format of Prometheus' /api/v1/alerts ({0})"
+        "the response is not a list of alerts in the format of Prometheus' /api/v1/alerts. Cause: {0}"
     )]
     Form(#[from] serde_json::Error),
     /// Prometheus reports an error.
@@ -156,15 +156,13 @@ impl fmt::Display for Alarm {
                 let verb = if alerts.len() == 1 { "an alert fires" } else { "alerts fire" };
                 write!(
                     f,
-                    "no other node is upgraded while {verb}: {}{more}. Hint: To ignore some alerts, list \
-                     them in spec.alerts.ignore. Hint: To ignore all alerts, use --accept {ALERTS_GATE}",
+                    "no other node is upgraded while {verb}: {}{more}. Hint: To ignore some alerts, add their names to the field `spec.alerts.ignore` with `liftlock edit`. Note: A rollout ignores all alerts if you start it with --accept {ALERTS_GATE}",
                     listed(alerts)
                 )
             }
             Self::Unknown(why) => write!(
                 f,
-                "no other node is upgraded until the coordinator can check for alerts. The last check \
-                 failed. Cause: {why}. Hint: Fix Prometheus, or correct the section [alerts] in the \
+                "no other node is upgraded until the coordinator can check for alerts. Cause: {why}. Hint: Fix Prometheus, or correct the section [alerts] in the \
                  coordinator's configuration"
             ),
         }

@@ -40,8 +40,7 @@ pub enum Wait {
     /// The new machines have joined, and all pods now run on them. The old nodes leave only after
     /// the soak time.
     #[error(
-        "the new nodes must run for another {} (the soak time) before the old nodes leave the cluster. \
-         Until then, you can go back to the old nodes with `liftlock rollback --cluster`",
+        "the new nodes must run for another {} (the soak time) before the old nodes leave the cluster. Note: Until then, you can go back to the old nodes with `liftlock rollback --cluster`",
         span(*.left_ms)
     )]
     LookingAtNewNodes {
@@ -115,10 +114,10 @@ impl Rollout {
             Phase::Preparing => return Err("not every node is prepared".to_owned().into()),
             Phase::Paused => return Err("the rollout is paused".to_owned().into()),
             Phase::BetweenStops => {
-                let next = || "the upgrade to the next stop has not started".to_owned().into();
+                let next = || "the upgrade to the next version has not started".to_owned().into();
                 return Err(self.new_nodes_soaking(now_ms).unwrap_or_else(next));
             }
-            Phase::Halted { reason } => return Err(format!("the rollout is halted: {reason}").into()),
+            Phase::Halted { reason } => return Err(format!("the rollout is halted. Cause: {reason}").into()),
             Phase::Aborting | Phase::Aborted | Phase::Raised | Phase::RolledBack => {
                 return Err("the rollout has ended".to_owned().into());
             }
@@ -407,7 +406,7 @@ impl Rollout {
         let with_it = away.len() + usize::from(!away.contains(&planned.name));
         (with_it > limit).then(|| {
             away.remove(&planned.name);
-            format!("{} is not upgraded yet: {}", planned.name, max_unavailable_message(&away, limit))
+            format!("{} must wait for its upgrade. Cause: {}", planned.name, max_unavailable_message(&away, limit))
         })
     }
 }
@@ -415,7 +414,7 @@ impl Rollout {
 fn max_unavailable_message(away: &BTreeSet<&NodeName>, limit: usize) -> String {
     let are = if away.len() == 1 { "is" } else { "are" };
     format!(
-        "{} {are} unavailable, and at most {limit} may be unavailable in this pool (maxUnavailable)",
+        "{} {are} already unavailable, and the setting `maxUnavailable` of this pool is {limit}",
         listed(away)
     )
 }

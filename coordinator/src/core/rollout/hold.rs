@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use jiff::{SignedDuration, Timestamp};
+use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Policy, Role};
 use liftlock_proto::strategy::Part;
@@ -130,9 +131,8 @@ impl Hold {
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
-                "{node} {what}, because its agent cannot read files that kubeadm overwrites. The agent \
-                 reported \"{}\". Hint: Repair these files on {node}. The rollout then continues by itself",
-                listed(errors)
+                "{node} {what}, because its agent cannot read files that kubeadm would overwrite. Cause: {}. Hint: Repair these files on {node}. The rollout then continues by itself",
+                message::joined(errors)
             )),
             Self::LateEdits { node, lost } => Some(format!(
                 "{node} {what}, because kubeadm would overwrite settings that were changed after the \
@@ -160,7 +160,7 @@ impl fmt::Display for Hold {
             Self::Window(shut) => write!(f, "{shut}"),
             Self::Alerts(alarm) => write!(f, "{alarm}"),
             Self::Gate { name, found } => {
-                write!(f, "no other node is upgraded while the gate {name} is closed: {found}")
+                write!(f, "no other node is upgraded while the gate {name} is closed. Cause: {found}")
             }
             Self::NodeGone(name) => write!(
                 f,
@@ -175,24 +175,24 @@ impl fmt::Display for Hold {
                  connected again. The rollout then continues by itself"
             ),
             Self::UnreadableFiles { .. } | Self::LateEdits { .. } => {
-                f.write_str(&self.in_files("is not upgraded yet").unwrap_or_default())
+                f.write_str(&self.in_files("must wait for its upgrade").unwrap_or_default())
             }
             Self::Budget(found) | Self::Hook(found) => f.write_str(found),
             Self::Silent(names) if names.is_empty() => f.write_str(
-                "no control plane has a connected agent. No other node is upgraded until a control plane \
+                "no control plane has a connected agent. Note: No other node is upgraded until a control plane \
                  reports the state of the cluster. Hint: See `systemctl status liftlock-agent` on the \
                  control planes",
             ),
             Self::Silent(names) => write!(
                 f,
                 "no other node is upgraded until every connected control plane reports the state of the \
-                 cluster. No report has come from {} for more than a minute. Hint: Run `journalctl -u \
+                 cluster. Cause: no report has come from {} for more than a minute. Hint: Run `journalctl -u \
                  liftlock-agent` there to see why. Hint: To make the agent report again, run `systemctl \
                  restart liftlock-agent`",
                 listed(names)
             ),
             Self::Replacement(found) => {
-                write!(f, "the replacement does not continue until this problem is solved: {found}")
+                write!(f, "Liftlock is waiting and cannot continue to replace nodes yet. Cause: {found}")
             }
         }
     }
@@ -220,13 +220,13 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         };
         let longest = longest.as_ref().map_or_else(
             || {
-                "But no window in spec.windows opens in the next two weeks. Hint: Set a window that opens \
+                "No window in the field `spec.windows` opens in the next two weeks. Hint: Set a window that opens \
                  sooner and is long enough"
                     .to_owned()
             },
             |opening| {
                 format!(
-                    "But no window in spec.windows is that long: the longest window opens {} and lasts {}. \
+                    "The longest window in the field `spec.windows` opens {} and lasts {}. \
                      Hint: Set a longer window",
                     opening.zone.format_time(opening.opens),
                     minutes(opening.lasts())
@@ -235,7 +235,7 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         );
         refusal!(
             "window-too-short",
-            "the upgrade of a node with the role {name} is expected to take {}. {known}. {longest}",
+            "no maintenance window has enough time to upgrade a node with the role {name}, which is expected to take {}. Note: {known}. Note: {longest}",
             minutes(duration(expected.lease_ms(role)))
         )
     };

@@ -52,8 +52,7 @@ impl HookUrls {
         }
         Err(format!(
             "this URL (starting with {}) is not allowed by the coordinator's configuration. Hint: Add the \
-             URL, or a prefix of it, to `hook-urls` in /etc/liftlock/coordinator.toml. Then restart \
-             liftlock",
+             URL, or a prefix of it, to `hook-urls` in /etc/liftlock/coordinator.toml. Then run `systemctl restart liftlock`",
             origin(url)
         ))
     }

@@ -236,16 +236,16 @@ impl TryFrom<String> for Moment {
     }
 }
 
-/// Describes the moment: `before the plan`, `after pool gpu`, `before w1`.
+/// Describes the moment: `at the start of the rollout`, `before the work on node w1`.
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::BeforePlan => f.write_str("before the plan"),
-            Self::AfterPlan => f.write_str("after the plan"),
-            Self::BeforePool(pool) => write!(f, "before pool {pool}"),
-            Self::AfterPool(pool) => write!(f, "after pool {pool}"),
-            Self::BeforeNode(node) => write!(f, "before {node}"),
-            Self::AfterNode(node) => write!(f, "after {node}"),
+            Self::BeforePlan => f.write_str("at the start of the rollout"),
+            Self::AfterPlan => f.write_str("at the end of the rollout"),
+            Self::BeforePool(pool) => write!(f, "before the work on pool {pool}"),
+            Self::AfterPool(pool) => write!(f, "after the work on pool {pool}"),
+            Self::BeforeNode(node) => write!(f, "before the work on node {node}"),
+            Self::AfterNode(node) => write!(f, "after the work on node {node}"),
         }
     }
 }
@@ -268,10 +268,13 @@ pub fn origin(url: &str) -> String {
     if host.len() == rest.len() { format!("{scheme}://{host}") } else { format!("{scheme}://{host}/…") }
 }
 
-/// Says which hook is called and when, for example `the hook announce before w1`.
+/// Says which hook is called and when. This text is only for messages, and identifies nothing.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the hook {} {}", self.hook.target, self.moment)
+        match &self.hook.target {
+            Target::Name(name) => write!(f, "the hook `{name}` (which runs {})", self.moment),
+            url @ Target::Url(_) => write!(f, "the hook {url} (which is called {})", self.moment),
+        }
     }
 }
 
@@ -287,8 +290,7 @@ impl Call {
             None => format!("waits for {self}"),
             Some(why) => format!(
                 "{self} {}. Cause: {why}. Note: The coordinator retries the hook every minute. No other \
-                 node is upgraded until the hook succeeds. Hint: Fix the hook, or remove it from spec.hooks \
-                 with `liftlock edit`",
+                 node is upgraded until the hook succeeds. Hint: Fix the hook, or remove it from the field `spec.hooks` with `liftlock edit`",
                 match self.last.as_ref().map_or(1, |last| last.failures) {
                     0 | 1 => "has failed".to_owned(),
                     failures => format!("has failed {failures} times"),
@@ -386,7 +388,7 @@ impl Rollout {
         let due = self.next_of(moment.clone()).filter(|call| call.hook.target == *target);
         let call = due.ok_or(TransitionError::NotNow {
             what: "call this hook",
-            why: "another hook comes first".into(),
+            why: "another hook must run first".into(),
         })?;
         let before =
             call.last.unwrap_or(Run { target: target.clone(), number: 0, at_ms, failure: None, failures: 0 });

@@ -110,21 +110,21 @@ impl Rollout {
         }
         let of_etcd = role.is_control_plane();
         let replaces = self.nodes().any(|(other, state)| other.part() == Part::Leave && !state.is_raised());
-        let leave = format!("To remove {name}, first run {}", self.leave(name, *role, certificates));
+        let leave = format!("Hint: To remove {name} from the cluster, first run {}", self.leave(name, *role, certificates));
         match (joined, of_etcd) {
             // A worker that has joined completely needs no repair, because an additional worker
             // does no harm.
             (true, false) => None,
             (true, true) if !replaces => None,
             (true, true) => Some(format!(
-                "{name} has joined, but the node that it replaces has not left. So etcd has an extra member, \
+                "{name} has joined the cluster, but the node that it replaces has not been removed. Note: As a result, etcd has an extra member, \
                  and may now need more healthy members for a quorum. {leave}"
             )),
             (false, true) => Some(format!(
-                "{name} may have joined only partly. Hint: If its etcd member was added but does not \
+                "{name} may have joined the cluster only partly. Note: If its etcd member was added but does not \
                  answer, etcd is closer to losing its quorum. {leave}"
             )),
-            (false, false) => Some(format!("{name} may have joined only partly. {leave}")),
+            (false, false) => Some(format!("{name} may have joined the cluster only partly. {leave}")),
         }
     }
 
@@ -134,8 +134,7 @@ impl Rollout {
         let PlannedNode { name, .. } = planned;
         (state.is_started() && !state.is_raised() && !state.is_rolled_back()).then(|| {
             format!(
-                "the upgrade of etcd on {name} was started and is not complete. kubeadm-config may still \
-                 pin the etcd release (etcd.local.imageTag). Hint: To complete the upgrade, run `liftlock \
+                "the upgrade of etcd on {name} was started and is not complete. Note: The field `etcd.local.imageTag` in the ConfigMap kubeadm-config may still pin the etcd release. Hint: To complete the upgrade, run `liftlock \
                  apply {}`",
                 self.plan.to_version
             )
@@ -155,7 +154,7 @@ impl Rollout {
                 self.leave(name, *role, certificates)
             ));
         }
-        Some(format!("{name} was about to leave and may be cordoned. {}", uncordon(name.as_str())))
+        Some(format!("{name} is still in the cluster, but may have been cordoned in preparation for its removal. {}", uncordon(name.as_str())))
     }
 
     /// Describes the machines that have left the cluster but whose Node objects and etcd members
@@ -170,16 +169,21 @@ impl Rollout {
             Part::Raise | Part::Empty | Part::End | Part::UpgradeEtcd => false,
         };
         let left: Vec<&PlannedNode> = self.nodes().filter(has_left).map(|(planned, _)| planned).collect();
-        let (first, _) = left.split_first()?;
+        let machines = listed_if_any(left.iter().map(|planned| &planned.name))?;
         let names = || left.iter().map(|planned| &planned.name);
-        let member = left.iter().find(|planned| planned.role.is_control_plane());
+        let control_planes = left.iter().filter(|planned| planned.role.is_control_plane());
+        let members: Vec<&NodeName> = control_planes.map(|planned| &planned.name).collect();
         let member =
-            member.map(|planned| format!("{}. Then run ", self.remove_member(&planned.name, certificates)));
+            (!members.is_empty()).then(|| format!("{}. Then run ", self.remove_members(&members, certificates)));
         let its = if left.len() == 1 { "its Node" } else { "their Nodes" };
-        let of_etcd = if first.role.is_control_plane() { " and its etcd member" } else { "" };
+        let of_etcd = match members.as_slice() {
+            [] => String::new(),
+            [_] if left.len() == 1 => " and its etcd member".to_owned(),
+            [name] => format!(" and the etcd member of {name}"),
+            several => format!(" and the etcd members of {}", listed(several)),
+        };
         Some(format!(
-            "{} left the cluster, but {its}{of_etcd} may still exist. Hint: To remove what is left, run {}{}",
-            listed(names()),
+            "{machines} left the cluster, but {its}{of_etcd} may still exist. Hint: To clean up, run {}{}",
             member.unwrap_or_default(),
             listed(names().map(|name| format!("`kubectl delete node {name}`")))
         ))
@@ -188,7 +192,7 @@ impl Rollout {
     /// The commands that remove a node from the cluster.
     fn leave(&self, name: &NodeName, role: Role, certificates: &str) -> String {
         let member = if role.is_control_plane() {
-            format!("Then run {}. ", self.remove_member(name, certificates))
+            format!("Then run {}. ", self.remove_members(&[name], certificates))
         } else {
             String::new()
         };
@@ -196,14 +200,18 @@ impl Rollout {
         format!("`{reset}` on {name}. {member}Then run `kubectl delete node {name}`")
     }
 
-    /// The commands that remove the etcd member of the node `name`. The etcd member has the same
-    /// name as the node.
-    fn remove_member(&self, name: &NodeName, certificates: &str) -> String {
-        let another = |planned: &&PlannedNode| planned.role.is_control_plane() && planned.name != *name;
+    /// The commands that remove the etcd members of the nodes `names`. An etcd member has the same
+    /// name as its node.
+    fn remove_members(&self, names: &[&NodeName], certificates: &str) -> String {
+        let another = |planned: &&PlannedNode| planned.role.is_control_plane() && !names.contains(&&planned.name);
         let on = self.cleanup_control_plane().or_else(|| self.plan.nodes.iter().find(another));
         let on = on.map_or("CONTROL-PLANE", |planned| planned.name.as_str());
+        let condition = match names {
+            [name] => format!("If {name} is in the list"),
+            several => format!("For each of {} that is in the list", listed(several)),
+        };
         format!(
-            "`{} member list`. Hint: If {name} is in the list, run the same command with `member remove ID` \
+            "`{} member list`. {condition}, run the same command with `member remove ID` \
              in place of `member list`",
             etcdctl(on, certificates)
         )
@@ -211,7 +219,7 @@ impl Rollout {
 }
 
 fn uncordon(names: &str) -> String {
-    format!("To allow new pods there again, run `kubectl uncordon {names}`")
+    format!("Hint: To allow new pods there again, run `kubectl uncordon {names}`")
 }
 
 /// Whether the node may have started a step that matches the predicate `wanted`.
@@ -318,6 +326,29 @@ mod tests {
         let messages = half.left_behind(CERTIFICATES);
         assert!(messages.iter().any(|one| one.starts_with("cp2 has started to leave")), "{messages:?}");
         assert_eq!(replaces_cp2(raised(), raised(), raised()).left_behind(CERTIFICATES), [] as [&str; 0]);
+    }
+
+    // Invariant: BACK-3
+    #[test]
+    fn aborted_rollout_names_the_etcd_member_of_every_control_plane_that_has_left() {
+        let left = |node: &'static str, role| (node, role, leave(role, &Policy::default()), raised());
+        let ends = end_memberships(&[name("w1"), name("cp2"), name("cp3")], Role::ControlPlane, true);
+        let rollout = aborted(vec![
+            left("w1", Role::Worker),
+            left("cp2", Role::ControlPlane),
+            left("cp3", Role::ControlPlane),
+            ("cp1", Role::ControlPlane, ends, NodeState::Prepared),
+        ]);
+        assert_one_message_with(
+            &rollout,
+            &[
+                "w1, cp2, cp3 left the cluster",
+                "the etcd members of cp2, cp3 may still exist",
+                "exec etcd-cp1",
+                "For each of cp2, cp3 that is in the list",
+                "`kubectl delete node cp3`",
+            ],
+        );
     }
 
     // Invariant: BACK-3

@@ -124,8 +124,7 @@ impl Rollout {
                 _ => &planned.name,
             };
             return refused(format!(
-                "{about} has left the cluster or started to leave (step {} on {}). The node can only return \
-                 by joining again. Hint: Either let the rollout continue{}, or run `liftlock abort`. After \
+                "the removal of {about} from the cluster has already started (step {} on {}), and cannot be undone. Hint: Let the rollout continue{}. Hint: Or run `liftlock abort`. After \
                  an abort, you can add the machine to the cluster again with `liftlock replace`",
                 step.name(),
                 planned.name,

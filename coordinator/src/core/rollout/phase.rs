@@ -148,7 +148,7 @@ impl Rollout {
         let each: Vec<String> = self
             .quarantined
             .iter()
-            .map(|(node, why)| format!("the drain of {node} was blocked: {why}"))
+            .map(|(node, why)| format!("the drain of {node} was blocked. Cause: {why}"))
             .collect();
         (!each.is_empty()).then(|| message::joined(&each))
     }

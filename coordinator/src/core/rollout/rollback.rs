@@ -44,8 +44,7 @@ impl Rollout {
                      --cluster` shows how to restore that data"
                 };
                 return refused(format!(
-                    "the rollout to {to} is complete, and only an active rollout can be rolled back. The \
-                     nodes stay at {to}{earlier_data}"
+                    "the rollout to {to} is complete, and only an active rollout can be rolled back. Note: The nodes stay at {to}{earlier_data}"
                 ));
             }
             Phase::Aborted => {
@@ -57,7 +56,7 @@ impl Rollout {
             Phase::Aborting => {
                 return refused(format!(
                     "the rollout to {to} is being aborted, and ends when the node upgrades in progress have \
-                     finished. Then `liftlock status` shows how to continue"
+                     finished. Hint: After that, `liftlock status` shows how to continue"
                 ));
             }
             _ => self.refuse_final()?,
@@ -81,7 +80,7 @@ impl Rollout {
                 }
                 _ => "Run `liftlock pause` and wait until the lease ends",
             };
-            return refused(format!("{} holds lease {}. {wait}", holder.name, lease.token));
+            return refused(format!("{} holds lease {}, so its agent may still be changing the node. Hint: {wait}", holder.name, lease.token));
         }
         if let Some((_, NodeState::ToRollBack { .. })) = node.and_then(|node| self.node(node)) {
             return refused(ORDERED.to_owned());
@@ -101,8 +100,7 @@ impl Rollout {
                     ""
                 };
                 return refused(format!(
-                    "{0} comes later in the plan and was changed too. Nodes are rolled back in reverse \
-                     order, so first run `liftlock rollback {0}`{or_all}",
+                    "{0} comes later in the plan and was changed too. Nodes are rolled back in reverse order. Hint: First run `liftlock rollback {0}`{or_all}",
                     last.name
                 ));
             }
@@ -115,7 +113,7 @@ impl Rollout {
         {
             return refused(format!(
                 "{} already runs another minor version of etcd, and the previous etcd version cannot read \
-                 the new data. Hint: Continue the upgrade{}, or restore the etcd snapshot. A restore loses \
+                 the new data. Hint: Continue the upgrade{}. Hint: Or restore the etcd snapshot. A restore loses \
                  all changes made since the snapshot",
                 planned.name,
                 self.with_command()
@@ -124,7 +122,7 @@ impl Rollout {
         if let Some((planned, _)) = started.iter().find(|(planned, at)| is_replaced(planned, *at)) {
             return refused(format!(
                 "the operating system of {} was replaced as a whole, and the earlier system no longer \
-                 exists. Hint: Continue the upgrade{}, or reinstall the earlier system by hand",
+                 exists. Hint: Continue the upgrade{}. Hint: Or reinstall the earlier system by hand",
                 planned.name,
                 self.with_command()
             ));

@@ -115,7 +115,7 @@ impl Rollout {
             }
             Event::NextStopStarted { at_ms } => {
                 if self.hook_after().is_some() {
-                    let why = "a hook that runs after this stop has not succeeded yet".into();
+                    let why = "a hook that runs after the upgrade to the current version has not succeeded yet".into();
                     return Err(TransitionError::NotNow { what: "continue this rollout", why });
                 }
                 next.leave_the_stop(Next::Started)?;
@@ -144,7 +144,7 @@ impl Rollout {
         if self.phase() != Phase::BetweenStops {
             return Err(TransitionError::NotNow {
                 what: "continue this rollout",
-                why: "it is not waiting between two stops of an upgrade path".into(),
+                why: "the rollout is not waiting to start the upgrade to a further version".into(),
             });
         }
         self.path.next = next;

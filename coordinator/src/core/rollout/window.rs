@@ -291,16 +291,14 @@ impl fmt::Display for WindowWait {
         match (&self.ending, &self.next) {
             (_, None) => write!(
                 f,
-                "no window is long enough. The upgrade of the next node is expected to take {takes}. \
-                 Hint: Make a window in spec.windows longer"
+                "no maintenance window is long enough for the upgrade of the next node, which is expected to take {takes}. Hint: Make a window in the field `spec.windows` longer with `liftlock edit`"
             ),
             (None, Some(next)) => {
                 write!(f, "waits for the window that opens {}", next.zone.format_time(next.opens))
             }
             (Some(ending), Some(next)) => write!(
                 f,
-                "waits for the next window. The upgrade of the next node is expected to take {takes}, but \
-                 the current window closes {}. The next window opens {}",
+                "waits for the next window. Cause: the upgrade of the next node is expected to take {takes}, and would not finish before the current window closes on {}. Note: The next window opens {}",
                 ending.zone.format_time(ending.closes),
                 next.zone.format_time(next.opens)
             ),
