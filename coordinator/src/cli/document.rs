@@ -52,8 +52,9 @@ pub fn content(path: &Path, longest: u64, what: &str) -> Result<Vec<u8>, CliErro
     };
     if u64::try_from(content.len()).is_ok_and(|length| length > longest) {
         return Err(CliError::Usage(format!(
-            "{} is too large for {what}: it has more than {longest} bytes",
-            name(path)
+            "{} is too large for {what}. The limit is {} MiB",
+            name(path),
+            longest / (1024 * 1024)
         )));
     }
     Ok(content)

@@ -28,8 +28,7 @@ pub enum CliError {
     /// None of the searched folders contains an identity (key and certificate). Each entry names a
     /// folder and says why it was skipped.
     #[error(
-        "found no identity (key and certificate) in {}. Hint: On the coordinator's machine, run this command as root. Hint: On other machines, first ask an operator to run `liftlock token create --operator NAME`. Then \
-         log in with that token by running `liftlock login --token-file FILE --coordinator URL`",
+        "found no identity (key and certificate) in {}. Hint: On the coordinator's machine, run this command as root. Hint: On other machines, ask an administrator for a token (`liftlock token create --operator NAME`). Then run `liftlock login --token-file FILE --coordinator URL`",
         .0.join(" or in ")
     )]
     NoIdentity(Vec<String>),
@@ -120,7 +119,7 @@ pub enum CliError {
     },
     /// The identity's certificate has expired.
     #[error(
-        "your certificate in {} expired at {ended}. Hint: Get a new token from an operator and run `liftlock \
+        "your certificate in {} expired at {ended}. Hint: Get a new token from an administrator and run `liftlock \
          login` again",
         folder.display()
     )]
@@ -155,12 +154,12 @@ pub enum CliError {
     },
     /// The coordinator does not know the request, because it runs a different version of Liftlock.
     #[error(
-        "the coordinator does not know this command. Hint: Install the same version of Liftlock on this machine and on the coordinator's"
+        "the coordinator does not know this command. Hint: Install the same version of Liftlock on this machine and on the coordinator"
     )]
     OtherVersion,
     /// The coordinator sent an invalid plan or rollout.
     #[error(
-        "the coordinator's answer is invalid. Cause: {0}. Hint: Install the same version of Liftlock on this machine and on the coordinator's"
+        "the coordinator's answer is invalid. Cause: {0}. Hint: Install the same version of Liftlock on this machine and on the coordinator"
     )]
     Rollout(#[from] MessageError),
     /// The join token is malformed.
@@ -264,8 +263,7 @@ pub(crate) fn is_connection_lost(status: &Status) -> bool {
 fn certificate_advice(why: &CertificateError) -> &'static str {
     match why {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "the certificate is not valid for this address. Hint: Give --coordinator URL with one of the \
-             coordinator's names. They are in the setting `names` in /etc/liftlock/coordinator.toml on the coordinator's machine"
+            "the certificate is not valid for this address. Hint: Use another host name in --coordinator URL. The coordinator's /etc/liftlock/coordinator.toml lists the valid ones under `names`"
         }
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }

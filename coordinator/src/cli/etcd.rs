@@ -93,7 +93,7 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
     {
         if !situation.others_are_a_quorum(node) {
             return Err(CliError::Refused(format!(
-                "cannot restore only {node}. Cause: the other etcd members have no quorum, so {node} cannot rejoin them. Note: Restoring {node} alone from a snapshot would start a second etcd cluster. \
+                "cannot restore {node} on its own. Cause: the other etcd members have no quorum, so {node} cannot rejoin them. Note: Restoring {node} alone from a snapshot would start a second etcd cluster. \
                  Hint: Restore all members with --cluster"
             )));
         }
@@ -126,20 +126,18 @@ fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
             format!("Nothing was written after the snapshot (revision {revision}, {taken_at}).")
         }
         Loss::Revisions(count) => format!(
-            "The restore loses everything that was written after the snapshot (revision {revision}, \
-             {taken_at}). Revisions lost: {count}."
+            "The restore discards everything that was written after the snapshot (revision {revision}, {taken_at}). You lose {}.",
+            counted(count, "revision")
         ),
         Loss::AnotherHistory => format!(
-            "The restore loses all data of the running etcd. The snapshot (revision {revision}, {taken_at}) \
-             has a higher revision than the running etcd, so the snapshot comes from an earlier etcd cluster."
+            "The restore discards all data of the running etcd, because the snapshot (revision {revision}, {taken_at}) comes from a different etcd cluster."
         ),
         Loss::RestoredSince => format!(
-            "The restore loses everything that was written after the snapshot (revision {revision}, \
-             {taken_at}). Liftlock cannot count these writes, because etcd's revision number jumped ahead \
-             when etcd was last restored."
+            "The restore discards everything that was written after the snapshot (revision {revision}, \
+             {taken_at}). Liftlock cannot count these writes, because an earlier restore has changed etcd's revision counter."
         ),
         Loss::Unknown => format!(
-            "The restore loses everything that was written after the snapshot (revision {revision}, \
+            "The restore discards everything that was written after the snapshot (revision {revision}, \
              {taken_at}). Liftlock cannot count these writes, because no etcd member answers."
         ),
     }

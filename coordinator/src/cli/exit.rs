@@ -70,26 +70,22 @@ impl Exit {
                  target version"
             }
             Self::Error | Self::Different => {
-                "the command failed, and no other exit code applies. For `liftlock diff`, this code always \
-                 means that differences were found"
+                "the command failed, and no other exit code applies. Exception: `liftlock diff` exits with this code only if it finds differences"
             }
             Self::Usage => "the command line, the UpgradePlan or the configuration is invalid",
             Self::Refused => {
-                "the command was refused and changed nothing, for example because a check before the upgrade (a gate) failed. \
-                 `liftlock doctor` also exits with this code if it reaches the coordinator and finds a problem"
+                "the command was refused and changed nothing, for example because a pre-upgrade check failed. \
+                 `liftlock doctor` also exits with this code if it finds a problem other than an unreachable coordinator"
             }
             Self::NotRaised => {
-                "the rollout halted, was aborted or was rolled back. `liftlock backups verify` also exits \
-                 with this code if a backup has changed, and so does `liftlock protect verify` if a \
-                 protected path has changed"
+                "the rollout halted, was aborted or was rolled back. `liftlock backups verify` and `liftlock protect verify` also exit with this code if they find changed files"
             }
             Self::Unreachable => "the coordinator does not answer",
             Self::NotPermitted => "your certificate has expired or does not permit this command",
             Self::NotCompared => {
-                "`liftlock diff` failed with an error that has no exit code of its own (other commands exit \
-                 with 1 in this case)"
+                "`liftlock diff` failed, and no other exit code applies"
             }
-            Self::StoppedFollowing => "you pressed Ctrl-C while following a rollout; the rollout continues",
+            Self::StoppedFollowing => "you pressed Ctrl-C while watching a rollout; the rollout continues",
         }
     }
 }

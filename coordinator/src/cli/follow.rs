@@ -27,14 +27,14 @@ const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 fn stopped(phase: RolloutPhase) -> String {
     match phase {
         RolloutPhase::Paused | RolloutPhase::Halted => format!(
-            "Stopped following. The rollout is still {}. `liftlock status` shows how to continue it.",
+            "Stopped watching. The rollout is still {}. `liftlock status` shows how to continue it.",
             phase.name()
         ),
         RolloutPhase::RollingBack => {
-            "Stopped following. The rollback continues. To follow it again, run `liftlock status --watch`."
+            "Stopped watching. The rollback continues. To watch it again, run `liftlock status --watch`."
                 .to_owned()
         }
-        _ => "Stopped following. The rollout continues. To follow it again, run `liftlock status \
+        _ => "Stopped watching. The rollout continues. To watch it again, run `liftlock status \
             --watch`. To stop the rollout, run `liftlock pause` or `liftlock abort`."
             .to_owned(),
     }

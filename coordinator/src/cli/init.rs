@@ -54,9 +54,8 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     systemd::start(changed).await.map_err(|error| CliError::Failed(error.to_string()))?;
     wait_for_coordinator(&installed.operator).await?;
     output::write_wrapped(&format!(
-        "The coordinator runs. Agents reach it at {}\n\n\
-         Now install the package liftlock-agent on every node. Then run this command on this machine to print a join \
-         command for each node:\n  \
+        "The coordinator is running. Agents reach it at {}\n\n\
+         Now install the package liftlock-agent on every node. Then, on this machine, create a join command for each node:\n  \
          liftlock token create --nodes cp1,cp2,w1\n",
         installed.url
     ))?;
@@ -95,7 +94,7 @@ async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
             difference(&before, &after).trim_end()
         ));
         if !args.yes {
-            can_confirm("give --yes to change the file")?;
+            can_confirm("give --yes")?;
             confirm("Change the file? [y/N] ".to_owned()).await?;
         }
     }

@@ -112,11 +112,11 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
     text.push_str(
         "\nEverything that the coordinator stored after that time is lost: history, join tokens and \
          revocations of certificates. If you revoked certificates after that time, revoke them again.\nThe \
-         agents connect again by themselves. If an agent began to change its node after the backup was made, no other node is upgraded until that work has ended.",
+         agents connect again by themselves. If an agent is still changing its node, Liftlock waits for it before upgrading other nodes.",
     );
     if restored.dropped_ca {
         text.push_str(
-            "\nThe restore has replaced the coordinator's CA with a different CA from the backup. Agents \
+            "\nThe coordinator now uses the CA from the backup. Agents \
              and users with a certificate from the previous CA must enrol again.",
         );
     }
@@ -132,9 +132,7 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
         Some(Stopped::Halted(version)) => {
             let _ = write!(
                 text,
-                "\nThe upgrade to {version} was halted when the backup was made. The restore has also \
-                 paused it. To continue, first resolve the halt with the command that `liftlock status` \
-                 shows, then run `liftlock resume`. To end the upgrade instead, run `liftlock abort`."
+                "\nThe upgrade to {version} had halted before the backup was made. To continue it, first run the command that `liftlock status` suggests, then run `liftlock resume`. To end the upgrade instead, run `liftlock abort`."
             );
         }
         Some(Stopped::Ended(version)) => {

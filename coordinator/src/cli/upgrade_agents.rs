@@ -149,7 +149,8 @@ async fn check_for_upgrade(mut client: Client, node: NodeName, wanted: String) -
         }
         Ok(package) => {
             let why = format!(
-                "the nodes' package repository offers no upgrade of the agent to version {wanted}. Note: Liftlock never downgrades an agent. Hint: If {wanted} is newer than the installed version, add its package to the repository"
+                "cannot upgrade the agent from {} to {wanted}. Hint: Check that {wanted} is a newer version and is in the node's package repository",
+                package.installed
             );
             (package.installed, AgentState::Skipped(why))
         }
@@ -217,9 +218,8 @@ async fn upgrade(
     let waited = timeout(limit, back).await;
     waited.map_err(|_elapsed| {
         CliError::Agent(format!(
-            "the agent did not connect with version {version} within {} s{seen}. Hint: To find out why, run \
-             `journalctl -u liftlock-agent` on {node}. Then repair this agent, because no other agent can \
-             be upgraded until this one is connected",
+            "the agent did not report the new version {version} within {} s{seen}. Hint: To find out why, run \
+             `journalctl -u liftlock-agent` on {node}. Repair this agent before you upgrade the others",
             limit.as_secs()
         ))
     })

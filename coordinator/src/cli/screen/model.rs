@@ -41,7 +41,7 @@ t          retry the selected node
 l, Enter   show the output of the newest command on the selected node
 q, Ctrl-C  close this view; the rollout continues
 
-Before r and t change anything, you see what will happen and confirm it.
+Resume and retry show a preview and ask for confirmation.
 To end the rollout, run `liftlock abort`. To undo it, run `liftlock rollback`.";
 
 /// The number of lines by which the keys Page Up and Page Down scroll.

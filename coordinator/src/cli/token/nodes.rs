@@ -52,8 +52,7 @@ pub(super) async fn invite(
     }
     if args.output == Format::Table && !nodes.is_empty() {
         output::note(&format!(
-            "Install the package liftlock-agent on each node. Then, on each node, run that node's line as \
-             root. Each line works once, until {until}. `liftlock nodes` shows which agents are connected."
+            "Install the package liftlock-agent on each node. Then run the node's join command there as root. Each command works once, until {until}. `liftlock nodes` shows which agents are connected."
         ));
     }
     Ok(Exit::Done)
@@ -140,7 +139,7 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
     if created.coordinator.is_empty() {
         return Err(CliError::Failed(
             "the coordinator runs an older version of Liftlock and does not report its own address. \
-             Hint: Install the same version on this machine and on the coordinator's. Hint: Or create a token for a single node with \
+             Hint: Install the same version on this machine and on the coordinator. Hint: Or create a token for a single node with \
              --node"
                 .to_owned(),
         ));

@@ -35,7 +35,7 @@ impl Proposal {
             }
             if !(plan.from_version..=last.to_version).contains(&plan.to_version) {
                 return Some(format!(
-                    "plan {} would install {}, which is outside the upgrade from {} to {}. {NOT_TRUSTED}",
+                    "plan {} would install {}, but the upgrade goes from {} to {}. {NOT_TRUSTED}",
                     plan.id, plan.to_version, plan.from_version, last.to_version
                 ));
             }
@@ -43,7 +43,7 @@ impl Proposal {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
                 if let Some(step) = steps.find(|step| !is_step_allowed(step, planned, plan)) {
                     return Some(format!(
-                        "the step {} on {} is not allowed by the target version and the options of plan {}. {NOT_TRUSTED}",
+                        "the step {} on {} contradicts the target version or the options of plan {}. {NOT_TRUSTED}",
                         step.name(),
                         planned.name,
                         plan.id
@@ -53,7 +53,7 @@ impl Proposal {
         }
         if self.terms.cluster_ca.is_empty() {
             return Some(
-                "the signature must identify the cluster by its CA, but no control plane has reported this CA. Hint: Upgrade the agents first".to_owned(),
+                "the signature needs the cluster's CA, but no agent on a control plane has reported the CA. Hint: Upgrade the agents first".to_owned(),
             );
         }
         let has_key = |node: &&NodeName| {

@@ -192,7 +192,7 @@ impl Catalogue {
                 None => Err(error_at(
                     text,
                     release.span(),
-                    "this [[etcd]] section has no effect. Cause: it chooses the release to install before etcd's next minor version, but Liftlock knows no later minor version. Hint: Remove the section",
+                    &format!("this [[etcd]] section has no effect, because Liftlock knows no upgrade from etcd {chosen} to a later minor version. Hint: Remove the section"),
                 )),
             }
         });

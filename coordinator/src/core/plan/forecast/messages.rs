@@ -23,7 +23,7 @@ impl Display for Finding {
                     ),
                     OnBlocked::Force => write!(
                         f,
-                        "{of_them} of {workload} will be deleted without eviction (--on-blocked force) when the drain of {node} times out"
+                        "the drain of {node} will time out, and Liftlock will then delete {of_them} of {workload} (--on-blocked force)"
                     ),
                 }?;
                 let remedy = if let [budget] = budgets.as_slice() {
@@ -69,8 +69,7 @@ impl Display for Finding {
             ),
             FindingKind::Downtime(Cause::AllOnOneNode) => write!(
                 f,
-                "{workload} will be down when {node} is drained. Cause: by then, all {pods} of its ready pods will \
-                 be on this node, and will be evicted together. Hint: Spread the pods over several nodes. Hint: Or create a PodDisruptionBudget"
+                "{workload} will be down when {node} is drained. Cause: all its ready pods ({pods}) will be on {node} at that time. Hint: Spread the pods over several nodes. Hint: Or create a PodDisruptionBudget"
             ),
             FindingKind::Downtime(Cause::NoController) => {
                 write!(f, "{workload} will end when {node} is drained, and no controller will start it again")
@@ -86,10 +85,8 @@ impl Display for Finding {
                         "every other node is cordoned or not Ready, lacks a required label, or has a taint \
                          that the pods do not tolerate",
                     ),
-                    UnschedulableReason::Bound => write!(
-                        f,
-                        "a local volume or a scheduling rule limits the pods to certain nodes, and of these \
-                         nodes only {node} is available"
+                    UnschedulableReason::Bound => f.write_str(
+                        "a local volume or a scheduling rule keeps the pods off all other available nodes"
                     ),
                     UnschedulableReason::Apart => f.write_str(
                         "the pods of this workload must not share a node, and every other suitable node \
@@ -105,7 +102,7 @@ impl Display for Finding {
                 f.write_str(if *comes_back {
                     ". Note: The pods stay pending until the drained node accepts pods again"
                 } else {
-                    ". Note: The drained node leaves the cluster, so the pods stay pending until another node has \
+                    ". Note: The plan removes the drained node from the cluster, so the pods stay pending until another node has \
                      room"
                 })
             }

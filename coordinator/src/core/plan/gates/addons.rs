@@ -15,7 +15,7 @@ use crate::core::plan::situation::{Candidate, Situation};
 /// user has written.
 pub(super) static UNREADABLE: Gate = Gate {
     name: "addons-unreadable",
-    about: "the add-ons for the target version are readable by the agents and writable only by root",
+    about: "the add-on manifests for the target version are readable by the agents and writable only by root",
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -32,7 +32,7 @@ pub(super) static UNREADABLE: Gate = Gate {
 /// on the order of the control planes.
 pub(super) static DIFFER: Gate = Gate {
     name: "addons-differ",
-    about: "every control plane has the same add-ons for the target version",
+    about: "every control plane has the same add-on manifests for the target version",
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(differ),
@@ -70,8 +70,8 @@ fn differ(situation: &Situation<'_>) -> Vec<Finding> {
         format!("{} on {}", digest.as_deref().unwrap_or("none"), listed(nodes))
     });
     vec![Finding::closed(format!(
-        "the add-on manifests for {name} differ between the control planes. Note: Their SHA-256 checksum is {}. Hint: Make these files and the section [addons] of agent.toml the same on every control plane",
-        descriptions.collect::<Vec<_>>().join(", but ")
+        "the add-on manifests for {name} differ between the control planes. Note: Their SHA-256 checksums are {}. Hint: Make these files and the section [addons] of agent.toml the same on every control plane",
+        descriptions.collect::<Vec<_>>().join("; ")
     ))]
 }
 

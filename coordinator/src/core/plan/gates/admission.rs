@@ -64,7 +64,7 @@ pub(super) static LONE_WEBHOOK: Gate = Gate {
             .filter(|webhook| situation.to_raise().any(|node| node.name.as_str() == webhook.node));
         let found = drained.map(|LoneWebhook { name, service, node }| {
             Finding::closed(format!(
-                "no pod can be created after {node} is drained. Cause: the webhook {name} must approve every new pod, including its own pods, and all pods of its Service {service} are on {node}. Hint: Run some of these pods on another node. Hint: Or exclude the webhook's own \
+                "no pod can be created after {node} is drained. Cause: all pods of the webhook {name} (Service {service}) run on {node}. This webhook must approve every new pod, so its own pods cannot be recreated. Hint: Run one of the webhook's pods on another node. Hint: Or exclude the webhook's own \
                  namespace with its namespaceSelector"
             ))
         });
