@@ -147,6 +147,7 @@ impl Upgrade {
         let rollout = &self.rollout;
         let standstill = rollout.standstill(self.now);
         let (state, tone) = self.state_and_tone(standstill.as_ref(), medium);
+        let (count, total) = rollout.rollback_progress().unwrap_or_else(|| (rollout.raised(), rollout.total()));
         html! {
             section class={ "state " (class(tone)) } aria-labelledby="state" {
                 h1 id="state" { (state) }
@@ -160,7 +161,7 @@ impl Upgrade {
                     }
                 }
                 p { (prose(&rollout.headline(Paint::OFF))) }
-                progress max=(rollout.total().max(1)) value=(rollout.raised()) aria-label="Finished nodes" {}
+                progress max=(total.max(1)) value=(count) aria-label="Finished nodes" {}
                 p {
                     @if let Some(started) = rollout.started_at {
                         "Started " (moment(started)) " by " (prose(&rollout.started_by)) ". "
@@ -280,7 +281,7 @@ impl Upgrade {
                 p { (prose(node.failure.as_deref().unwrap_or_default())) }
                 @match self.outputs.get(&node.name) {
                     Some(Ok(output)) => { (logs::commands(output, medium)) }
-                    Some(Err(why)) => p { (prose(&format!("The output of the commands is not available. Cause: {why}"))) }
+                    Some(Err(why)) => p { (prose(&format!("The output of the failed step is not available. Cause: {why}"))) }
                     None if medium.is_page() => {
                         p { a id={ "output-" (node.name) } href={ "/nodes/" (node.name) } { "Output" } }
                     }
