@@ -143,7 +143,7 @@ fn pause_note(rollout: &Rollout) -> Option<String> {
     if names.is_empty() {
         None
     } else if rollout.finishes_despite_pause() {
-        Some(format!("Liftlock finishes its work on {names} despite the pause"))
+        Some(format!("Liftlock will finish its work on {names} despite the pause"))
     } else {
         Some(format!("the pause takes effect when Liftlock has finished its work on {names}"))
     }
@@ -316,8 +316,7 @@ pub fn forecast(met: Result<Forecast, String>, durations: Durations) -> v1::Fore
 fn unmeasured(machines: &[NodeName]) -> String {
     let names: Vec<&str> = machines.iter().map(NodeName::as_str).collect();
     format!(
-        "the coordinator does not know the CPU and memory capacity of {}, so it cannot check whether pods \
-         fit there. Hint: Check the output of `liftlock-agent facts` there, and install the same version of \
+        "the coordinator does not know the CPU and memory capacity of {}. Hint: Check the output of `liftlock-agent facts` there. Hint: Install the same version of \
          Liftlock on all machines",
         names.join(", ")
     )

@@ -26,7 +26,7 @@ impl Keeper {
     /// Returns the current workloads of the cluster, or the reason why they are unknown. Asks the
     /// control planes in turn until one of them answers. Changes nothing.
     pub async fn workloads(&self) -> Result<Workloads, String> {
-        let mut why = "no agent on a control plane is connected".to_owned();
+        let mut why = "no control plane has a connected agent".to_owned();
         let asked = self.lock().connected_control_planes();
         for node in asked {
             match self.workloads_by(&node).await {

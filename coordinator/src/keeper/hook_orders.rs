@@ -183,15 +183,14 @@ impl State {
                 if !known.clone().any(|known| known == name) {
                     let known: Vec<&str> = known.map(String::as_str).collect();
                     let allowed = if known.is_empty() {
-                        "the configuration has no hooks".to_owned()
+                        "No hooks are configured".to_owned()
                     } else {
-                        format!("the configured hooks are {}", known.join(", "))
+                        format!("The configured hooks are {}", known.join(", "))
                     };
                     refusals.push(of(
                         "unknown-hook",
                         format!(
-                            "`spec.hooks.{field}[{index}].name` is \"{name}\", but this coordinator has no \
-                             hook with that name ({allowed}). Hint: Add a section [hooks.{name}] with the \
+                            "the hook `{name}` in `spec.hooks.{field}[{index}]` is not defined on the coordinator. Note: {allowed}. Hint: Add a section [hooks.{name}] with the \
                              hook's command to /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`"
                         ),
                     ));

@@ -43,10 +43,10 @@ impl State {
             } else {
                 format!("the agent's permission to change {node} (lease {token}) is no longer valid")
             };
-            format!("{node} may not join the cluster, because {why}. Hint: See `liftlock status`")
+            format!("{node} is not allowed to join the cluster, because {why}. Hint: See `liftlock status`")
         })?;
         let host = self.choose_credential_issuer(node).ok_or(
-            "no control plane can create the credentials for `kubeadm join`. Note: Liftlock needs a control plane that stays in the cluster and has a connected agent and a working API server. \
+            "no control plane can create the credentials for `kubeadm join`. Note: Liftlock needs a control plane with a connected agent and a working API server. It does not use one that the plan removes. \
              Hint: See `liftlock nodes`",
         )?;
         let invite = v1::Invite {

@@ -195,8 +195,7 @@ impl State {
         let left = rollout.is_final() && may_be_there && self.choose_taint_updater(now_ms).is_none();
         left.then(|| {
             format!(
-                "the rollout has ended, but some nodes may still have the taint {}. Note: This taint marks nodes that are not upgraded, so that new pods prefer other nodes. Liftlock removes the taint as \
-                 soon as the agent of a control plane connects",
+                "the rollout has ended, but some nodes may still have the taint {}. Note: The taint makes new pods prefer other nodes. Liftlock will remove it when an agent on a control plane connects",
                 not_raised::KEY
             )
         })

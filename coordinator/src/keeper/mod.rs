@@ -305,7 +305,7 @@ impl Keeper {
         if let Err(error) = &result
             && state.failure.is_none()
         {
-            tracing::error!(%error, "the coordinator can no longer store changes, so it upgrades no more nodes");
+            tracing::error!(%error, "the coordinator cannot write to its database, so it has stopped upgrading nodes");
             state.failure = Some(error.to_string());
         }
         if result.is_ok() {
@@ -350,7 +350,7 @@ impl Keeper {
             && let Some(pool) = &after.paused_after
         {
             let text = format!(
-                "the rollout is paused after the pool {pool}, because the plan requires a pause there"
+                "the rollout is paused as planned after the pool `{pool}`"
             );
             change.history.push(self.record(HistoryKind::Paused, text));
         }

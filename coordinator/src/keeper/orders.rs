@@ -136,7 +136,7 @@ impl Keeper {
         let mut change = match document {
             Some((followed, document)) if state.acted_on(followed) == Some(&document) => {
                 return Err(KeeperError::NotNow(
-                    "the rollout of this UpgradePlan was already started".to_owned(),
+                    "this UpgradePlan was already applied".to_owned(),
                 ));
             }
             Some((followed, document)) => followed.remember(document, Some(number)),
@@ -155,8 +155,7 @@ impl Keeper {
             }
             if let Some(emptied) = present.nodes_that_wait_emptied() {
                 return Err(KeeperError::NotNow(format!(
-                    "cannot apply another plan now, because the active rollout has drained {emptied} and \
-                     will remove these nodes next. Hint: First undo the drain with `liftlock rollback \
+                    "cannot apply another plan now, because the active rollout is about to remove drained nodes from the cluster ({emptied}). Hint: First undo the drain with `liftlock rollback \
                      --cluster`, or end the rollout with `liftlock abort`. Then apply the other plan"
                 )));
             }
@@ -170,12 +169,11 @@ impl Keeper {
             && let Some(call) = present.hook_after()
         {
             let hook = match call.failure() {
-                None => format!("Note: The coordinator waits for {call}"),
-                Some(why) => format!("Note: The coordinator retries {call} every minute. Cause: {why}"),
+                None => format!("Note: The coordinator is waiting for {call}"),
+                Some(why) => format!("Note: Every minute, the coordinator retries {call}. Cause: {why}"),
             };
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended, but no other rollout can start until its hooks have \
-                 finished. {hook}. Hint: To stop waiting for the hook, remove it from `spec.hooks` in the UpgradePlan and run `liftlock edit`",
+                "cannot start a new rollout until the hooks of the previous rollout (plan {}) have finished. {hook}. Hint: To stop waiting for the hook, remove it from `spec.hooks` in the UpgradePlan and run `liftlock edit`",
                 present.plan.id
             )));
         }

@@ -118,7 +118,7 @@ impl Keeper {
         let against = lost.or_else(|| match &now {
             Ok(plan) => next.difference(plan, &state.gone(&next)).map(|difference| {
                 format!(
-                    "the remaining upgrade is no longer the same as when it was planned ({difference})"
+                    "the plan for the next stop has changed since the upgrade started ({difference})"
                 )
             }),
             Err(refusals) => Some(reasons(refusals)),

@@ -146,7 +146,7 @@ impl Keeper {
         let (_, rollout) = state.require_rollout()?;
         if rollout.is_final() {
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended. Hint: To see the forecast for a new rollout, run \
+                "the rollout of plan {} has ended. Hint: To see the drain forecast for a new rollout, run \
                  `liftlock plan VERSION`",
                 rollout.plan.id
             )));
@@ -325,7 +325,7 @@ impl State {
                 let left = self.last_output.get(&node).filter(|line| line.contains(LEFT_RUNNING));
                 let left = left.map(|line| format!(". Also: on {node}, {line}")).unwrap_or_default();
                 format!(
-                    "{node} holds a lease (permission to change the node) that this coordinator does not know. Cause: the coordinator's database was restored from an old backup. Note: No other node is upgraded until {node} reports that its work has ended. Hint: If the machine is lost, switch \
+                    "the agent on {node} may be changing that node, but the coordinator has no record of this work. Cause: the coordinator's database was restored from an old backup. Note: No other node is upgraded until {node} reports that its work has ended. Hint: If the machine is lost, switch \
                      it off and revoke its join token (`liftlock token list`, `liftlock token revoke ID \
                      --fenced`){left}"
                 )
@@ -334,16 +334,14 @@ impl State {
         let expected = || {
             self.node_not_yet_connected().filter(|_| self.awaits_agents(now_ms)).map(|node| {
                 format!(
-                    "the coordinator has just started, and upgrades no node until {node}'s agent has \
-                     reconnected. Note: The agent should reconnect within {MAX_RECONNECT_S} s of the \
-                     coordinator's start"
+                    "the coordinator has just started and is waiting for {node}'s agent to reconnect. Note: This should take less than {MAX_RECONNECT_S} s"
                 )
             })
         };
         let away = || {
             self.node_not_yet_connected().map(|node| {
                 format!(
-                    "{node}'s agent has not connected since the coordinator started, more than {MAX_RECONNECT_S} s ago. Note: The agent may still be changing {node}, so no node is upgraded until the agent connects. Hint: Check `systemctl status liftlock-agent` on {node}. Hint: If the \
+                    "the coordinator started more than {MAX_RECONNECT_S} s ago, but {node}'s agent has not reconnected. Note: The agent may still be changing {node}, so no node is upgraded until the agent connects. Hint: Check `systemctl status liftlock-agent` on {node}. Hint: If the \
                      machine is lost, switch it off and revoke its join token (`liftlock token list`, \
                      `liftlock token revoke ID --fenced`)"
                 )

@@ -78,7 +78,7 @@ impl Keeper {
             return Ok(());
         }
         let text = format!(
-            "removed {} from the backups of {node} and kept {}",
+            "pruned the backups on {node}: removed {}, kept {}",
             counted(pruned.len(), "folder"),
             counted(kept, "backup")
         );

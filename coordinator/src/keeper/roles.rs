@@ -61,7 +61,7 @@ impl State {
             "no other control plane has confirmed its role"
         };
         let mut errors = vec![format!(
-            "{node} reports that it is a control plane, but {why}. Note: The coordinator ignores what {node} reports about the cluster. Hint: If {node} really is a control plane, enrol it again with \
+            "this node reports that it is a control plane, but {why}. Note: The coordinator ignores what {node} reports about the cluster. Hint: If {node} really is a control plane, enrol it again with \
              `liftlock token create --nodes {node} --role control-plane`"
         )];
         errors.extend(facts.errors);

@@ -88,9 +88,7 @@ impl Keeper {
             }
             _ => {
                 return Err(KeeperError::Invalid(format!(
-                    "the token for {subject} cannot have the scope \"{scope}\". Note: A node's token can only \
-                     have a node role, such as worker. An operator's token can only have rights, such as \
-                     rollouts"
+                    "the token for {subject} cannot have the scope \"{scope}\". Note: Node roles (such as `worker`) are only for nodes. Rights (such as `rollouts`) are only for operators"
                 )));
             }
         };
@@ -236,7 +234,7 @@ impl Keeper {
             .map(|ids| format!("These unused tokens are revoked too, because {user} created them: {ids}."));
         let valid = listed_if_any(valid).map(|ids| {
             format!(
-                "These tokens were created by or for {user}, and still give access: {ids}. Check them with `liftlock token \
+                "Other tokens may still give {user} access: {ids}. Check them with `liftlock token \
                  list`, and revoke those that you do not trust."
             )
         });
@@ -273,7 +271,7 @@ impl State {
         let holds = if let Some(lease) = self.lease_of(node) {
             format!("is changing that node (lease {})", lease.token)
         } else if let Some(token) = self.unknown_leases.get(node) {
-            format!("is changing that node (lease {token}, which this coordinator does not know)")
+            format!("is changing that node (lease {token}, missing from the coordinator's database)")
         } else if goes_on && self.awaits_first_connection(node) {
             "may be changing that node".to_owned()
         } else {
@@ -281,8 +279,7 @@ impl State {
         };
         if self.awaits_first_connection(node) && self.awaits_agents(now_ms) {
             return Err(KeeperError::NotNow(format!(
-                "cannot revoke the join token yet, because the agent on {node} {holds}. Note: Revoking the token also revokes the agent's certificate, so the agent could not report the end of its work. Note: The coordinator has just started and is waiting for the agent to reconnect. Hint: Try again when the coordinator has \
-                 run for {MAX_RECONNECT_S} s"
+                "cannot revoke the join token yet, because the agent on {node} {holds}. Note: Revoking the token would lock the agent out. Note: The coordinator has just started and is waiting for the agent to reconnect. Hint: Try again in {MAX_RECONNECT_S} s"
             )));
         }
         let heard = match self.last_seen_ms.get(node) {
@@ -293,7 +290,7 @@ impl State {
             None => "The agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token, because the agent on {node} {holds}. {heard}. Note: Revoking the token also revokes the agent's certificate, so the agent could not report the end of its work. The next node's upgrade could then start while kubeadm still runs on {node}. \
+            "refusing to revoke the join token, because the agent on {node} {holds}. {heard}. Note: Revoking the token would lock the agent out, so Liftlock would not know when its work ends. The next node's upgrade could then start while kubeadm still runs on {node}. \
              Hint: If the machine is healthy, run `liftlock pause` and wait until the work on {node} has ended. Hint: Otherwise switch the machine off or isolate it from the cluster, and confirm this with \
              `liftlock token revoke {id} --fenced`. The node then counts as failed, and the rollout halts \
              until you decide how to continue"

@@ -77,7 +77,7 @@ impl Mail {
         };
         // Do not quote the value of `smtp` in this error, because it may contain a password.
         if smtp.contains('@') {
-            return Err("the URL in `smtp` has a user name. Hint: Remove the user name, and set `user` and \
+            return Err("the URL in `smtp` must not contain a user name. Hint: Remove the user name, and set `user` and \
                         `password-file` instead"
                 .to_owned());
         }

@@ -55,7 +55,7 @@ impl Page {
                 }
             }
             p.bad role="alert" id="away" hidden {
-                "The coordinator does not answer, so this page shows an old state."
+                "The coordinator does not answer, so this page may be outdated."
                 @if upgrades {
                     " The upgrade continues when the coordinator is back."
                 }

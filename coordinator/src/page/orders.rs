@@ -104,7 +104,7 @@ pub(super) struct Confirmed {
 fn order_of(visitor: &Visitor, name: &str, node: &str) -> Result<Order, Failure> {
     if !visitor.may_order() {
         let why = format!(
-            "{} may only view the rollout. Hint: Ask an operator for a token with the role operator, and run \
+            "You are signed in as {} and have read-only access. Hint: Ask an operator for a token with the role `operator`, and run \
              `liftlock login`.",
             visitor.peer.subject
         );
@@ -167,7 +167,7 @@ pub(super) async fn give(
         let present = site.keeper.rollout(None)?.plan.unwrap_or_default().id;
         if present != plan {
             return Err(KeeperError::NotNow(format!(
-                "another rollout, {present}, has started in the meantime, so nothing was changed"
+                "nothing was changed, because another rollout ({present}) has started since you opened this form"
             )));
         }
         visitor.peer.require(site.keeper.rights_for_rollout()).map_err(KeeperError::Denied)?;

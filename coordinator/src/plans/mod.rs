@@ -77,7 +77,7 @@ impl Follower {
             let Wanted { file, document, hash } = &wanted;
             let edited = attempt::edit(&self.keeper, &followed, document, hash).await;
             return edited.map_err(|why| {
-                format!("{file} is not applied until the rollout of plan {plan} has ended. Cause: {why}")
+                format!("{file} will not be applied until the rollout of plan {plan} has ended. Cause: {why}")
             });
         }
         let started = self.attempts.begin(&self.keeper, &followed, &wanted.document, &wanted.hash).await;

@@ -36,7 +36,7 @@ pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -
     }
     let allowed: Vec<&str> = roles.iter().map(|role| role.name()).collect();
     Err(Status::permission_denied(format!(
-        "{} may not do this, because this action requires the role {}. Hint: Ask an operator for a token \
+        "permission denied for {}: this action requires the {} role. Hint: Ask an operator for a token \
          with that role",
         peer.subject,
         allowed.join(" or "),

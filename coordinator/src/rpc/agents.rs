@@ -186,8 +186,7 @@ impl Conversation {
         };
         if node != self.node.as_str() {
             return Err(Status::permission_denied(format!(
-                "the agent's certificate is for the node {}, but the agent sent a message for \"{}\". Note: Each agent may only send \
-                 messages for its own node",
+                "the agent's certificate is for the node {}, but the agent sent a message as the node \"{}\"",
                 self.node,
                 node.escape_default().take(64).collect::<String>(),
             )));

@@ -509,7 +509,7 @@ impl OperatorService for Operators {
         let peer = caller(&self.keeper, &request, READERS)?;
         let page = self.page.as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "this coordinator serves no web page. Hint: On the coordinator's machine, set `page-listen` in \
+                "the coordinator's web page is not enabled. Hint: On the coordinator's machine, set `page-listen` in \
                  /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`",
             )
         })?;
@@ -643,7 +643,7 @@ fn read_conduct(message: Option<v1::Conduct>) -> Result<Conduct, Status> {
     // The error may say that a newer version of Liftlock is needed. Name the coordinator in the
     // message, so that the operator knows which machine to update.
     Conduct::try_from(message.unwrap_or_default()).map_err(|error| {
-        Status::invalid_argument(format!("the coordinator cannot use this request. Cause: {error}"))
+        Status::invalid_argument(format!("the coordinator rejected the request. Cause: {error}"))
     })
 }
 

@@ -51,7 +51,7 @@ impl Prometheus {
     pub(super) fn checked(self) -> Result<Self, String> {
         if self.url.contains('@') {
             return Err(
-                "the URL in [alerts] has a user name. Hint: Remove the user name, and set `bearer-token-file`"
+                "the URL in [alerts] must not contain a user name. Hint: Remove the user name, and set `bearer-token-file`"
                     .to_owned(),
             );
         }
@@ -59,7 +59,7 @@ impl Prometheus {
             self.address().map_err(|why| format!("[alerts] url = \"{}\" is invalid. Cause: {why}", self.url))?;
         if self.bearer_token_file.is_some() && url.scheme() != Some(&Scheme::HTTPS) {
             return Err(format!(
-                "[alerts] url = \"{}\" would send the token unencrypted. Hint: Start the URL with https://, \
+                "[alerts] url = \"{}\" would send the token from `bearer-token-file` unencrypted. Hint: Start the URL with https://, \
                  or remove `bearer-token-file`",
                 self.url
             ));

@@ -30,7 +30,7 @@ enum FetchError {
     )]
     Status(StatusCode),
     #[error(
-        "the fetched file has the SHA-256 {0}, which differs from the setting `catalogue-sha256`. Hint: Check the \
+        "the file's checksum does not match the setting `catalogue-sha256`. Note: The file's SHA-256 is {0}. Hint: Check the \
          file, or correct the setting and run `systemctl restart liftlock`"
     )]
     OtherContent(Checksum),

@@ -121,7 +121,7 @@ impl Connections {
             if !open.crowded {
                 tracing::warn!(
                     newest_client = %address,
-                    "more than {MAX_UNAUTHENTICATED_CONNECTIONS} clients are connected but have not authenticated: closing some of these connections"
+                    "more than {MAX_UNAUTHENTICATED_CONNECTIONS} connections are not authenticated, so the coordinator closes some of them"
                 );
             }
             open.close_one_unauthenticated();

@@ -67,5 +67,5 @@ async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> io::Result<T> 
     let mut line = String::new();
     BufReader::new(stream.take(LONGEST)).read_line(&mut line).await?;
     serde_json::from_str(&line)
-        .map_err(|_| io::Error::other("the process that runs hooks ended without an answer"))
+        .map_err(|_| io::Error::other("the process that runs hooks ended without reporting a result"))
 }

@@ -80,7 +80,7 @@ fn metrics(keeper: &Keeper, notifier: &Notifier, state_dir: &Path) -> Metrics {
 
 fn of_agents(metrics: &mut Metrics, health: &Health) {
     let can_store = [(Labels::new(), truth(health.can_store))];
-    metrics.gauge("liftlock_store_writable", "Whether the coordinator can store changes", can_store);
+    metrics.gauge("liftlock_store_writable", "Whether the coordinator can write to its database", can_store);
     let counts = [("connected", health.connected), ("disconnected", health.disconnected_ms.len())];
     let counts = counts.map(|(state, count)| (with("state", state), number(count)));
     metrics.gauge("liftlock_agents", "The number of agents", counts);
@@ -95,7 +95,7 @@ fn of_rollout(metrics: &mut Metrics, rollout: Option<&RolloutView>, last_end_ms:
     let phase = rollout.map(|rollout| rollout.phase);
     metrics.gauge(
         "liftlock_rollout_phase",
-        "Whether the newest rollout is in the phase that the label names",
+        "Whether the newest rollout is in the given phase",
         phases().map(|known| (with("phase", &known.name()), truth(phase == Some(known)))),
     );
     let started = rollout.and_then(|rollout| rollout.started_at).map(|at| (Labels::new(), unix(at)));

@@ -124,18 +124,18 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
         serde_saphyr::from_str_with_options(text, options).map_err(|error| redacted_parse_error(&error))?;
     let File { current_context: current, clusters, contexts, users } = file;
     let Some(NamedContext { context, .. }) = contexts.into_iter().find(|named| named.name == current) else {
-        return Err(format!("the current context is {current}, but `contexts` has no entry with this name"));
+        return Err(format!("the current context is `{current}`, but `contexts` has no entry with this name"));
     };
     let Some(NamedCluster { cluster, .. }) = clusters.into_iter().find(|named| named.name == context.cluster)
     else {
         return Err(format!(
-            "the current context uses the cluster {}, but `clusters` has no entry with this name",
+            "the current context uses the cluster `{}`, but `clusters` has no entry with this name",
             context.cluster
         ));
     };
     let Some(NamedUser { user, .. }) = users.into_iter().find(|named| named.name == context.user) else {
         return Err(format!(
-            "the current context uses the user {}, but `users` has no entry with this name",
+            "the current context uses the user `{}`, but `users` has no entry with this name",
             context.user
         ));
     };
@@ -153,7 +153,7 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
         },
         _ => {
             return Err(format!(
-                "the entry {} in `users` must have either a token, or both `client-certificate-data` and `client-key-data`",
+                "the user `{}` must have either a token, or both `client-certificate-data` and `client-key-data`",
                 context.user
             ));
         }

@@ -208,7 +208,7 @@ impl ResourceFollower {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Started,
                     Err(why) => Acceptance::Waiting(format!(
-                        "{waits}, and cannot switch to the changed spec. Cause: {why}"
+                        "{waits}, and your changes to the spec cannot be applied to it. Cause: {why}"
                     )),
                 };
             }
@@ -265,8 +265,7 @@ impl ResourceFollower {
             return Some(format!(
                 "another program keeps changing the status of upgradeplan {}. Hint: Make sure that only one \
                  coordinator watches the UpgradePlans of this cluster. Hint: Make sure that the \
-                 CustomResourceDefinition is from the coordinator's version of Liftlock (`liftlock schema \
-                 --crd` prints it)",
+                 CustomResourceDefinition matches the coordinator's version. `liftlock schema --crd` prints the definition",
                 object.name
             ));
         }

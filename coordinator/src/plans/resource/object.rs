@@ -42,7 +42,7 @@ impl Object {
         let name = ObjectName::try_from(text("name")?).map_err(|error| error.to_string())?;
         let uid = text("uid")?;
         if uid.len() > LONGEST_UID || !uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-            return Err(format!("an UpgradePlan is ignored, because the API server returned it with the invalid `metadata.uid` \"{uid}\". Note: Liftlock accepts up to {LONGEST_UID} letters, digits and dashes"));
+            return Err(format!("an UpgradePlan is ignored, because its `metadata.uid` \"{uid}\" is invalid. Note: Liftlock accepts up to {LONGEST_UID} letters, digits and dashes"));
         }
         let generation = listed.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or_default();
         Ok(Self {

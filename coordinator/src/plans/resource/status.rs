@@ -347,7 +347,7 @@ fn accepted(acceptance: &Acceptance, plan: Option<&v1::Plan>) -> Verdict {
         Acceptance::StartedElsewhere => (
             Is::True,
             "BegunElsewhere".to_owned(),
-            "another coordinator has started this upgrade, or this coordinator has lost its database. Note: The upgrade starts again only if you change the spec, or delete the UpgradePlan and create it \
+            "this upgrade was started, but the coordinator has no record of it. Cause: another coordinator started it, or the database was lost. Note: The upgrade starts again only if you change the spec, or delete the UpgradePlan and create it \
              again"
                 .to_owned(),
         ),
@@ -416,7 +416,7 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
                      abort`"
                 ),
                 Some(v1::RolloutNode { name: node, .. }) => format!(
-                    "Fix the cause and run `liftlock retry {node}`. Hint: Or undo this node with `liftlock \
+                    "Fix the cause and run `liftlock retry {node}`. Hint: Or roll back this node with `liftlock \
                      rollback --node {node}`. Hint: Or end the upgrade with `liftlock abort`"
                 ),
                 None => "See `liftlock status`".to_owned(),
