@@ -478,7 +478,7 @@ impl StopVersion {
             let minor = minor.minor_name();
             refusal!(
                 rule,
-                "{minor} cannot be installed, and kubeadm cannot skip this minor version on the way to {target}. Cause: {why}"
+                "the upgrade to {target} must go through {minor}, but {minor} cannot be installed. Cause: {why}"
             )
         })
     }
@@ -514,8 +514,7 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     let without = offers.iter().filter(|(_, offered)| offered.is_empty());
     if let Some(without) = listed_if_any(without.map(|(name, _)| name)) {
         return format!(
-            "the package repositories of {without} do not offer kubeadm, kubelet and kubectl at \
-             {minor_name}. Hint: Add the repository of {minor_name} on {without}"
+            "the package repositories of {without} do not offer {minor_name} of kubeadm, kubelet and kubectl. Hint: Add the repository of {minor_name} on {without}"
         );
     }
     let each: Vec<String> =
@@ -537,8 +536,7 @@ fn not_approved(
     let what_to_do = match listed_if_any(catalogue.approved().filter(|version| version.minor == minor.minor))
     {
         None => format!(
-            "Note: The catalogue approves no release of {} at all. Hint: Add one of the available releases to the \
-             catalogue",
+            "Hint: Add one of these {} releases to the catalogue",
             minor.minor_name()
         ),
         Some(approved) => {
@@ -548,8 +546,7 @@ fn not_approved(
         }
     };
     format!(
-        "your version catalogue approves none of the {} releases that are available on every node ({}). {what_to_do}",
-        minor.minor_name(),
+        "the releases that all nodes can install ({}) are not in your catalogue of approved versions. {what_to_do}",
         listed(for_all)
     )
 }

@@ -153,8 +153,7 @@ pub fn plan_for_etcd(
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",
-            "cannot plan the upgrade of etcd to {release}, which the next Kubernetes minor version needs. Cause: it is unknown which etcd release is set in the ConfigMap kubeadm-config. Cause: {why}. Hint: The agents may be too old to report this setting. On every control plane, install the same version of Liftlock as on \
-             the coordinator"
+            "etcd must first be upgraded to {release}, but Liftlock cannot read etcd's version setting in the ConfigMap kubeadm-config. Cause: {why}. Hint: If the control planes' agents are older than the coordinator, upgrade these agents"
         ));
     }
     if !refusals.is_empty() {
@@ -216,13 +215,12 @@ fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
     match node.agent().and_then(|agent| agent.redeploy.as_ref()) {
         None => Err(refusal!(
             "redeploy-not-configured",
-            "{name} cannot be redeployed, because its agent has no settings for replacing the operating \
-             system. Hint: Add the section [redeploy] with the settings `command` and `store` to \
+            "--redeploy cannot replace the operating system of {name}, because the node's agent is not configured for this. Hint: Add the section [redeploy] with the settings `command` and `store` to \
              /etc/liftlock/agent.toml on {name}. Then restart liftlock-agent. Hint: Or plan \
              without --redeploy"
         )),
         Some(Redeploy { refusal: Some(why), .. }) => {
-            Err(refusal!("redeploy-refused", "{name} cannot be redeployed. Cause: {why}"))
+            Err(refusal!("redeploy-refused", "--redeploy cannot replace the operating system of {name}. Cause: {why}"))
         }
         Some(Redeploy { command, refusal: None }) => Ok(command),
     }
@@ -288,7 +286,7 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     if situation.control_planes().next().is_none() {
         refusals.push(Refusal::of(
             gates::NO_CONTROL_PLANE.name,
-            "no node is known to be a control plane. Hint: Start liftlock-agent on the control planes. Then \
+            "Liftlock has found no control plane. Hint: Start liftlock-agent on the control planes. Then \
              check with `liftlock nodes`",
         ));
     }

@@ -178,8 +178,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     for share in shares.flatten().filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
             "max-unavailable",
-            "the setting `maxUnavailable` cannot be {share}. Hint: Use 1 or more, or \"1%\" to \
-             \"100%\""
+            "the setting `maxUnavailable` cannot be {share}. Hint: Use a positive number, or a percentage from 1% to 100%"
         ));
     }
     let mut names = BTreeSet::new();
@@ -214,7 +213,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
 pub fn bad_pool_name(name: &str) -> String {
     format!(
         "\"{name}\" is not a valid name for a pool. Hint: Use up to {LONGEST_NAME} lower-case letters, \
-         digits and dashes. Note: The name \"{OTHERS}\" is reserved for the workers that no other pool selects"
+         digits and dashes. Do not use the reserved name \"{OTHERS}\""
     )
 }
 
@@ -245,7 +244,7 @@ fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal
     all.then(|| {
         refusal!(
             "max-unavailable",
-            "the setting `maxUnavailable` lets Liftlock drain all nodes that accept pods ({}) at the same time. Note: The evicted pods could not run anywhere. Hint: Set `maxUnavailable` to at most {}. Hint: To continue anyway, use --accept {DRAIN_ONLY_NODE}",
+            "the setting `maxUnavailable` is too high. Cause: Liftlock could drain {} at the same time, and no other node accepts pods. Hint: Set `maxUnavailable` to at most {}. Hint: To continue anyway, use --accept {DRAIN_ONLY_NODE}",
             listed(takers.iter().map(|node| node.name)),
             others.len()
         )
@@ -263,7 +262,7 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     if let Some(names) = listed_if_any(labels_unknown.map(|node| node.name)) {
         return vec![refusal!(
             "labels-unknown",
-            "cannot assign {names} to a pool. Cause: pools select workers by their Node labels, and the labels exceed Liftlock's size limit (8 KiB for one Node, 256 KiB for all Nodes). Hint: Remove Node labels that you do not need. Hint: Or make the plan without pools"
+            "cannot match the labels of {names} against the pools' selectors. Cause: the cluster's Nodes have more labels than an agent can report. Hint: Remove labels that you do not need, first from {names}, then from other Nodes. Hint: Or make the plan without pools"
         )];
     }
     let selectors = Selectors::of(workers);
@@ -271,13 +270,12 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     let empty = workers.pools.iter().enumerate().filter(|(position, _)| !taken.contains(position));
     let refusal = |(position, Pool { name, selector, .. }): (usize, &Pool)| {
         let why = if candidates().any(|node| selectors.selects(position, node)) {
-            "selects only workers that already belong to earlier pools. Hint: Move this pool up in the list \
-             of pools, or remove it"
+            "matches only workers of other pools. Note: A worker belongs to the first pool that matches it. Hint: Move this pool up in the list, or remove it"
         } else {
-            "selects no worker of this cluster. Hint: To see the labels, run `kubectl get nodes \
+            "matches no worker. Hint: To see the labels, run `kubectl get nodes \
              --show-labels`. Then fix the selector, or remove the pool"
         };
-        refusal!("pool-empty", "the selector \"{selector}\" of the pool `{name}` {why}")
+        refusal!("pool-empty", "the pool `{name}` is empty, because its selector \"{selector}\" {why}")
     };
     empty.map(refusal).collect()
 }

@@ -107,7 +107,7 @@ fn requirement(text: &str) -> Result<Requirement, String> {
             (Some("notin"), None) => Rule::NotIn(values),
             _ => {
                 return Err(format!(
-                    "the list of values in \"{text}\" must follow a key and the operator `in` or `notin`"
+                    "\"{text}\" must have the form `LABEL in (VALUES)` or `LABEL notin (VALUES)`"
                 ));
             }
         };

@@ -31,7 +31,7 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,
-        "the workers would skip {version}, which your version catalogue requires for every node. Cause: the strategy `{}` replaces the workers with machines that start at the target version. \
+        "the workers would skip {version}, but your catalogue of Kubernetes versions marks it as required. Cause: the strategy `{}` replaces the workers with machines that start at the target version. \
          Hint: Upgrade the cluster to {version} first",
         policy.workers.strategy
     )
@@ -45,25 +45,25 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let without = |field: &str, allowed: &str| {
         refusal!(
             RULE,
-            "the setting `workers.{field}` has no effect, because `workers.strategy` is {strategy}. Hint: Remove `workers.{field}`, or use the {allowed}"
+            "the setting `workers.{field}` has no effect, because `workers.strategy` is `{strategy}`. Hint: Remove `workers.{field}`, or use the {allowed}"
         )
     };
     let mut refusals = control_plane_rules(policy);
     if workers.max_surge.is_some() && strategy != Strategy::Surge {
-        refusals.push(without("maxSurge", "strategy surge"));
+        refusals.push(without("maxSurge", "strategy `surge`"));
     }
     if let Some(share) = workers.max_surge.filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
             RULE,
-            "the setting `maxSurge` cannot be {share}. Hint: Use 1 or more, or \"1%\" to \"100%\""
+            "the setting `maxSurge` cannot be {share}. Hint: Use a positive number, or a percentage from 1% to 100%"
         ));
     }
     if workers.soak_seconds.is_some() && strategy != Strategy::BlueGreen {
-        refusals.push(without("soakSeconds", "strategy blue-green"));
+        refusals.push(without("soakSeconds", "strategy `blue-green`"));
     }
     if strategy.is_in_place() {
         if !workers.with.is_empty() {
-            refusals.push(without("with", "strategy surge or blue-green"));
+            refusals.push(without("with", "strategy `surge` or `blue-green`"));
         }
         return refusals;
     }
@@ -79,7 +79,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         in_place
             .into_iter()
             .filter(|(_, given)| *given)
-            .map(|(field, _)| without(field, "strategy in-place")),
+            .map(|(field, _)| without(field, "strategy `in-place`")),
     );
     let skips = policy.on_blocked == OnBlocked::Skip
         || workers.nodes.iter().any(|node| node.on_blocked == OnBlocked::Skip)
@@ -91,7 +91,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     refusals.extend([redeploys, skips].into_iter().flatten().map(|(setting, why)| {
         refusal!(
             RULE,
-            "the settings {setting} and `workers.strategy: {strategy}` conflict. Cause: {setting} {why}, but {strategy} removes the old workers. Hint: Remove {setting}, or use the strategy in-place"
+            "the settings {setting} and `workers.strategy: {strategy}` conflict. Cause: {setting} {why}, but `{strategy}` removes the old workers. Hint: Remove {setting}, or use the strategy `in-place`"
         )
     }));
     let mut named = BTreeSet::new();
@@ -108,15 +108,14 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     match strategy {
         Strategy::InPlace if nodes.is_empty() => {}
         Strategy::InPlace => refuse(
-            "the setting `controlPlanes.nodes` has no effect, because `controlPlanes.strategy` is in-place. Hint: Remove `controlPlanes.nodes`, or use the strategy surge",
+            "the setting `controlPlanes.nodes` has no effect, because `controlPlanes.strategy` is `in-place`. Hint: Remove `controlPlanes.nodes`, or use the strategy `surge`",
         ),
         Strategy::BlueGreen => refuse(
-            "the setting `controlPlanes.strategy` cannot be blue-green. Cause: blue-green would need two sets of etcd \
-             members, and a cluster has only one set. Hint: Use in-place or surge (surge replaces one \
-             control plane after the other)",
+            "the setting `controlPlanes.strategy` cannot be `blue-green`. Cause: this strategy would need two sets of etcd \
+             members, and a cluster has only one set. Hint: Use `in-place`. Hint: Or use `surge`, which replaces one control plane at a time",
         ),
         Strategy::Surge if nodes.is_empty() => refuse(
-            "the setting `controlPlanes.nodes` is required, because `controlPlanes.strategy` is surge. Hint: In `controlPlanes.nodes`, list the control planes that stay and the new machines that become control planes",
+            "the setting `controlPlanes.nodes` is required, because `controlPlanes.strategy` is `surge`. Hint: List all control planes that the cluster should have after the upgrade",
         ),
         Strategy::Surge => {}
     }
@@ -135,12 +134,12 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     // old control plane could rejoin the cluster as a worker.
     if strategy == Strategy::Surge && replaces_workers(policy) && workers.with.is_empty() {
         refuse(
-            "the list of new worker machines is missing. Note: Liftlock needs this list when it replaces both control planes and workers, so that it does not reuse an old control plane as a worker. Hint: List the new worker machines in the option --with, or in the UpgradePlan's field `workers.with`",
+            "you must name the new workers when you replace both control planes and workers. Hint: List the new workers in the option --with or the setting `workers.with`",
         );
     }
     if strategy == Strategy::Surge && policy.redeploy {
         refuse(
-            "the settings `redeploy` and `controlPlanes.strategy: surge` conflict. Cause: `redeploy` keeps a control plane in the cluster and replaces its operating system, but surge replaces control planes with new machines. Hint: Remove `redeploy`, or use the strategy in-place",
+            "the settings `redeploy` and `controlPlanes.strategy: surge` conflict. Cause: `redeploy` keeps a control plane in the cluster and replaces its operating system, but `surge` replaces the whole machine. Hint: Remove `redeploy`, or use the strategy `in-place`",
         );
     }
     refusals

@@ -17,9 +17,7 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
     check: GateCheck::Nodes(|_, node| {
         node.object().is_none().then(|| {
             Finding::closed(format!(
-                "{0} has an agent, but the cluster has no Node named {0}. Hint: If the machine is in the \
-                 cluster under another name, run `liftlock token create --nodes NAME` with that name. Then \
-                 run the printed command on the machine",
+                "{0} has an agent, but the cluster has no Node named {0}. Hint: If the machine's Node has another name, enrol the agent under that name. Start with `liftlock token create --nodes NODE`",
                 node.name
             ))
         })
@@ -91,8 +89,7 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
             format!(". Also: the node's agent reports a problem. Cause: {}", message::joined(&agent.errors))
         };
         Some(Finding::closed(format!(
-            "{}'s package repositories do not offer kubeadm, kubelet and kubectl at {target} (they offer \
-             {offered}). Hint: Add {} on that node. Hint: Or choose a version that `liftlock versions` \
+            "{}'s package repositories do not offer {target} of kubeadm, kubelet and kubectl. Note: The repositories offer {offered}. Hint: Add {} on that node. Hint: Or choose a version that `liftlock versions` \
              shows{errors}",
             node.name,
             agent.missing_repository(target)

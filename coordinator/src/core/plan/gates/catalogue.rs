@@ -6,7 +6,7 @@ use crate::core::plan::catalogue::Entry;
 /// Refuses a target version that the catalogue lists as bad.
 pub(super) static KNOWN_BAD: Gate = Gate {
     name: "known-bad",
-    about: "your version catalogue does not list the target version as bad",
+    about: "your catalogue of Kubernetes versions does not list the target version as bad",
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -14,7 +14,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
         let found = match situation.catalogue().entry(target) {
             Some(Entry::KnownBad { why }) if needs_upgrade(situation) => {
                 let why = why.trim().trim_end_matches('.');
-                Some(format!("your version catalogue lists {target} as bad. Cause: {why}. {}", allowed(situation)))
+                Some(format!("your catalogue of Kubernetes versions lists {target} as bad. Cause: {why}. {}", allowed(situation)))
             }
             _ => None,
         };
@@ -48,7 +48,7 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
         let passed = situation.catalogue().required_between(present, target);
         let found = passed.map(|stop| {
             Finding::closed(format!(
-                "the upgrade from {present} to {target} would skip {stop}, which your version catalogue marks as required. \
+                "the upgrade from {present} to {target} must not skip {stop}. Cause: your catalogue of Kubernetes versions marks {stop} as required. \
                  Hint: Upgrade every node to {stop} first"
             ))
         });

@@ -4,7 +4,6 @@
 use liftlock_proto::name::NodeName;
 
 use super::{Acceptable, Finding, Gate, GateCheck, When};
-use crate::core::lists::listed_if_any;
 
 /// Refuses an upgrade if a control plane has an expired certificate. Neither kubeadm nor the
 /// control plane works with expired certificates.
@@ -22,16 +21,18 @@ pub(super) static EXPIRED: Gate = Gate {
 /// renews a certificate only if kubeadm made the certificate and the CA's key is on the node.
 pub(super) static EXPIRING: Gate = Gate {
     name: "certificate-expiring",
-    about: "every certificate that the upgrade does not renew is valid for 30 more days",
+    about: "no certificate expires within 30 days, unless the upgrade renews it",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Nodes(|_, node| {
         node.check("when the certificates expire", &node.agent()?.findings.expiring, |expiring| {
-            let certificates =
-                expiring.iter().map(|one| format!("{} ({}, and {})", one.path, one.ends, one.why));
-            let list = listed_if_any(certificates)?;
+            // An agent reports the expiry as "it expires on DATE".
+            let notes = expiring
+                .iter()
+                .map(|one| format!("Note: {} {} ({})", one.path, one.ends.trim_start_matches("it "), one.why));
+            let list = notes.reduce(|list, note| format!("{list}. {note}"))?;
             Some(format!(
-                "certificates on {} expire within 30 days, and the upgrade does not renew them: {list}. \
+                "certificates on {} expire within 30 days, and the upgrade does not renew them. {list}. \
                  Hint: Renew these certificates first",
                 node.name
             ))

@@ -52,9 +52,8 @@ pub(super) static QUORUM: Gate = Gate {
             let silent = known.filter(|member| member.version.is_empty()).map(|member| &member.name);
             let silent = listed_if_any(silent).map(|silent| format!(" (no answer from {silent})"));
             Finding::closed(format!(
-                "{healthy} of {members} etcd members are healthy{}. Note: All members must be healthy, because \
-                 the upgrade restarts each of them. Hint: See each member's log in \
-                 /var/log/pods/kube-system_etcd-… on its node",
+                "only {healthy} of {members} etcd members are healthy{}. Note: All members must be healthy, because \
+                 the upgrade restarts each of them. Hint: See etcd's log in /var/log/pods/kube-system_etcd-… on each control plane",
                 silent.unwrap_or_default()
             ))
         })
@@ -74,7 +73,7 @@ pub(super) static LEARNER: Gate = Gate {
             let learners = etcd.members.iter().filter(|member| member.learner);
             let learners = listed_if_any(learners.map(|member| &member.name))?;
             Some(format!(
-                "{learners} has no vote in etcd yet (it is a learner). Hint: Find the member's ID with `{} member list`. Then give the member a vote: run the same command with `member promote ID` instead of `member list`. Hint: Or remove the member with `member remove ID`",
+                "the etcd member {learners} is still a learner, so it has no vote. Hint: Promote the member with `etcdctl member promote ID`. Hint: Or remove it with `etcdctl member remove ID`. Note: `etcdctl member list` shows the ID. Note: To run etcdctl, use `{}`",
                 etcd.etcdctl()
             ))
         })
@@ -97,13 +96,11 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     let is_raised = |kind: &str| etcd.alarms.iter().any(|alarm| alarm.starts_with(kind));
     let mut parts = vec![format!("etcd has raised an alarm ({alarms})")];
     if is_raised("CORRUPT") {
-        parts.push("Hint: To see how to replace the corrupt member, run `liftlock etcd restore --node NODE`".to_owned());
+        parts.push("Hint: Replace the corrupt member. `liftlock etcd restore --node NODE` prints the instructions".to_owned());
     }
     if is_raised("NOSPACE") {
         parts.push(format!(
-            "Hint: To free space, first read the field `Revision` from `{} endpoint status --cluster --write-out=fields`. Then run these etcdctl \
-         subcommands in order, with the same connection options: `compact REVISION`, `{DEFRAGMENT}`, `alarm \
-         disarm`",
+            "Hint: To free space, first get the current revision with `etcdctl endpoint status --cluster --write-out=fields`. Then run `etcdctl compact REVISION`, `etcdctl {DEFRAGMENT}` and `etcdctl alarm disarm`, in this order. Note: To run etcdctl, use `{}`",
             etcd.etcdctl()
         ));
     }
@@ -119,7 +116,7 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
 /// - If the operator has pinned an etcd version, the new kubeadm can start that version.
 pub(super) static VERSION: Gate = Gate {
     name: "etcd-version",
-    about: "every etcd member can be upgraded to the etcd of the target Kubernetes version",
+    about: "every etcd member can be upgraded to the etcd version that the target version needs",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {
@@ -133,8 +130,7 @@ pub(super) static VERSION: Gate = Gate {
                 let too_old =
                     too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
                 Finding::closed(format!(
-                    "the upgrade to Kubernetes {} installs etcd {}, but these members are too old to be upgraded directly: {}. Note: Every member must first run etcd {} or later. Otherwise, {}. Hint: Run `liftlock \
-                     plan {target}`, which makes a plan that upgrades etcd to {} first",
+                    "the upgrade to Kubernetes {} installs etcd {}, but these members are too old to be upgraded directly: {}. Note: Every member must first run etcd {} or later. Otherwise, {}. Hint: Make a new plan with `liftlock plan {target}`. The new plan upgrades etcd to {} first",
                     target.minor_name(),
                     minor.name(),
                     listed(too_old),
@@ -162,8 +158,7 @@ pub(super) static SPACE: Gate = Gate {
             let full = full.map(|member| format!("{} ({} MiB)", member.name, member.db_bytes >> 20));
             Some(format!(
                 "etcd's database uses more than {FULL_PERCENT} % of its quota ({} MiB) on these members: \
-                 {}. Note: When the database is full, etcd accepts no more writes. Hint: To shrink the database, \
-                 run `{} {DEFRAGMENT}`. The API may answer slowly while this command runs",
+                 {}. Note: When the database is full, etcd accepts no more writes. Hint: Defragment the database with `{} {DEFRAGMENT}`. Note: Defragmentation may slow down the Kubernetes API",
                 etcd.quota_bytes >> 20,
                 listed_if_any(full)?,
                 etcd.etcdctl()
@@ -195,7 +190,7 @@ pub(super) static API_OUTAGE: Gate = Gate {
                 "etcd has 1 member, so the Kubernetes API will be unavailable while the upgrade restarts this member",
             )),
             2 => Some(Finding::closed(
-                "etcd has 2 members and needs both for its quorum, so the Kubernetes API will be unavailable while the upgrade restarts either member. Note: Two members are less safe than one, because the loss of either member stops etcd. Hint: Use 1 or 3 members",
+                "the Kubernetes API will be unavailable while the upgrade restarts an etcd member. Cause: etcd has only 2 members, so it loses its quorum whenever one stops. Hint: Add a third control plane",
             )),
             _ => None,
         }
@@ -238,9 +233,13 @@ fn too_many_versions(etcd: &Etcd) -> Option<String> {
     };
     (versions.len() > 2 || apart).then(|| {
         format!(
-            "the versions of etcd's members differ too much ({}). Note: An upgrade allows at most two different etcd versions, which must be at \
-             most one minor version apart. Hint: Upgrade all members to the same version first",
-            listed(versions)
+            "the versions of etcd's members differ too much ({}). Note: {}. Hint: Upgrade all members to the same version first",
+            listed(versions),
+            if apart {
+                "The members must be at most one minor version apart"
+            } else {
+                "Liftlock allows at most two different versions"
+            }
         )
     })
 }

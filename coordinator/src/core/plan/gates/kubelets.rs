@@ -24,8 +24,7 @@ pub(super) static UNKNOWN: Gate = Gate {
         let is_unknown = node.object().is_some() && node.kubelet_version().is_none();
         is_unknown.then(|| {
             Finding::closed(format!(
-                "{} reports a kubelet version that is not a Kubernetes release. Hint: First install a \
-                 released kubelet on that node by hand",
+                "{} reports a kubelet version that is not a Kubernetes release. Hint: First install an official kubelet release on that node",
                 node.name
             ))
         })
@@ -49,8 +48,7 @@ pub(super) static SKEW: Gate = Gate {
         let allowed = kubernetes_allows(kubelet);
         (target.minor - kubelet.minor > allowed).then(|| {
             Finding::closed(format!(
-                "{name}'s kubelet runs {kubelet}, but {target} supports only kubelets that are at most \
-                 {allowed} minor versions older. Hint: Upgrade that kubelet first"
+                "{name}'s kubelet runs {kubelet}, which is too old for {target}. Note: This kubelet may be at most {allowed} minor versions behind the API server. Hint: Upgrade that kubelet first"
             ))
         })
     }),
@@ -78,8 +76,7 @@ pub(super) static KUBEADM_SKEW: Gate = Gate {
             let behind = target.minor.saturating_sub(kubelet.minor);
             (behind > kubeadm_allows(target) && behind <= kubernetes_allows(kubelet)).then(|| {
                 Finding::closed(format!(
-                    "{}'s kubelet runs {kubelet}, but kubeadm {} refuses to upgrade a control plane while a \
-                     kubelet is more than {} behind. Hint: Upgrade that kubelet to {} first",
+                    "{}'s kubelet runs {kubelet}, which is too old for kubeadm {}. Note: kubeadm refuses the upgrade if a kubelet is more than {} behind the target version. Hint: Upgrade that kubelet to {} first",
                     node.name,
                     target.minor_name(),
                     if kubeadm_allows(target) == 1 { "one minor version" } else { "three minor versions" },
@@ -121,7 +118,7 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
 /// not understand its requests.
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
-    about: "the upgraded kubelet of each control plane will use an API server that is new enough",
+    about: "no control plane's kubelet will connect to an API server that is too old for it",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {
@@ -143,8 +140,8 @@ pub(super) static AHEAD: Gate = Gate {
             node.check("whether the kubelet connects to its own API server", &both, |(server, own)| {
                 (own != server).then(|| {
                     format!(
-                        "{name}'s kubelet may be unable to start pods during the upgrade. Cause: the kubelet connects to {server} instead of {name}'s own API server ({own}), so it may reach an API server that is not upgraded yet. Note: Older API servers do not understand the requests of kubelet 1.{minor} (kubernetes/kubernetes issue 127316). Hint: On {name}, set `server` in \
-                         /etc/kubernetes/kubelet.conf to the node's own API server, and restart the \
+                        "{name}'s kubelet may be unable to start pods during the upgrade. Cause: kubelet 1.{minor} does not work with older API servers (kubernetes/kubernetes issue 127316). Note: The kubelet connects to {server}, so it may reach an API server that is not upgraded yet. Hint: On {name}, set `server` in \
+                         /etc/kubernetes/kubelet.conf to {own} (the node's own API server). Then restart the \
                          kubelet"
                     )
                 })

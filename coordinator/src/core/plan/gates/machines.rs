@@ -45,7 +45,7 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
         ))),
         Requirement::Containerd { at_least, lacks, announced, .. } if runtime == "containerd" => {
             let why = format!(
-                "kubelets 1.{minor} and later need {lacks}, which requires containerd {at_least} or later"
+                "kubelets 1.{minor} and later need at least containerd {at_least} (for {lacks})"
             );
             match older(version, at_least) {
                 Some(false) => None,
@@ -145,16 +145,16 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
             if checked {
                 causes.push(format!("kubeadm 1.{target} would fail its {SYSTEM_VERIFICATION} check"));
                 ways.push(format!(
-                    "let kubeadm ignore this check (--ignore-preflight-errors {SYSTEM_VERIFICATION})"
+                    "plan the upgrade with --ignore-preflight-errors {SYSTEM_VERIFICATION}"
                 ));
             }
             (!v2 && !causes.is_empty()).then(|| {
                 format!(
                     "{} has cgroup v1, so {}. Hint: Boot the machine with cgroup v2 \
-                     (systemd.unified_cgroup_hierarchy=1). Hint: Or {}",
+                     (systemd.unified_cgroup_hierarchy=1). Hint: To keep cgroup v1 instead, {}",
                     node.name,
                     causes.join(", and "),
-                    ways.join(", and ")
+                    ways.join(". Then ")
                 )
             })
         })
@@ -176,8 +176,7 @@ pub(crate) fn cannot_join_on_cgroup_v1(
     (refuses && agent.findings.cgroup_v2 == Ok(false)).then(|| {
         format!(
             "{name} has cgroup v1, so kubeadm {} would fail its {SYSTEM_VERIFICATION} check. Hint: Boot the \
-             machine with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Hint: Or let kubeadm \
-             ignore this check (--ignore-preflight-errors {SYSTEM_VERIFICATION}) and set `failCgroupV1: false` in the ConfigMap kubelet-config",
+             machine with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Hint: To keep cgroup v1 instead, set `failCgroupV1: false` in the ConfigMap kubelet-config. Then try again with --ignore-preflight-errors {SYSTEM_VERIFICATION}",
             version.minor_name()
         )
     })

@@ -82,7 +82,7 @@ pub(super) static DRIFT: Gate = Gate {
         });
         let objects = lost(objects).map(|lost| {
             Finding::closed(format!(
-                "the upgrade would undo some of your edits of Kubernetes objects. {lost}. Hint: To have Liftlock set your values again after the control planes are upgraded, put a manifest with these values into Liftlock's add-on folder (by default /etc/liftlock/addons/{}/) on every control plane",
+                "the upgrade would undo some of your edits of Kubernetes objects. {lost}. Hint: Save your edits as a manifest on every control plane, in Liftlock's add-on folder (by default /etc/liftlock/addons/{}/). Liftlock applies this manifest after it upgrades the control planes",
                 situation.target.minor_name()
             ))
         });

@@ -356,7 +356,7 @@ impl Gate {
         match causes.get(cause).filter(|gate| **gate != self.name) {
             Some(gate) => {
                 let on = found.nodes.first().map(|node| format!(" on {node}")).unwrap_or_default();
-                format!("this gate cannot be checked{on}. Hint: For the reason, see the gate {gate}")
+                format!("Liftlock cannot run this check{on}. Hint: See the cause under `{gate}`")
             }
             None => {
                 let (summary, advice) = split_summary(&found.message);

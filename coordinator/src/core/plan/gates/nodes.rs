@@ -33,7 +33,7 @@ pub(in crate::core::plan) fn not_ready(name: &NodeName) -> String {
 /// zone label.
 pub(super) static ONE_ZONE: Gate = Gate {
     name: "one-zone",
-    about: "the control planes, if there are several, are not all in one zone",
+    about: "the control planes are in more than one zone (not checked for a single control plane)",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Once(|situation, _| {
@@ -71,7 +71,7 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     )
                 };
                 Some(Finding::closed(format!(
-                    "{} is the only node that accepts pods, so its evicted pods would stay Pending during its upgrade{instead}",
+                    "{} is the only node that accepts pods, so evicted pods would stay Pending while this node is upgraded{instead}",
                     only.name
                 )))
             }

@@ -53,7 +53,7 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
 /// flag".
 pub(super) static KUBELET_FLAG: Gate = Gate {
     name: "removed-kubelet-flag",
-    about: "the target version knows every flag that a kubelet uses",
+    about: "the target version supports every flag that a kubelet uses",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {
@@ -71,8 +71,7 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
                 stays.then(|| format!("{} in {} (removed in 1.{minor})", flag.name, flag.file))
             });
             Some(format!(
-                "the kubelet of {} would not start, because it uses flags that the target version does not \
-                 know: {}. Hint: First remove these flags from the listed files",
+                "the kubelet of {} would not start, because the target version no longer has these flags: {}. Hint: First remove these flags from the listed files",
                 node.name,
                 joined(gone)?
             ))
@@ -84,7 +83,7 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
 /// gate, it exits with "unrecognized feature gate".
 pub(super) static FEATURE_GATE: Gate = Gate {
     name: "removed-feature-gate",
-    about: "the target version knows every feature gate that is set",
+    about: "the target version supports every feature gate that is set",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {
@@ -97,9 +96,7 @@ pub(super) static FEATURE_GATE: Gate = Gate {
                     Some(format!("{} in {} (removed in 1.{minor})", gate.name, gate.file))
                 });
                 Some(format!(
-                    "the kubelet of {} would not start, because it uses feature gates that the target \
-                     version does not know: {}. Hint: First remove these feature gates from each listed \
-                     place and from the ConfigMap kubelet-config",
+                    "the kubelet of {} would not start, because the target version no longer has these feature gates: {}. Hint: First remove them from the kubelet's settings on that node and from the ConfigMap kubelet-config",
                     node.name,
                     joined(gone)?
                 ))
@@ -109,7 +106,7 @@ pub(super) static FEATURE_GATE: Gate = Gate {
         let components = Finding::of("which feature gates the control plane uses", &arguments, |arguments| {
             let gone = named_in(situation, arguments, Removed::FeatureGate, &["--feature-gates"]);
             Some(format!(
-                "the control plane would not start, because the target version does not know these feature \
+                "the control plane would not start, because the target version no longer has these feature \
                  gates: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static pod manifests",
                 joined(gone)?
             ))
@@ -136,7 +133,7 @@ pub(super) static ARGUMENT: Gate = Gate {
                     _ => return None,
                 };
                 let minor = removed_in(situation, what, flag)?;
-                Some(format!("{flag} of {component} (removed in 1.{minor})"))
+                Some(format!("{flag} in {component} (removed in 1.{minor})"))
             });
             let groups = named_in(situation, arguments, Removed::ApiGroup, &["--runtime-config"]);
             let values = refused_values(situation, cluster, arguments);
@@ -153,7 +150,7 @@ pub(super) static ARGUMENT: Gate = Gate {
 /// longer has. The new API server would exit with the error "unknown plugin".
 pub(super) static ADMISSION_PLUGIN: Gate = Gate {
     name: "removed-admission-plugin",
-    about: "the target version knows every admission plugin that is set",
+    about: "the target version supports every admission plugin that is set",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Once(|situation, cluster| {
@@ -162,7 +159,7 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
             let flags = ["--enable-admission-plugins", "--disable-admission-plugins"];
             let gone = named_in(situation, arguments, Removed::AdmissionPlugin, &flags);
             Some(format!(
-                "the API server would not start, because the target version does not know these admission \
+                "the API server would not start, because the target version no longer has these admission \
                  plugins: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static pod manifests",
                 joined(gone)?
             ))
@@ -210,7 +207,7 @@ pub(super) static STORED: Gate = Gate {
             let stored = stored.iter().filter(|stored| stored.objects > 0);
             let gone = stored.filter_map(|StoredKind { kind, objects }| {
                 let minor = removed_in(situation, Removed::Kind, kind)?;
-                Some(format!("{kind} (at least {objects} stored, removed in 1.{minor})"))
+                Some(format!("at least {objects} of the kind {kind} (removed in 1.{minor})"))
             });
             Some(format!(
                 "the cluster stores objects that the target version cannot read: {}. Note: After the upgrade, \
@@ -255,7 +252,7 @@ fn refused_values(
                 flags.filter(|one| !refused.but.contains(&one.value))
             {
                 found.push(format!(
-                    "{flag}={value} of {component} (1.{} and later accept only {})",
+                    "{flag}={value} in {component} (1.{} and later accept only {})",
                     row.minor,
                     refused.but.join(" or ")
                 ));
@@ -284,7 +281,7 @@ fn named_in(
             // API groups. So remove the version.
             let name = if what == Removed::ApiGroup { name.split('/').next().unwrap_or(name) } else { name };
             if let Some(minor) = removed_in(situation, what, name) {
-                found.push(format!("{name} of {component} (removed in 1.{minor})"));
+                found.push(format!("{name} in {component} (removed in 1.{minor})"));
             }
         }
     }

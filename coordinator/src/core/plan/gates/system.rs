@@ -101,7 +101,7 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
             let away = u32::try_from(away).unwrap_or(u32::MAX);
             (wanted <= MAX_NODES_TO_WAIT_FOR && wanted.saturating_sub(ready) > away).then(|| {
                 format!(
-                    "the kube-proxy pod is ready and up to date on {ready} of {wanted} nodes. Note: On the other nodes, Services may \
+                    "kube-proxy is ready and up to date on only {ready} of {wanted} nodes. Note: On the other nodes, Services may \
                      still point to pods that a drain has evicted. Hint: To wait for the remaining kube-proxy pods, run `kubectl -n kube-system rollout status daemonset kube-proxy`"
                 )
             })

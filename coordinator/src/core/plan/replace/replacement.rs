@@ -73,7 +73,7 @@ pub fn plan(
     if actor.is_none() {
         refusals.push(refusal!(
             "no-other-control-plane",
-            "no other control plane is available to add {with} to the cluster and remove {old}. Note: Liftlock needs a control plane that stays in the cluster, with a connected agent and a working API server. Hint: See `liftlock nodes`"
+            "no remaining control plane has both a connected agent and a working API server. Note: Liftlock needs such a control plane to add {with} to the cluster and to remove {old}. Hint: See `liftlock nodes`"
         ));
     }
     refusals.retain(|refusal| !refusal.is_accepted(policy));
@@ -128,7 +128,7 @@ pub(super) fn new_node(
         let others = listed_or_none(unjoined_machines(report).map(|(name, _)| name));
         let why = match report.agent(with) {
             None => format!(
-                "{with} has no agent. Hint: Run `liftlock token create --nodes {with}`. Then run the \
+                "{with} has no agent. Hint: Install kubeadm, kubelet, kubectl and liftlock-agent on {with}. Then run `liftlock token create --nodes {with}`, and run the \
                  printed command on {with}"
             ),
             Some(agent) if !agent.connected => format!(
@@ -139,20 +139,19 @@ pub(super) fn new_node(
         };
         return Some(refusal!(
             "no-fresh-node",
-            "{why}. Note: The new machine must not be in a cluster, and needs kubeadm, kubelet, kubectl and a connected agent. Available machines: {others}"
+            "{why}. Note: Spare machines that can join the cluster: {others}"
         ));
     };
     if report.object(with).is_some() && old != Some(with) {
         return Some(refusal!(
             "node-name-taken",
-            "the new machine {with} cannot join the cluster, because an old Node still has the name {with}. Hint: Choose a machine with another name. Hint: Or replace that old Node instead, with `liftlock replace {with} --with {with}`. The first {with} means the old Node, and the second means the new machine"
+            "the new machine {with} cannot join the cluster, because an old Node still has the name {with}. Hint: Choose a machine with another name. Hint: Or let the new machine replace the old Node of the same name: `liftlock replace {with} --with {with}`"
         ));
     }
     if !agent.offered.contains(&version) {
         return Some(refusal!(
             "version-not-offered",
-            "{with}'s package repositories do not offer kubeadm, kubelet and kubectl at the cluster's \
-             version, {version}. Hint: Add {} on that machine",
+            "{with}'s package repositories do not offer {version} of kubeadm, kubelet and kubectl. Note: A new node must run the same version as the cluster. Hint: Add {} on that machine",
             agent.missing_repository(version)
         ));
     }
@@ -171,8 +170,8 @@ fn disconnected_refusal(old: &NodeName, node: &NodeReport) -> Refusal {
     Refusal {
         rule: NODE_IS_GONE,
         message: format!(
-            "Liftlock cannot tell whether {old} is off or only unreachable. Cause: {old} is not Ready and its agent is not connected. Note: Its pods may still be running. Hint: If \
-             the machine is off permanently, confirm this with --accept {NODE_IS_GONE}"
+            "Liftlock cannot tell whether {old} is powered off or only unreachable. Cause: {old} is not Ready and its agent is not connected. Note: The node's pods may still be running. Hint: If \
+             the machine is permanently powered off, confirm this with --accept {NODE_IS_GONE}"
         ),
         acceptable: true,
     }
@@ -248,7 +247,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         Err(why) => {
             return vec![refusal!(
                 "quorum",
-                "the state of the etcd members is unknown. Cause: {why}. Hint: See each member's log in /var/log/pods/kube-system_etcd-… on the member's node"
+                "the state of the etcd members is unknown. Cause: {why}. Hint: See etcd's log in /var/log/pods/kube-system_etcd-… on each control plane"
             )];
         }
     };
@@ -317,8 +316,7 @@ pub fn closed_before(
     let back = membership.leaves.iter().find(back).filter(|_| planned.part() == Part::End);
     back.map(|old| {
         format!(
-            "the machine of {old} still runs (its agent is connected), although an operator confirmed that \
-             the machine is off. Hint: Switch the machine off"
+            "{old} is still running (its agent is connected). Note: The plan assumes that {old} is permanently powered off. Hint: Power off {old}"
         )
     })
 }
@@ -407,7 +405,7 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     let keeps_away = new.tainted && report.object(old).is_some_and(|old| !old.tainted);
     keeps_away.then(|| {
         format!(
-            "{with} cannot take over the pods of {old}, because {with} has a taint. Note: A new node loses its not-ready taint by itself, but keeps kubeadm's control plane taint. Hint: If the taint stays, find it with `kubectl describe node {with}` and remove it with `kubectl taint`"
+            "{with} cannot take over the pods of {old}, because {with} has a taint. Hint: Find the taint with `kubectl describe node {with}`. If it is the not-ready taint, wait. Otherwise, remove it with `kubectl taint`"
         )
     })
 }
@@ -418,7 +416,7 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
 pub fn lost(report: &ClusterReport, with: &NodeName) -> Option<String> {
     report.object(with).is_none().then(|| {
         format!(
-            "the Node object of {with} was deleted after {with} joined the cluster. Note: {with} cannot take over pods, so Liftlock removes no old node. Hint: To create the Node again, run `systemctl restart kubelet` on {with}"
+            "the Node object of {with} was deleted after {with} joined the cluster. Note: The old nodes stay in the cluster until {with} can run pods. Hint: To create the Node again, run `systemctl restart kubelet` on {with}"
         )
     })
 }

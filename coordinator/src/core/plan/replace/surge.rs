@@ -127,8 +127,7 @@ fn machines(
     let refusal = |name| {
         refusal!(
             "no-fresh-node",
-            "{name} is listed as a new worker (--with or `workers.with`), but cannot join the cluster. Note: A machine can join only if it is not in the \
-             cluster yet and its agent is connected. Available machines: {listed_there}"
+            "the new worker {name} cannot join the cluster. Cause: {name} has no connected agent, or is already in a cluster. Hint: Check the names in the option --with or the setting `workers.with`. Note: Spare machines that can join the cluster: {listed_there}"
         )
     };
     let refusals: Vec<Refusal> = unknown.map(refusal).collect();
@@ -152,13 +151,12 @@ fn machines(
         1 => ("one spare machine".to_owned(), ""),
         _ => (
             format!("{needed} spare machines"),
-            ". Hint: If all pods fit on fewer machines, list the machines to use in --with or `workers.with`",
+            ". Hint: If all pods fit on fewer machines, list these machines in the option --with or the setting `workers.with`",
         ),
     };
     Err(vec![refusal!(
         "no-fresh-node",
-        "to replace {}, Liftlock needs {machines} (available: {listed_there}). Note: A spare machine is not in the cluster, and has kubeadm, kubelet, kubectl and a connected agent. Hint: To connect a machine's agent, \
-         run `liftlock token create --nodes NAME`. Then run the printed command on that machine{fewer}",
+        "to replace {}, Liftlock needs {machines} (available: {listed_there}). Hint: To add a spare machine, install kubeadm, kubelet, kubectl and liftlock-agent on a machine outside the cluster. Then run `liftlock token create --nodes NAME`, and run the printed command on that machine{fewer}",
         listed(old)
     )])
 }
@@ -217,7 +215,7 @@ pub fn plan(
     let Some(actor) = actor(report, &coming_and_going) else {
         refusals.push(Refusal::of(
             "no-other-control-plane",
-            "no control plane is available to add the new nodes and remove the old ones. Note: Liftlock needs a control plane that stays in the cluster, with a connected agent and a working API server. Hint: See `liftlock nodes`",
+            "no remaining control plane has both a connected agent and a working API server. Note: Liftlock needs such a control plane to add and remove nodes. Hint: See `liftlock nodes`",
         ));
         return Err(refusals);
     };
@@ -275,18 +273,22 @@ fn nodes(
 }
 
 /// Returns why this node cannot leave the cluster, or `None` if it can. To leave, the node needs a
-/// Node object and a connected agent. The agent is needed to drain and reset the node.
+/// Node object and a connected agent, and its machine must still be in the cluster. The agent is
+/// needed to drain and reset the node.
 fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     if report.object(name).is_none() {
         return Some(refusal!("no-such-node", "the cluster has no Node {name}. Hint: See `liftlock nodes`"));
     }
-    report.agent(name).is_none_or(|agent| !agent.connected || agent.not_joined).then(|| {
-        refusal!(
-            "agent-not-connected",
-            "{name} cannot be drained and removed from the cluster, because its agent is not connected. Hint: See `systemctl status liftlock-agent` on {name}. Hint: To replace a node that \
-             is lost permanently, use `liftlock replace {name} --with MACHINE`"
-        )
-    })
+    let message = match report.agent(name).filter(|agent| agent.connected) {
+        None => format!(
+            "{name} cannot be drained and removed from the cluster, because its agent is not connected. Hint: See `systemctl status liftlock-agent` on {name}. Hint: If the machine is permanently lost, use `liftlock replace {name} --with MACHINE`"
+        ),
+        Some(agent) if agent.not_joined => format!(
+            "the Node {name} cannot be drained, because its machine is no longer in the cluster. Note: The machine has no kubelet.conf, so it was probably reset or reinstalled. Hint: First replace this Node with `liftlock replace {name} --with MACHINE`"
+        ),
+        Some(_) => return None,
+    };
+    Some(Refusal::of("agent-not-connected", message))
 }
 
 /// Changes `report` to describe the cluster after one round of node replacement: the machines in

@@ -54,8 +54,7 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
     let refusal = |name| {
         refusal!(
             "no-fresh-node",
-            "the setting `controlPlanes.nodes` lists {name}, which is neither a current control plane ({listed}) nor a machine that can join the cluster. Note: A machine can join only if it is not in the cluster yet and its agent is \
-             connected. Available machines: {}",
+            "the setting `controlPlanes.nodes` lists {name}, which cannot join the cluster. Cause: {name} has no connected agent, or is already in a cluster. Hint: List only current control planes ({listed}) and spare machines (available: {})",
             listed_or_none(&machines)
         )
     };
