@@ -70,7 +70,7 @@ impl FromStr for SecretKey {
         let line = key_lines(text).next().unwrap_or_default();
         let post_quantum = |_| line.parse().map(|key| Self::PostQuantum(Box::new(key)));
         line.parse().map(Self::Classic).or_else(post_quantum).map_err(
-            |_| "the file contains no age private key. Hint: To create one, run `age-keygen -o FILE`",
+            |_| "the file contains no age private key. Hint: Use the file that `age-keygen -o FILE` wrote",
         )
     }
 }

@@ -98,8 +98,7 @@ pub enum ServeError {
     NoCatalogue,
     /// Both a folder and a cluster are set as the source of `UpgradePlan`s.
     #[error(
-        "the settings `plans` (the folder {}) and `plans-kubeconfig` (the file {}) are both set, but \
-         UpgradePlans can come from only one place. Hint: Remove one of the settings",
+        "the coordinator can read UpgradePlans from a folder or from a cluster, but both are configured. Hint: Remove the setting `plans` ({}) or `plans-kubeconfig` ({})",
         folder.display(),
         kubeconfig.display()
     )]
@@ -141,7 +140,7 @@ pub enum ServeError {
     /// A background task of the coordinator has panicked. The coordinator stops, because a rollout
     /// might make no progress without this task.
     #[error(
-        "the coordinator stops because of an internal error. Cause: {0}. Note: systemd will restart \
+        "the coordinator is shutting down because of an internal error. Cause: {0}. Note: systemd will restart \
          the coordinator, and the rollout will continue. Hint: Please report this message and the log lines \
          before it"
     )]

@@ -132,7 +132,7 @@ impl SledStore {
                 self.sled.db.get(pieces::staged_key(number)).map_err(|e| store_error(&self.folder, e))?;
             value.and_then(|value| pieces::decode_staged(&value)).ok_or_else(|| StoreError::Corrupt {
                 path: self.folder.clone(),
-                why: format!("an interrupted write cannot be completed, because some of its data is missing (entry {number})"),
+                why: format!("an interrupted write cannot be completed, because part {number} of its data is missing"),
             })
         });
         let mut portions = pieces::portions(writes.collect::<Result<_, _>>()?);
@@ -230,7 +230,7 @@ fn verify_commit_count(folder: &Path, db: &sled::Db, witness: &CommitCountFile) 
             Err(corrupt(format!("the database has lost the last {} of its {seen} writes", seen - known)))
         }
         Some(seen) => Err(corrupt(format!(
-            "the database contains {known} writes, but its counter file {file} has counted only {seen}"
+            "the database does not match the file {file}, which counts its writes. The database has {known} writes, and the file says {seen}"
         ))),
     }
 }

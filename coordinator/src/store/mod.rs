@@ -96,7 +96,7 @@ pub enum StoreError {
     #[error(
         "the coordinator's database {} is damaged. Cause: {why}. Hint: Restore a backup with `liftlock \
          restore FILE --replace`. Hint: If you have no backup, move the database's folder away and start \
-         the coordinator. The agents then reconnect, but the current upgrade and the history are lost. Note: In both cases, certificates that you revoked may become valid again. Check them, and revoke them again if necessary", path.display()
+         the coordinator. The agents then reconnect, but the current upgrade and the history are lost. Note: Restoring or moving the database can make revoked certificates valid again. Check them afterwards, and revoke them if necessary", path.display()
     )]
     Corrupt {
         /// The store's folder.

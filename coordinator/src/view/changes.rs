@@ -180,7 +180,7 @@ fn time(time: &LeaseTime) -> String {
     let spent = |seconds: Option<f64>| seconds.map(format_duration).unwrap_or_default();
     let Some(lease) = time.lease_s.map(format_duration) else { return String::new() };
     format!(
-        " in {lease} (commands {}, waits {}, snapshot {}, overhead {})",
+        " in {lease} (commands {}, waiting for Kubernetes {}, etcd snapshot {}, overhead {})",
         spent(time.child_s),
         spent(time.wait_s),
         spent(time.snapshot_s),

@@ -93,7 +93,7 @@ impl View for DiffView {
         let mut table = Table::new(&["FIELD", "DESIRED", "ACTUAL", "WHERE"]);
         for difference in &self.differences {
             let place = match (&difference.node, difference.component) {
-                (Some(node), Some(component)) => format!("{node}, {component}"),
+                (Some(node), Some(component)) => format!("{component} on {node}"),
                 _ => format!("rollout of {}", self.rollout.as_deref().unwrap_or_default()),
             };
             table.row(vec![

@@ -48,7 +48,7 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
     if edits.is_empty() {
         return String::new();
     }
-    let title = "Your settings in files that kubeadm rewrites:";
+    let title = "Your edits to files that kubeadm rewrites:";
     let mut text = format!("\n{}\n", paint.paint(Tone::Strong, title));
     for EditView { edit, nodes } in edits {
         let instead = if edit.instead.is_empty() {
@@ -72,8 +72,7 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
         );
     }
     if !joins.is_empty() && edits.iter().any(|EditView { edit, .. }| edit.is_in_a_file()) {
-        let missing = "do not get these settings, because kubeadm generates a new node's files \
-             from kubeadm-config and kubelet-config";
+        let missing = "do not get your edits. kubeadm generates their files from kubeadm-config and kubelet-config";
         let _ =
             writeln!(text, "  New nodes ({}) {missing}", paint.paint(Tone::Notice, &named(joins)));
     }

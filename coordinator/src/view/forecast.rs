@@ -221,7 +221,7 @@ impl ForecastView {
         if self.bound_otherwise > 0 {
             let _ = writeln!(
                 text,
-                "  The forecast ignores the affinities, spread constraints, host ports or devices of {}",
+                "  The forecast may be wrong for {}, because it ignores affinities, spread constraints, host ports and devices",
                 counted(self.bound_otherwise, "pod")
             );
         }

@@ -120,7 +120,7 @@ impl View for GatesView {
                 Cell::new(gate.tone(), &gate.state),
                 Cell::plain(match gate.consent {
                     "always" => "yes",
-                    "unknown" => "if it cannot be checked",
+                    "unknown" => "only if the result is unknown",
                     _ => "no",
                 }),
                 Cell::plain(if gate.between_nodes {

@@ -398,8 +398,7 @@ impl PlanAnswerView {
         way.dedup();
         let way = format!("Path: {}, {stops} stops, one after the other", way.join(" → "));
         let mut text = format!(
-            "{}\nBefore each stop, the coordinator plans that stop again, using the current state of the \
-             nodes. If the new plan differs from the plan below, the rollout halts.\n",
+            "{}\nEach stop has its own plan. Before a plan starts, the coordinator recomputes it from the current state of the nodes. If the plan has changed, the rollout halts.\n",
             paint.paint(Tone::Strong, &way)
         );
         for (number, plan) in (1..).zip(self.plans()) {
@@ -496,15 +495,13 @@ impl PlanView {
         if self.policy.redeploy {
             let _ = writeln!(
                 text,
-                "The whole operating system of each node is replaced, using the command in the node's \
-                 agent.toml (--redeploy)"
+                "Each node's whole operating system is replaced (--redeploy). The command for this is set in the node's agent.toml"
             );
         }
         if !self.policy.control_planes.is_empty() && self.membership.is_none() {
             let _ = writeln!(
                 text,
-                "Later in this upgrade, new machines replace control planes. The control planes will then \
-                 be {}",
+                "Later in this upgrade, the control plane moves to these nodes: {}",
                 self.policy.control_planes.join(", ")
             );
         }
@@ -587,8 +584,7 @@ impl PlanView {
                 format!("{} {}.{until}", paint.paint(Tone::Notice, &line), end.why)
             }
             (PointOfNoReturn::Behind, _) => format!(
-                "{} The first control plane already runs {}. Until the last node is upgraded, `liftlock rollback \
-                 NODE` still rolls back single nodes.",
+                "{} The first control plane already runs {}. You can roll back single nodes with `liftlock rollback NODE` until the last node is upgraded.",
                 paint.paint(Tone::Notice, "The cluster cannot be rolled back as a whole."),
                 self.to_version
             ),
@@ -612,8 +608,7 @@ impl PlanView {
 fn why_etcd(release: EtcdRelease) -> String {
     let why = EtcdMinor::after(release).map_or_else(String::new, |next| {
         format!(
-            "The next minor version of Kubernetes installs etcd {}. Before that upgrade, every etcd member must have \
-             run {} or later. Otherwise, {}.\n",
+            "The next minor version of Kubernetes installs etcd {}. Before that upgrade, every etcd member must run {} or later. Otherwise, {}.\n",
             next.name(),
             next.wants,
             next.otherwise
@@ -621,8 +616,7 @@ fn why_etcd(release: EtcdRelease) -> String {
     });
     format!(
         "{why}In this plan, kubeadm upgrades only etcd: Kubernetes, the kubelets and the pods do not \
-         change. During the upgrade, etcd.local.imageTag in kubeadm-config is set to the new etcd release. \
-         After the upgrade, Liftlock restores kubeadm-config.\n"
+         change. Liftlock temporarily sets `etcd.local.imageTag` in kubeadm-config to the new release.\n"
     )
 }
 
@@ -641,8 +635,7 @@ fn point_of_no_return_text(cause: Cause, to: KubernetesVersion) -> String {
             .to_owned(),
         Cause::ApiMinor => format!(
             "After this step, API servers of {minor} may store objects in a format that older API \
-             servers cannot read. A node that fails can be retried or rolled \
-             back, but kubeadm does not support a rollback of the whole cluster"
+             servers cannot read. From then on, kubeadm does not support a rollback of the whole cluster. You can still retry or roll back a single failed node"
         ),
     }
 }
@@ -705,10 +698,10 @@ fn describe_local_packages(step: &Step, source: &PackageSource) -> Option<String
         Step::RefreshPackages {} => Some(format!("reads SHA256SUMS in {directory}")),
         Step::FetchPackages { version } => Some(format!("finds the packages of {version} {listed}")),
         Step::InstallKubeadm { version } => {
-            Some(format!("installs kubeadm {version} from its file {listed}"))
+            Some(format!("installs kubeadm {version} from a file {listed}"))
         }
         Step::InstallKubelet { version } => {
-            Some(format!("installs kubelet and kubectl {version} from their files {listed}"))
+            Some(format!("installs kubelet and kubectl {version} from files {listed}"))
         }
         _ => None,
     }
@@ -759,21 +752,20 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             "copies kubeconfigs, kubelet files and package versions into the backup folder".to_owned()
         }
         Step::SealProtectedPaths {} => {
-            "records the state of the paths that are protected from the upgrade, and backs up the small files that must not change".to_owned()
+            "records the state of the protected files, to detect changes later. It also backs up small files that the upgrade must not change".to_owned()
         }
         Step::VerifyControlPlane { version } => {
             format!("checks that the control plane's containers, this node's API server and kubeadm-config are at {version}")
         }
         Step::Drain { timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, allow_only_schedulable_node, on_blocked } => {
-            let mut text = format!("cordons the node and evicts its pods within {timeout_seconds} s, respecting disruption budgets");
+            let mut text = format!("cordons the node and tries for up to {timeout_seconds} s to evict its pods. Evictions respect disruption budgets");
             let also = [
                 (*delete_unmanaged_pods, "The drain also deletes pods that no controller would recreate"),
                 (*delete_empty_dir_data, "The drain also deletes pods with emptyDir data"),
                 (*allow_only_schedulable_node, "The drain continues even if no other node accepts pods"),
                 (*on_blocked == OnBlocked::Skip, "If disruption budgets still block the drain after the time \
                     limit, the node is rolled back and skipped"),
-                (*on_blocked == OnBlocked::Force, "If disruption budgets still block the drain after the time \
-                    limit, the remaining pods are deleted"),
+                (*on_blocked == OnBlocked::Force, "After the time limit, pods that a budget still blocks are deleted instead"),
             ];
             for (_, what) in also.into_iter().filter(|(wanted, _)| *wanted) {
                 let _ = write!(text, ". {what}");
@@ -781,14 +773,12 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             text
         }
         Step::Redeploy { version, .. } => format!(
-            "stops the containers, saves the protected paths and replaces the operating system. The step \
-             ends when the protected paths are restored and kubeadm and kubelet {version} are installed"
+            "stops the containers, saves the files that are listed as protected, and replaces the operating system. The step ends when the new system has these files, plus kubeadm and kubelet {version}"
         ),
         Step::KubeadmJoin { role, .. } => {
             let also = if role.is_control_plane() { " and a key that decrypts the cluster's certificates" } else { "" };
             format!(
-                "joins the node to the cluster with a bootstrap token{also}. A control plane creates these credentials for this join. They are never shown, and are kept in a private file that \
-                 exists only while kubeadm runs"
+                "joins the node to the cluster with a bootstrap token{also}. A control plane creates these credentials for this join. They are never shown. Their private file exists only while kubeadm runs"
             )
         }
         Step::KubeadmReset { role: Role::Worker } => {
@@ -818,7 +808,7 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             digest.get(..12).unwrap_or(digest)
         ),
         Step::VerifyProtectedPaths {} => {
-            "checks the protected paths and undoes forbidden changes to them. The step fails if such a change cannot be undone".to_owned()
+            "checks whether the upgrade changed files that it must not change, and restores them. The step fails if a file cannot be restored".to_owned()
         }
     })
 }

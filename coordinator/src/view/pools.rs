@@ -66,7 +66,7 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
         if pool.canary_nodes > 0 && !only_canaries {
             let (first, soak) = (pool.canary_nodes, format_duration(pool.soak_s.into()));
             let nodes = if first == 1 { "node is" } else { "nodes are" };
-            let _ = write!(text, " {first} canary {nodes} upgraded first and observed for {soak}.");
+            let _ = write!(text, " First, {first} canary {nodes} upgraded and observed for {soak}.");
         }
         if pool.pause_after {
             let _ = write!(text, " After this pool, the rollout pauses until you run `liftlock resume`.");

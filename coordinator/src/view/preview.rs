@@ -202,9 +202,9 @@ impl Preview {
         let is_old =
             |phase| matches!(phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::RolledBack);
         for (fate, nodes) in [
-            ("Finishes its steps before the rollout ends", self.in_phase(|phase| phase == NodePhase::Leased)),
-            ("Will not be upgraded", self.in_phase(is_old)),
-            ("Keeps its current state", self.in_phase(|phase| phase != NodePhase::Leased && !is_old(phase))),
+            ("Nodes that finish their steps first", self.in_phase(|phase| phase == NodePhase::Leased)),
+            ("Nodes that will not be upgraded", self.in_phase(is_old)),
+            ("Nodes that stay as they are", self.in_phase(|phase| phase != NodePhase::Leased && !is_old(phase))),
         ] {
             let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
             if !names.is_empty() {

@@ -386,7 +386,7 @@ impl RolloutView {
 
     /// How many nodes are rolled back, and how many nodes the rollback covers. `None` unless the
     /// rollout is rolling back or was rolled back.
-    pub fn rollback_progress(&self) -> Option<(usize, usize)> {
+    pub(crate) fn rollback_progress(&self) -> Option<(usize, usize)> {
         let is_covered = |node: &&RolloutNodeView| match node.phase {
             NodePhase::ToRollBack | NodePhase::RolledBack => true,
             NodePhase::Leased | NodePhase::Failed => node.rolls_back,
@@ -492,7 +492,7 @@ impl RolloutView {
         }
         if *resume {
             let what =
-                if self.is_raised() { "try again to start the next stop" } else { "continue without the node" };
+                if self.is_raised() { "try to continue the upgrade" } else { "continue without the node" };
             ways.push(format!("{what} with `liftlock resume`"));
         }
         if self.membership.is_some() {
@@ -699,5 +699,32 @@ impl RolloutView {
 impl View for RolloutView {
     fn table(&self, paint: Paint) -> String {
         self.text(Timestamp::now(), paint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn progress(phase: RolloutPhase, nodes: &[(NodePhase, v1::Purpose)]) -> Option<(usize, usize)> {
+        let nodes = nodes.iter().map(|&(phase, purpose)| v1::RolloutNode {
+            phase: phase.into(),
+            purpose: purpose.into(),
+            ..v1::RolloutNode::default()
+        });
+        let rollout = v1::Rollout { phase: phase.into(), nodes: nodes.collect(), ..v1::Rollout::default() };
+        RolloutView::from(rollout).rollback_progress()
+    }
+
+    #[test]
+    fn rollback_progress_counts_only_the_nodes_that_the_rollback_covers() {
+        use NodePhase::{Failed, Leased, Prepared, Raised, RolledBack, ToRollBack};
+        use v1::Purpose::{Raise, RollBack};
+        let covered = [(RolledBack, RollBack), (Leased, RollBack), (Failed, RollBack), (ToRollBack, Raise)];
+        let others = [(Raised, Raise), (Leased, Raise), (Failed, Raise), (Prepared, Raise)];
+        assert_eq!(progress(RolloutPhase::RollingBack, &[covered, others].concat()), Some((1, 4)));
+        assert_eq!(progress(RolloutPhase::RolledBack, &[(RolledBack, RollBack)]), Some((1, 1)));
+        assert_eq!(progress(RolloutPhase::RollingBack, &others), None);
+        assert_eq!(progress(RolloutPhase::Halted, &covered), None);
     }
 }

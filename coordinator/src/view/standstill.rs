@@ -32,6 +32,8 @@ pub struct Standstill {
     /// Whether the rollout is stuck, which means that an operator must act. If this is false, the
     /// rollout is only waiting.
     pub stuck: bool,
+    /// Whether the rollout is paused, but nodes are still finishing their steps.
+    pub pause_pending: bool,
     /// When the rollout stopped making progress, if known.
     pub since: Option<Timestamp>,
     /// The node that blocks the rollout; `None` if no node blocks it.
@@ -45,6 +47,11 @@ pub struct Standstill {
 }
 
 impl Standstill {
+    /// The label for a rollout that is not stuck.
+    pub(crate) fn wait_label(&self) -> &'static str {
+        if self.pause_pending { "Pause requested" } else { "On hold" }
+    }
+
     /// Describes in one line why the rollout makes no progress.
     pub fn line(&self, now: Timestamp, paint: Paint) -> String {
         let Self { stuck, since, why, help, .. } = self;
@@ -63,7 +70,8 @@ impl Standstill {
             let since = since.map(|since| format!(" (since {})", format_timestamp(Some(since))));
             let (why, advice) = message::split_summary(why);
             let since = since.unwrap_or_default();
-            format!("{} {why}{since}{advice}{help}", paint.paint(Tone::Notice, "On hold:"))
+            let label = format!("{}:", self.wait_label());
+            format!("{} {why}{since}{advice}{help}", paint.paint(Tone::Notice, &label))
         }
     }
 }
@@ -90,6 +98,7 @@ impl RolloutView {
     fn without_store(&self) -> Standstill {
         Standstill {
             stuck: true,
+            pause_pending: false,
             since: self.progressed_at,
             node: None,
             cause: Cause::Store,
@@ -104,6 +113,7 @@ impl RolloutView {
         let Some(node) = first(NodePhase::Failed).or_else(|| first(NodePhase::Quarantined)) else {
             return Standstill {
                 stuck: true,
+                pause_pending: false,
                 since,
                 node: None,
                 cause: Cause::Halted,
@@ -167,6 +177,7 @@ impl RolloutView {
         let left = left.map(|left| format!(", in {}", minutes(left))).unwrap_or_default();
         Some(Standstill {
             stuck: false,
+            pause_pending: self.phase == RolloutPhase::Paused && !paused && self.waits_for.is_none(),
             since: match self.waits_for {
                 Some(Cause::AgentAway) => self.absent_since().or(self.progressed_at),
                 _ => self.progressed_at,
@@ -217,7 +228,7 @@ impl RolloutNodeView {
     }
 
     fn stuck(&self, cause: Cause, since: Option<Timestamp>, why: String, help: String) -> Standstill {
-        Standstill { stuck: true, since, node: Some(self.name.clone()), cause, why, help }
+        Standstill { stuck: true, pause_pending: false, since, node: Some(self.name.clone()), cause, why, help }
     }
 }
 
