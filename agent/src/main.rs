@@ -230,8 +230,7 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     match invitation::own_key(start.disk.as_ref(), &config.layout.state_dir) {
         Ok(key) => resources.invitation_key = Some(key),
         Err(error) => {
-            tracing::warn!(%error, "cannot store the key that decrypts this machine's join credentials; \
-                without this key, the machine cannot join a cluster under a signed plan");
+            tracing::warn!(%error, "cannot store this machine's key for joining a cluster. Note: Without the key, a signed plan cannot add this machine to a cluster");
         }
     }
     let place = AgentContext {
@@ -260,16 +259,16 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
 /// systemd as standard input.
 async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     let listener = match &listen {
-        Some(path) => half::listen(path).with_context(|| {
-            format!("cannot create the socket {path} for --listen, which needs an unused path in an existing folder")
+        Some(path) => half::listen(path).map_err(|error| {
+            anyhow!("cannot create the socket {path}. Cause: {error}. Hint: Set --listen to an unused path in an existing folder")
         })?,
         None => io::stdin().as_fd().try_clone_to_owned()?.into(),
     };
     listener
         .local_addr()
-        .context("--listen SOCKET is required, because standard input is not a Unix socket")?;
+        .map_err(|error| anyhow!("standard input is not a Unix socket. Cause: {error}. Hint: Name a socket with --listen SOCKET"))?;
     listener.set_nonblocking(true)?;
-    half::serve(listener.try_into()?).await.context("the agent's network service cannot accept connections from the service liftlock-agent")
+    half::serve(listener.try_into()?).await.context("the agent's network service cannot accept connections")
 }
 
 async fn enroll(args: NodeArgs) -> Result<()> {
@@ -374,9 +373,11 @@ async fn facts(args: NodeArgs) -> Result<()> {
 async fn keys(args: NodeArgs) -> Result<()> {
     let start = Start::new(args)?;
     let config = start.config.host(start.config.node_name(start.disk.as_ref())?);
-    let key = invitation::own_key(start.disk.as_ref(), &config.layout.state_dir).with_context(|| {
-        format!(
-            "cannot read or create this machine's key for joining a cluster (its folder {} requires root access)",
+    let key = invitation::own_key(start.disk.as_ref(), &config.layout.state_dir).map_err(|error| {
+        let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+        let hint = if is_denied { ". Hint: Run this command as root" } else { "" };
+        anyhow!(
+            "cannot read or create this machine's key for joining a cluster. Cause: cannot use the folder {}. Cause: {error}{hint}",
             config.layout.state_dir
         )
     })?;
@@ -388,7 +389,7 @@ async fn keys(args: NodeArgs) -> Result<()> {
     };
     let signers = start.config.resources().signing.signers.clone().map_or_else(
         || "none; this node accepts unsigned plans".to_owned(),
-        |signers| format!("each plan must be signed with at least {} of these keys ({})", signers.required, Vec::from_iter(signers.keys).join(", ")),
+        |signers| format!("{} per plan, from the keys {}", signers.required, Vec::from_iter(signers.keys).join(", ")),
     );
     writeln!(
         io::stdout(),
@@ -426,7 +427,7 @@ async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args:
             // this id in the paths of its files.
             if let Err(error) = RealCommands::new(&config.layout, config.path.clone()).restart_journal().await
             {
-                tracing::warn!(%error, "cannot restart journald: until the next reboot, use `journalctl \
+                tracing::warn!(%error, "cannot restart journald. Hint: Until the next reboot, use `journalctl \
                     --merge` to see new log entries");
             }
         }

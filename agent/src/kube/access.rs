@@ -54,7 +54,7 @@ impl Access {
     pub(super) fn endpoint(&self) -> String {
         match &self.server {
             Some(server) => server.clone(),
-            None => format!("the API server that {} points to", self.kubeconfig),
+            None => format!("the API server named in {}", self.kubeconfig),
         }
     }
 

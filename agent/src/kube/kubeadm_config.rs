@@ -68,8 +68,7 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
     // other settings.
     if serde_saphyr::from_str::<Value>(&text).ok().as_ref() != Some(&configuration) {
         return Err(malformed(
-            "the agent cannot set etcd's image tag in this configuration, because the edit would also \
-             change other settings",
+            "the agent cannot set etcd's image tag, because rewriting the YAML would change other settings",
         ));
     }
     Ok(Some(json!({

@@ -180,7 +180,7 @@ impl Kube for RealKube {
             Err(missed) => missed,
         };
         if let WatchFailure::Unasked(error) = missed {
-            last = format!("{last}. Note: The Node's current state is unknown. Cause: {error}");
+            last = format!("{last}. Note: The Node may have changed without the agent noticing. Cause: {error}");
         }
         let version = expected.map(|expected| format!(" with kubelet {expected}")).unwrap_or_default();
         let what = format!("the Node {} to be Ready{version}", self.node);
@@ -358,7 +358,7 @@ impl Kube for RealKube {
                     format!("the Lease has had no holder since {}", lease.renew_time)
                 }
                 (WatchFailure::Limit, Some(lease)) => {
-                    format!("{} last renewed the Lease at {}", lease.holder_identity, lease.renew_time)
+                    format!("the holder {} last renewed the Lease at {}", lease.holder_identity, lease.renew_time)
                 }
                 (WatchFailure::Limit, None) => "the Lease does not exist".to_owned(),
             },

@@ -10,7 +10,7 @@ pub(super) fn summarize_failed_checks(response: &str) -> String {
         .collect();
     match failing.as_slice() {
         [] => response.to_owned(),
-        [check] => format!("its check {check} fails"),
+        [check] => format!("its check `{check}` fails"),
         _ => format!("its checks {} fail", failing.join(", ")),
     }
 }

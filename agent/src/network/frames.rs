@@ -50,7 +50,7 @@ pub(super) fn receive<M: Message + Default + 'static>(
     let messages = futures::stream::unfold(socket, async |mut socket| match next(&mut socket).await {
         Ok(message) => Some((message, socket)),
         Err(error) => {
-            tracing::debug!(%error, "the connection between the two halves of the agent has ended");
+            tracing::debug!(%error, "the connection between the agent's two processes has ended");
             None
         }
     });

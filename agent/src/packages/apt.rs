@@ -49,9 +49,9 @@ impl Apt {
             return Ok(Vec::new());
         };
         serde_json::from_slice(&note).map_err(|error| HostError::Malformed {
-            what: format!("the file {}, which lists the packages that the agent must put back on hold, is damaged", self.pending_holds_path()),
+            what: format!("the agent's list of held packages in {} is damaged", self.pending_holds_path()),
             why: format!(
-                "{error}. Hint: Remove the file. If the packages of Kubernetes should stay on hold, also run `apt-mark hold kubeadm kubelet kubectl`"
+                "{error}. Hint: Remove the file. If the Kubernetes packages should stay on hold, also run `apt-mark hold kubeadm kubelet kubectl`"
             ),
         })
     }

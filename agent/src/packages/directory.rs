@@ -308,8 +308,7 @@ fn no_list(list: &Utf8Path) -> HostError {
     HostError::Malformed {
         what: format!("cannot read the list of checksums {list}"),
         why:
-            "the list is missing. Hint: Put the packages and images into the list's folder. Then create the \
-             list with `sha256sum`"
+            "the file is missing. Hint: Put the packages and images into that folder. Then create the file with `sha256sum`"
                 .to_owned(),
     }
 }

@@ -62,7 +62,7 @@ impl PlainFiles {
                     what: format!("cannot replace the program {place}"),
                     why: format!(
                         "it is a symbolic link to {target}, and the agent does not replace links. \
-                         Hint: Make the real program's folder the first entry of `path` in \
+                         Hint: List the folder of the link's target first in the setting `path` in \
                          /etc/liftlock/agent.toml. Then restart liftlock-agent"
                     ),
                 });

@@ -85,7 +85,7 @@ impl Contents {
         let bytes = cx.host.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
             what: "cannot restore the protected files".to_owned(),
             why: format!(
-                "the file {path}, which holds their copies, is missing. Hint: Restore the changed files by \
+                "their backup {path} is missing. Hint: Restore the changed files by \
                  hand"
             ),
         })?;

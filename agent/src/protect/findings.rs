@@ -54,7 +54,7 @@ pub enum RepairAction {
     Left,
 }
 
-const TOO_LARGE: &str = "the backup contains no copy, because the protected folder is too large";
+const TOO_LARGE: &str = "the protected folder was too large to back up";
 const NEW_FILE_NOT_REMOVED: &str =
     "the agent does not remove new files from a folder that it has not backed up";
 
@@ -199,7 +199,7 @@ async fn check_live(
         path: tree.path.clone(),
         place,
         differences: [difference].into(),
-        cure: RepairAction::None("the backup contains no copy, because running programs write to this path"),
+        cure: RepairAction::None("it was not backed up, because running programs write to it"),
     }))
 }
 
@@ -216,7 +216,7 @@ impl RepairPlanner<'_> {
         let Some(entry) = self.tree.tree.entry(path) else {
             let is_ours = path.split().is_some_and(|(_, name)| name.as_bytes() == PART.as_bytes());
             return match path.as_bytes() {
-                [] => RepairAction::None("the agent does not remove a protected path, even if it did not exist before the upgrade"),
+                [] => RepairAction::None("undoing this would delete the whole path, which the agent never does"),
                 _ if self.tree.kept || is_ours => RepairAction::Aside,
                 _ => RepairAction::None(NEW_FILE_NOT_REMOVED),
             };
@@ -226,7 +226,7 @@ impl RepairPlanner<'_> {
         }
         let metadata = [Difference::Owner, Difference::Mode, Difference::Attributes, Difference::Time];
         match &entry.kind {
-            Kind::MountPoint => RepairAction::None("a file system was mounted at this path before the upgrade, and the agent cannot restore mounts"),
+            Kind::MountPoint => RepairAction::None("it was a mount point, and the agent cannot restore mounts"),
             Kind::File { .. } if found.iter().all(|difference| metadata.contains(difference)) => {
                 RepairAction::Metadata(entry.clone())
             }

@@ -91,7 +91,7 @@ pub enum ImportError {
     /// The file with the fencing token is damaged, and this system has no journal from which to
     /// recover the token.
     #[error(
-        "cannot tell whether the files saved from this node's previous operating system are outdated. Cause: the file {fence}, which the agent needs for this check, is damaged. Note: Nothing was changed. Hint: If the operating system was just replaced and needs the saved files, remove {fence} and run `systemctl start liftlock-agent`. Hint: Or, if the node has been in use since the files were saved, move {saved} to another folder and run `systemctl \
+        "cannot tell whether to restore the files saved from this node's previous operating system. Cause: the file {fence} is damaged. Note: Nothing was changed. Hint: If the operating system was just replaced and needs the saved files, remove {fence} and run `systemctl start liftlock-agent`. Hint: Or, if the node has been in use since the files were saved, move {saved} to another folder and run `systemctl \
          start liftlock-agent`"
     )]
     Fence {
@@ -160,7 +160,7 @@ pub async fn import(
     };
     if let Some(seen) = seen_since(host, export, fence.as_deref()).await? {
         return Ok(Imported::Nothing(format!(
-            "the files in {} are outdated, because this operating system is not newly installed. Note: They were saved during lease {}, and this system has already received lease {seen}",
+            "the files in {} are only for a newly installed operating system, but this system has already been in use. Note: The files are from lease {}, and this system has received lease {seen}",
             export.folder, export.token
         )));
     }
@@ -174,7 +174,7 @@ pub async fn import(
     let index = Index::read(host, &export.folder, key.as_ref()).await?;
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
-            "the index in this folder belongs to a different set of saved files (lease {} on node {}). \
+            "the folder's index belongs to another backup (number {} of node {}). \
              Hint: Replace the folder with an intact copy",
             index.token, index.node
         );

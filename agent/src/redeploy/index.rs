@@ -99,10 +99,10 @@ impl Index {
     pub async fn read(host: &Host, folder: &Utf8Path, key: Option<&SecretKey>) -> HostResult<Self> {
         let path = key::path(folder, NAME, key.is_some());
         let malformed =
-            |why: String| HostError::Malformed { what: format!("cannot use {path}, the index of the files saved from this node's previous operating system"), why };
+            |why: String| HostError::Malformed { what: format!("cannot read the files saved from this node's previous operating system. Cause: cannot use their index {path}"), why };
         let missing = match key {
             Some(_) => {
-                "the index is missing. Note: With the setting `key-file`, the agent accepts only encrypted files. Anybody could have written unencrypted ones"
+                "the index is missing. Note: The agent looks only for an encrypted index, because `key-file` is set"
             }
             None => {
                 "the index is missing. Hint: If the saved files are encrypted, set `key-file` under [redeploy] in \

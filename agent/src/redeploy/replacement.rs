@@ -133,7 +133,7 @@ impl Replacement {
         let program = Utf8Path::new(command.first().map(String::as_str).unwrap_or_default());
         if !files.exists(program).await? {
             return Ok(Some(format!(
-                "the program {program}, which replaces this node's operating system, is missing. Hint: Install the program"
+                "the program {program} is missing. Note: The agent runs it to replace the operating system. Hint: Install the program"
             )));
         }
         if !files.exists(&store).await? {
@@ -144,7 +144,7 @@ impl Replacement {
         let root = files.space(&host.layout.root).await?.device;
         if files.space(&store).await?.device == root && !self.keeps(&self.store) {
             return Ok(Some(format!(
-                "the folder {store} is on the root file system, so the files that the agent saves there would be lost when the operating system is replaced. Hint: Put the folder on a separate file \
+                "the folder {store} is on the root file system, which would be erased. Note: The agent saves this node's files in that folder, so they would be lost. Hint: Put the folder on a separate file \
                  system. Hint: Or, if your `command` under [redeploy] leaves the folder intact, add the folder to \
                  `keeps` in /etc/liftlock/agent.toml"
             )));
@@ -167,7 +167,7 @@ impl Replacement {
         let state = host.layout.on_node(&host.layout.state_dir);
         if self.outlives(host, &state).await? {
             return Ok(Some(format!(
-                "the agent's state folder {state} would survive the replacement of the operating system. Note: This folder must be erased, because that is how the agent recognises the new system. Hint: If the setting `keeps` in \
+                "the agent's state folder {state} would survive the replacement of the operating system. Note: The agent recognises a new system only if this folder was erased. Hint: If the setting `keeps` in \
                  /etc/liftlock/agent.toml lists {state}, remove that entry. Hint: If the state folder \
                  is on the same mount as {store}, put {store} on a separate file \
                  system"

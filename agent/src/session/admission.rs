@@ -45,8 +45,7 @@ pub(crate) enum Refused {
     Differs(String),
     #[error(
         "this plan is outdated: the node has already run a plan with a newer signature. Hint: Run `liftlock \
-         abort` and apply your plan again. Hint: If the plan that already ran was signed on a machine with a wrong \
-         clock, first remove {LAST} from the agent's state folder (/var/lib/liftlock)"
+         abort` and apply your plan again. Hint: If that signature has a wrong date, first remove {LAST} from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
     #[error(

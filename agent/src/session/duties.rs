@@ -168,7 +168,7 @@ pub(crate) enum Done {
 /// the agent can continue the lease's steps after a restart.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the agent exits because of an internal error while it ran this node's steps. Cause: {0}. Note: After a restart, the agent continues where it stopped. Hint: Please report this bug"
+    "the agent had an internal error while it ran this node's steps, and now exits. Cause: {0}. Note: After a restart, the agent continues where it stopped. Hint: Please report this bug"
 )]
 pub(crate) struct EngineFailed(String);
 
@@ -281,7 +281,7 @@ impl Duties {
                 format!("lease {token} was revoked, but its last command may still be running")
             }
             Some((token, Stage::Ended(_))) => {
-                format!("lease {token} has ended, but the coordinator has not confirmed the end yet")
+                format!("lease {token} has ended; waiting for the coordinator's confirmation")
             }
         }
     }
@@ -562,8 +562,7 @@ impl Stage {
                 outbox.push(Message::OutputLine(v1::OutputLine { line, ..v1::OutputLine::default() }));
             };
             while let Err(error) = host.commands.until_idle(&waits).await {
-                tracing::warn!(%error, "the lease was revoked. The agent cannot tell whether the lease's \
-                    commands are still running; the agent will check again");
+                tracing::warn!(%error, "cannot tell whether the commands of the revoked lease are still running; the agent will check again");
                 host.clock.sleep(RETRY_AFTER).await;
             }
         };

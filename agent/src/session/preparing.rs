@@ -76,7 +76,7 @@ async fn prepare(
     for step in &steps {
         let preparation = (place.preparations)(step).ok_or_else(|| {
             format!(
-                "the agent refuses to run the step {} as a preparation. Cause: this step needs a lease (permission to change the node), and preparations run without one",
+                "the agent refuses to run the step {} in advance. Cause: this step needs a lease (permission to change the node)",
                 step.name()
             )
         })?;

@@ -85,7 +85,7 @@ impl Questions {
         let node = &place.node;
         let asked = match question.asked.and_then(|asked| asked.kind) {
             None => Err(NoReply::Refused(format!(
-                "the agent on {node} does not support this request. Cause: the agent is probably older than the coordinator, so it {UNKNOWN_QUESTION}. Hint: Install the same version of Liftlock on {node} and on the coordinator"
+                "the agent on {node} cannot answer the coordinator, because the agent {UNKNOWN_QUESTION}. Note: The agent's version is probably too old. Hint: Install the same version of Liftlock on {node} and on the coordinator"
             ))),
             // The limit `MAX_CONCURRENT_QUESTIONS` does not apply to a request for join
             // credentials. A joining machine must not have to wait until the agent has answered
@@ -222,7 +222,7 @@ async fn output(host: &Host, node: &NodeName, wanted: &v1::ReadOutput) -> Result
     let page = outputs::page(host.files.as_ref(), &host.layout, wanted).await?;
     page.map(ReplyKind::Output).ok_or_else(|| {
         NoReply::Refused(format!(
-            "{node} no longer has the output of {}. Hint: To list the output that the node still has, run \
+            "{node} no longer has the output of the command {}. Hint: To list the output that the node still has, run \
              `liftlock logs {node}`",
             wanted.command
         ))
@@ -235,7 +235,7 @@ async fn workloads(host: &Host) -> Result<v1::WorkloadDescription, NoReply> {
     let bytes = description.encoded_len();
     if bytes > LARGEST_DESCRIPTION {
         return Err(NoReply::Refused(format!(
-            "the cluster has too many workloads: their description has {bytes} bytes, but the agent can send only \
+            "the cluster has too many workloads: listing them takes {bytes} bytes, but the agent can send only \
              {LARGEST_DESCRIPTION} bytes"
         )));
     }
