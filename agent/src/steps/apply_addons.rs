@@ -123,12 +123,12 @@ impl ApplyAddons {
             Some(Ok(set)) => changed_since(&set, &self.digest),
             Some(Err(why)) => why,
             None => format!(
-                "the plan needs the add-on manifests for {}, but there are none in {}. Hint: Restore the manifests, or make a new plan",
+                "the plan needs the add-on manifests for {}, but there are none in {}. Hint: To upgrade without them, make a new plan",
                 self.version, self.addons.directory
             ),
         };
         Err(StepFailure::Refused(format!(
-            "no add-on was applied. Cause: {why}. Hint: Once the files are the same as when the plan was made, run \
+            "no add-on was applied. Cause: {why}. Hint: To keep the current plan, restore its add-on manifests and run \
              `liftlock retry {}`",
             cx.node
         )))
@@ -228,7 +228,7 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
             let served = !crd::is_definition(&object) || crd::is_established(&object);
             let missing = match rollout::incomplete_reason(&object) {
                 None if served => return Ok(()),
-                None => "the API server does not yet serve the kind that this object defines".to_owned(),
+                None => "the API server does not yet serve the new custom resource".to_owned(),
                 Some(missing) => missing,
             };
             if cx.host.clock.monotonic() >= started + ROLLOUT {

@@ -164,7 +164,7 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         cx.reporter.remark(
             cx.step,
             &format!(
-                "cannot check whether the static pod manifests on {} were edited. Note: kubeadm will overwrite any edits. Cause: {why}",
+                "cannot check whether the static pod manifests on {} were edited. Cause: {why}. Note: kubeadm will overwrite any edits",
                 cx.node
             ),
         );

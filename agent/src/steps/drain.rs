@@ -96,7 +96,7 @@ impl Drain {
         }
         Err(StepFailure::Refused(format!(
             "{0} was not drained, and no pod was evicted. Cause: {1}. Hint: Move or delete the blocking pods and \
-             run `liftlock retry {0}`. Hint: Or run `liftlock abort` and apply a plan with the options that these pods need",
+             run `liftlock retry {0}`. Hint: Or run `liftlock abort` and apply a plan with the options named above",
             cx.node,
             sentences(&refused)
         )))
@@ -114,7 +114,7 @@ impl Drain {
         let nodes = match retry_transient(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "skipping the check that another node can take the pods, because the agent cannot list Nodes. Cause: {why}. Note: The coordinator made this check when it created the plan"
+                    "the agent cannot list Nodes, so it does not check whether another node can run the pods. Cause: {why}. Note: The coordinator made this check when it created the plan"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());

@@ -119,7 +119,7 @@ fn alarm_hints(alarms: &[String], etcdctl: &str) -> String {
     let has = |kind: &str| alarms.iter().any(|alarm| alarm.contains(kind));
     let mut hints = if has("NOSPACE") {
         format!(
-            ". Hint: To free space in etcd, first get its Revision from `{etcdctl} endpoint status --cluster --write-out=fields`. Hint: Then run these etcdctl commands in order, with the same connection options: `compact REVISION`, `defrag --cluster --command-timeout=5m`, `alarm disarm`"
+            ". Hint: To free space in etcd, first read the field `Revision` in the output of `{etcdctl} endpoint status --cluster --write-out=fields`. Hint: Then run these etcdctl commands in order, with the same connection options: `compact REVISION`, `defrag --cluster --command-timeout=5m`, `alarm disarm`"
         )
     } else {
         String::new()

@@ -63,7 +63,7 @@ impl StepRunner for InstallPackages {
                 |reported| format!("reports {reported}"),
             );
             let line = format!(
-                "the package of {0} has version {version}, but the {0} binary {reported}",
+                "the {0} package has version {version}, but the {0} binary {reported}",
                 self.program
             );
             cx.reporter.line(cx.step, &line);
@@ -74,7 +74,7 @@ impl StepRunner for InstallPackages {
                 installed.iter().map(|(name, found)| format!("{name} {found}")).collect();
             let listed = |each: &[String]| if each.is_empty() { "none".to_owned() } else { each.join(", ") };
             let line = format!(
-                "the installation of {version} is incomplete: a package has another version, or the package holds differ from before. Note: Installed packages are {}. Packages on hold: {}",
+                "the installation of {version} is incomplete: a package has the wrong version, or its hold (version lock) has changed. Note: The installed packages are {}. Packages on hold: {}",
                 listed(&installed),
                 listed(&held)
             );

@@ -127,7 +127,7 @@ async fn diagnosis(cx: &Context) -> String {
     let mut waits = Vec::new();
     match kube.nodes().await {
         Err(error) => waits.push(format!(
-            "the Kubernetes API, which the agent cannot query either. Cause: {error}"
+            "the Kubernetes API. The agent's own request to the API failed. Cause: {error}"
         )),
         Ok(nodes) => {
             let unready = nodes.iter().filter(|node| node.control_plane && !node.ready);
@@ -144,13 +144,12 @@ async fn diagnosis(cx: &Context) -> String {
         }
         Err(error) => {
             waits.push(format!(
-                "the container runtime, which the agent cannot query either. Cause: {error}"
+                "the container runtime. The agent's own request to the runtime failed. Cause: {error}"
             ));
         }
     }
     if waits.is_empty() {
-        return "The API, CoreDNS, the control planes and the static pods are healthy, so it is unknown \
-                what kubeadm was waiting for"
+        return "The agent cannot tell why kubeadm hung. The API, CoreDNS, the control planes and the static pods are healthy"
             .to_owned();
     }
     format!("kubeadm was probably waiting for {}", waits.join(". Note: kubeadm may also have waited for "))
@@ -184,7 +183,7 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
     } else {
         let held = mebibytes(held);
         format!(
-            ". Hint: To free {held} MiB, remove the copies from earlier kubeadm runs if you do not need them: {}",
+            ". Hint: To free {held} MiB, remove kubeadm's old etcd backups if you do not need them: {}",
             left.join(", ")
         )
     };

@@ -205,10 +205,8 @@ impl StepRunner for KubeadmJoin {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "{} has joined the cluster, and a join cannot be rolled back. Hint: To keep the node and finish adding it, run `liftlock \
-             retry {}`. Hint: Or end the rollout with `liftlock abort` and remove the node from the cluster \
-             yourself",
-            cx.node, cx.node
+            "{} has joined the cluster, and a join cannot be rolled back. Hint: Run `liftlock abort`. `liftlock status` then shows how to remove the node from the cluster",
+            cx.node
         )))
     }
 

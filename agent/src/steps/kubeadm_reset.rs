@@ -85,10 +85,8 @@ impl StepRunner for KubeadmReset {
 
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Err(StepFailure::Refused(format!(
-            "cannot roll back: {} has already started to leave the cluster. Hint: Finish its removal with \
-             `liftlock retry {}`. After that, you can add the machine to the cluster again with `liftlock \
-             replace`",
-            cx.node, cx.node
+            "cannot roll back: {} has already started to leave the cluster. Hint: Run `liftlock abort`. `liftlock status` then shows how to finish removing the node. Hint: To add the machine to the cluster again later, use `liftlock replace`",
+            cx.node
         )))
     }
 

@@ -172,9 +172,7 @@ impl Preparation for MeasureSpace {
             let (backups, manifests) = (cx.host.layout.backups(), cx.host.layout.manifests());
             if cx.host.files.space(&backups).await?.device != cx.host.files.space(&manifests).await?.device {
                 return Err(StepFailure::Refused(format!(
-                    "{backups} and {manifests} are on different file systems, and kubeadm cannot rename \
-                     manifests between them (EXDEV, kubernetes/kubeadm issue 3023). Hint: Move both folders \
-                     to one file system, then run `liftlock retry {}`",
+                    "{backups} and {manifests} are on different file systems, and kubeadm cannot move manifests between file systems (EXDEV, kubernetes/kubeadm issue 3023). Hint: Put both folders on the same file system, then run `liftlock retry {}`",
                     cx.node
                 )));
             }

@@ -122,7 +122,7 @@ impl Redeploy {
     async fn replacement(&self, cx: &Context) -> Result<Replacement, StepFailure> {
         let refused = |why: String| {
             Err(StepFailure::Refused(format!(
-                "the operating system of {0} was not replaced. Cause: {why}. Hint: To continue with the current plan after the fix, run \
+                "the operating system of {0} was not replaced. Cause: {why}. Hint: To keep the current plan, fix the cause and run \
                  `liftlock retry {0}`",
                 cx.node
             )))
@@ -183,7 +183,7 @@ impl Redeploy {
                     cx.reporter.line(
                         cx.step,
                         &format!(
-                            "saved this host's files in {}, for use on the new operating system",
+                            "copied the files that the new operating system needs to {}",
                             export.folder
                         ),
                     );
@@ -220,8 +220,8 @@ impl Redeploy {
 
     fn not_replaced_error(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
-            "`{1}` did not replace the operating system of {0}: the old system is still running, although {since}. Note: The host's files that the agent saved for the new system are still complete. Hint: Check what \
-             the command did. Then run `liftlock retry {0}` to save the files again and rerun the command",
+            "`{1}` did not replace the operating system of {0}: the old system is still running, although {since}. Note: The agent's copy of this node's files is intact. Hint: Check what \
+             the command did. Then run `liftlock retry {0}` to copy the files again and rerun the command",
             cx.node,
             self.command.join(" ")
         ))

@@ -36,8 +36,7 @@ impl RemoveEtcdMember {
         if leaver.status.is_ok() {
             return Err(StepFailure::Refused(format!(
                 "cannot remove the etcd member {0}, because it is still running. Hint: Switch off {0}, or \
-                 run `kubeadm reset` on {0}. Then run `liftlock retry` for the failed node to remove the \
-                 member",
+                 run `kubeadm reset` on {0}. Then run `liftlock retry` for the failed node",
                 self.member
             )));
         }
@@ -77,8 +76,7 @@ impl StepRunner for RemoveEtcdMember {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "the etcd member {} was removed, and the removal cannot be rolled back. Note: A new member is added \
-             when the machine joins the cluster again",
+            "the etcd member {} was removed, and the removal cannot be rolled back. Note: If that machine joins the cluster again, it gets a new etcd member",
             self.member
         )))
     }

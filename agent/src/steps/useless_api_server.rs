@@ -133,7 +133,7 @@ fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Dur
 async fn stop_api_server(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "The old etcd has stopped, so this API server cannot answer. The kubelet would wait about 30 s for an answer before it starts the new etcd",
+            "This API server cannot answer while etcd restarts. If it kept running, the kubelet would wait about 30 s for it",
             Duration::ZERO,
         ),
         Useless::Replaced => ("The new API server starts only after the old one has stopped", GRACE),

@@ -78,7 +78,7 @@ pub enum BackupError {
     /// The state folder is not empty.
     #[error(
         "{} already contains the state of a coordinator, so nothing was changed. Hint: To restore the \
-         backup anyway, give --replace, which moves the current state to another folder",
+         backup anyway, add --replace. Liftlock then moves the current state to another folder",
         .0.display()
     )]
     Occupied(PathBuf),

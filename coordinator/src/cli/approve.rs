@@ -253,8 +253,7 @@ pub(super) fn describe_terms(proposal: &Proposal) -> String {
     }
     if !terms.invitation_keys.is_empty() {
         text.push_str(
-            "Only the machines that own the keys below get the credentials to join the cluster. Run \
-             `liftlock-agent keys` on each machine, and compare the output with that machine's key:\n",
+            "Only these machines get the credentials to join the cluster. On each machine, check that `liftlock-agent keys` prints the key shown below:\n",
         );
     }
     for (node, key) in &terms.invitation_keys {

@@ -88,7 +88,7 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
 fn not_encrypted(keys: &[Recipient], error: &std::io::Error) -> CliError {
     let is_classic = |key: &Recipient| matches!(key, Recipient::Classic(_));
     let why = if keys.iter().any(is_classic) && !keys.iter().all(is_classic) {
-        "post-quantum keys (from `age-keygen -pq`) cannot be combined with ordinary keys. Hint: Give --encrypt-to only keys of one kind".to_owned()
+        "post-quantum keys (from `age-keygen -pq`) cannot be combined with ordinary keys. Hint: Use only one of these kinds with --encrypt-to".to_owned()
     } else {
         error.to_string()
     };

@@ -54,7 +54,7 @@ fn rotate(state_dir: &Path) -> Result<(), CliError> {
     rotation::start(&state_dir.join("ca"), &SystemClock)
         .map_err(|error| CliError::Failed(error.to_string()))?;
     output::note(
-        "The next CA is ready. Run `systemctl restart liftlock`, so that the coordinator uses this CA. Then \
+        "The new CA is ready. Run `systemctl restart liftlock`, so that the coordinator uses this CA. Then \
          make a new backup with `liftlock backup`, because older backups lack this CA. `liftlock doctor` \
          shows who still needs the old CA. When nobody does, run `liftlock ca finish`.",
     );
@@ -75,14 +75,14 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
     let behind = state
         .ok_or_else(|| {
             CliError::Refused(
-                "cannot finish the CA rotation, because the coordinator does not use the next CA yet. Hint: Run `systemctl restart liftlock`"
+                "cannot finish the CA rotation, because the coordinator still uses the old CA. Hint: Run `systemctl restart liftlock`"
                     .to_owned(),
             )
         })?
         .behind;
     if !behind.is_empty() && !force {
         return Err(CliError::Refused(format!(
-            "cannot finish the CA rotation, because these agents and users would lose their access: {}. Cause: they have no certificate from the next CA yet. Hint: Users get one with `liftlock login`. Agents get one automatically once they are connected and up to date. Hint: To finish anyway, add \
+            "cannot finish the CA rotation, because these agents and users would lose their access: {}. Cause: they have no certificate from the new CA yet. Hint: Users get one with `liftlock login`. Agents get one automatically once they are connected and up to date. Hint: To finish anyway, add \
              --force",
             behind.join(", ")
         )));

@@ -132,11 +132,10 @@ async fn reach(
 fn of_coordinator(checkup: Option<&Checkup>) -> Vec<CheckView> {
     const NAME: &str = "version";
     let own = liftlock_proto::VERSION;
-    let fix = "install the same version of Liftlock on both machines";
+    let fix = "install the same version of Liftlock on this machine and on the coordinator's machine";
     let (version, others) = match checkup {
         None => {
-            let finding = "the coordinator is too old for `liftlock doctor`, so it cannot check itself or \
-                           ask agents to check their machines";
+            let finding = "the coordinator's version is too old for `liftlock doctor`, so some checks of the coordinator and the nodes were skipped";
             (Check::warning(NAME, finding, fix), Vec::new())
         }
         Some(Checkup { version, checks, .. }) if version == own => (
