@@ -78,7 +78,7 @@ impl Invitations for NoInvitations {
     async fn ask(&self, _: &Permit, plan: &PlanId) -> HostResult<Invitation> {
         Err(HostError::Malformed {
             what: format!(
-                "cannot get the credentials with which this machine joins the cluster (plan {plan})"
+                "this machine cannot get the credentials for joining the cluster (plan {plan})"
             ),
             why: "the agent is not connected to the coordinator"
                 .to_owned(),
@@ -180,8 +180,7 @@ impl Invitation {
         let ca_cert_hashes = cluster_ca::filter_known(&invitation.ca_cert_hashes, cluster_ca);
         if ca_cert_hashes.is_empty() {
             return Err(refused(format!(
-                "the credentials are for a cluster with the CA {}, but this machine may only join the \
-                 cluster with the CA {}. Hint: To move the machine to another cluster, enrol it again",
+                "the credentials are for the wrong cluster. Note: That cluster's CA is {}, but this machine expects {}. Hint: To move the machine to another cluster, enrol it again",
                 invitation.ca_cert_hashes.join(", "),
                 cluster_ca.join(", ")
             )));

@@ -87,14 +87,13 @@ async fn preview_object(
         let (kind, why) = if set.defines(&name.api_version, &name.kind) {
             (
                 AddonChangeKind::Created,
-                "Liftlock creates this object after it has created the object's CustomResourceDefinition"
+                "Liftlock creates this object's CustomResourceDefinition first"
                     .to_owned(),
             )
         } else {
             let ObjectName { kind, api_version, .. } = name;
             let why = format!(
-                "the API server does not serve the kind {kind} ({api_version}) yet. Liftlock can apply the \
-                 object only if the API server serves this kind after the upgrade to {version}"
+                "the API server does not serve the kind {kind} ({api_version}) yet. Liftlock can apply this object only if the upgrade to {version} adds that kind"
             );
             (AddonChangeKind::Unknown, why)
         };
@@ -126,8 +125,7 @@ async fn preview_object(
         {
             new_change(
                 AddonChangeKind::Created,
-                "Liftlock creates this object after it has created the \
-                 object's namespace"
+                "Liftlock creates this object's namespace first"
                     .to_owned(),
             )
         }

@@ -170,7 +170,8 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "the add-on manifests for one Kubernetes version are larger than {MAX_SET_BYTES} bytes in total. Note: This limit was exceeded at the file {path}"
+            "the add-on manifests for one Kubernetes version may total at most {} MiB, and {path} takes them over this limit",
+            MAX_SET_BYTES >> 20
         )));
     };
     *room = left;

@@ -112,10 +112,10 @@ impl Index {
         let Sealed { index, sha256 } =
             serde_json::from_slice(&json).map_err(|source| malformed(folder, &source.to_string()))?;
         if index.format != FORMAT {
-            return Err(malformed(
+            return Err(unreadable(
                 folder,
-                &format!(
-                    "another version of liftlock-agent wrote the index in format {}. This version reads only format {FORMAT}",
+                format!(
+                    "another version of liftlock-agent wrote the index in format {}. This version reads only format {FORMAT}. Hint: To use this backup, reinstall the liftlock-agent version that made it",
                     index.format
                 ),
             ));
@@ -133,10 +133,14 @@ impl Index {
 }
 
 fn malformed(folder: &Folder, why: &str) -> HostError {
-    HostError::Malformed {
-        what: format!("cannot read the index (the list of files) of the backup {}", folder.path()),
-        why: format!(
-            "{why}. Note: Without this backup, the node cannot be rolled back. Hint: Restore the backup's folder from a copy. Hint: Or continue the upgrade with a new backup: move the folder away, then run `liftlock retry` for this node. If the node's rollback has already started, run `liftlock abort` and `liftlock apply VERSION` instead of the retry"
+    unreadable(
+        folder,
+        format!(
+            "{why}. Note: Without this backup, the node cannot be rolled back. Hint: Restore the backup's folder from a copy. Hint: Or move the folder away and run `liftlock retry` for this node. The upgrade then continues with a new backup. Hint: Or, if a rollback has already started, move the folder away, then run `liftlock abort` and `liftlock apply VERSION`"
         ),
-    }
+    )
+}
+
+fn unreadable(folder: &Folder, why: String) -> HostError {
+    HostError::Malformed { what: format!("cannot read the index file of the backup {}", folder.path()), why }
 }

@@ -106,7 +106,7 @@ impl Stored {
                 "the index file belongs to another backup (node {}, plan {})",
                 index.node, index.plan
             )),
-            Ok(None) => Err("the backup was never finished: its index file, which is written last, is missing".to_owned()),
+            Ok(None) => Err("the backup was never finished: it has no index file".to_owned()),
             Err(error) => Err(error.to_string()),
         };
         let snapshot = host.files.exists(&folder.path().join(SNAPSHOT)).await?;

@@ -301,7 +301,7 @@ pub fn describe(edit: &Edit) -> String {
             format!("{now} will be removed, because the cluster's configuration does not set it")
         }
         EditFate::Replaced => {
-            format!("{now} will be replaced by {instead} from the cluster's configuration")
+            format!("{now} will be replaced: the cluster's configuration sets the value to {instead}")
         }
         EditFate::Lost if instead.is_empty() => format!("{now} will be lost: kubeadm removes it"),
         EditFate::Lost => format!("{now} will be lost: kubeadm sets the value to {instead}"),

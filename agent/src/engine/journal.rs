@@ -140,9 +140,7 @@ pub enum JournalError {
     /// journal, the agent does not know what the plan changed on this node.
     #[error(
         "cannot roll back this node. Cause: a journal of plan {plan} is missing from {folder}, so the agent does not know which steps to undo. Hint: If you have a copy of the journals, restore them and \
-         run `liftlock retry` for this node. Hint: Otherwise, repair the node by hand from the plan's backup in \
-         /etc/kubernetes/tmp. After the repair, move that backup and the plan's remaining journals away, \
-         and run `liftlock abort`"
+         run `liftlock retry` for this node. Hint: Otherwise, repair the node by hand from its backup in /etc/kubernetes/tmp. Then move that backup and this plan's other journals to another folder, and run `liftlock abort`"
     )]
     NothingKnown {
         /// The plan to roll back.
@@ -293,7 +291,7 @@ struct Format {
 fn start(path: &Utf8Path, header: &Header) -> Result<State, JournalError> {
     if header.step_list != STEP_LIST_VERSION {
         let why = format!(
-            "another version of liftlock-agent wrote the journal, and that version defines the steps differently (revision {} instead of {STEP_LIST_VERSION}). Hint: Reinstall the liftlock-agent version that this node had before. Keep it until the node's upgrade or rollback has finished",
+            "an incompatible version of liftlock-agent wrote the journal (step format {} instead of {STEP_LIST_VERSION}). Hint: Reinstall the liftlock-agent version that this node had before. Keep it until the node's upgrade or rollback has finished",
             header.step_list
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });

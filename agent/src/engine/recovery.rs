@@ -199,7 +199,7 @@ impl Journals {
         if !header.same_lease(granted) {
             return Err(self.foreign(
                 entry,
-                "the coordinator now requests different steps than the journal lists for the same lease. Hint: To get a new lease, run `liftlock retry` for this node",
+                "the journal and the coordinator list different steps for the same lease. Hint: To get a new lease, run `liftlock retry` for this node",
             ));
         }
         match (state.end(), entry.open) {

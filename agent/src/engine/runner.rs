@@ -285,7 +285,7 @@ impl Engine {
         let step = step.ok_or_else(|| format!("internal error: the agent tried to run step number {index}, which does not exist. Hint: Please report this bug"))?;
         let runner = (self.gear.steps)(step).ok_or_else(|| {
             format!(
-                "internal error: the plan lists the preparation step {} among the steps that change the node. Hint: Please report this bug",
+                "internal error: the step {} is in the wrong part of the plan. It must run before the node's upgrade starts. Hint: Please report this bug",
                 step.name()
             )
         })?;

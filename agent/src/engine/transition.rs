@@ -212,7 +212,7 @@ impl State {
                 if captured.or_insert_with(|| pre.clone()) != pre {
                     return Err(self.refuse(
                         *index,
-                        "was retried, but its rollback data differs from that of the first attempt",
+                        "was retried, but the two attempts saved different data for a rollback",
                     ));
                 }
                 (*index, StepState::Started(Runs { started: *attempt, ..runs }))
@@ -420,7 +420,7 @@ mod tests {
         );
         let (early, other) = (
             "the record is about step second, but an earlier step is not done yet",
-            "the record is about step first, but was retried, but its rollback data differs from that of the first attempt",
+            "the record is about step first, but was retried, but the two attempts saved different data for a rollback",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),

@@ -35,7 +35,7 @@ async fn find(host: &Host) -> HostResult<CertificateFacts> {
         );
         Some((leaf.path, leaf.ends, why))
     }));
-    let why = "`journalctl -u kubelet` may show why the kubelet has not renewed it";
+    let why = "`journalctl -u kubelet` may show why the kubelet has not renewed the certificate";
     let of_kubelet = read_expiry(host, Utf8Path::new(KUBELET_CLIENT)).await?;
     found.extend(of_kubelet.map(|ends| (KUBELET_CLIENT.into(), ends, why.to_owned())));
     let now = i64::try_from(host.clock.unix_ms() / 1000).unwrap_or(i64::MAX);

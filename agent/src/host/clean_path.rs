@@ -11,7 +11,7 @@ pub(crate) enum InvalidPath {
     ControlCharacters(String),
     #[error("the path must not be the root folder /")]
     Root,
-    #[error("the path {0:?} contains a double slash, or `.` or `..` as a folder name. Hint: Write the path without these")]
+    #[error("the path {0:?} must not contain a double slash or a folder named `.` or `..`")]
     Indirect(String),
 }
 

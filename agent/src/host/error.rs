@@ -60,7 +60,7 @@ pub enum HostError {
         output: String,
     },
     /// An API did not answer, or refused the request.
-    #[error("{what}. Cause: {why}. Note: The request was for {endpoint}")]
+    #[error("{what}. Cause: {}", with_endpoint(why, endpoint))]
     Api {
         /// Says which request failed, such as `cannot read the Node`.
         what: String,
@@ -103,6 +103,12 @@ impl HostError {
         let damage = Errno::BADMSG.raw_os_error();
         matches!(self, Self::File { source, .. } if source.raw_os_error() == Some(damage))
     }
+}
+
+/// Adds a note with the API's address to `why`. If `why` has hints, the note comes before them.
+fn with_endpoint(why: &str, endpoint: &str) -> String {
+    let (cause, hints) = why.split_at(why.find(". Hint: ").unwrap_or(why.len()));
+    format!("{cause}. Note: The request was for {endpoint}{hints}")
 }
 
 /// Formats the last lines that a command printed, for the end of an error message. Empty if the

@@ -32,7 +32,7 @@ impl Permit {
 /// The lease ended, was refused, or could not be renewed. The agent must not start anything else.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the agent has lost lease {token}, its permission to change this node, and runs no more steps. Cause: {why}"
+    "the agent has lost lease {token} and may no longer change this node. Cause: {why}"
 )]
 pub struct LeaseLost {
     /// The fencing token of the lost lease.

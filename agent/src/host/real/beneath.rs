@@ -87,7 +87,7 @@ pub(super) fn folder_above<'a>(top: &Utf8Path, path: &'a Utf8Path) -> HostResult
         Err(Errno::LOOP | Errno::NOTDIR) => Err(HostError::Malformed {
             what: format!("cannot use the path {path}"),
             why: format!(
-                "a parent in this path is a symbolic link or a file, and the agent follows only real folders. Hint: Run `realpath {path}` to get the path without links. Use the result where you configured this path, usually in a file in /etc/liftlock"
+                "the path leads through a symbolic link or a file, which the agent does not allow. Hint: In your configuration (usually in /etc/liftlock), replace the path with the output of `realpath {path}`"
             ),
         }),
         Err(error) => Err(failed("cannot open the folder of", path)(error)),

@@ -518,7 +518,7 @@ impl UnitProperties {
             ("inactive", ..) => End::Forgotten,
             ("active", nix::libc::CLD_EXITED, 0) => End::Well,
             (_, nix::libc::CLD_EXITED, 0) => {
-                End::Badly(format!("exit status 0, but systemd marked the unit as failed ({})", self.result))
+                End::Badly(format!("systemd reports a failure ({}), although the exit status was 0", self.result))
             }
             (_, nix::libc::CLD_EXITED, status) => End::Badly(format!("exit status {status}")),
             (_, nix::libc::CLD_KILLED, signal) => End::Killed(signal_name(signal)),
