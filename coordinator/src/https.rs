@@ -38,14 +38,14 @@ pub(crate) type HttpsClient = Client<HttpsConnector<HttpConnector>, String>;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpsError {
     #[error(
-        "this machine has no CA certificates that could verify the server. Cause: {0}. Hint: Install the package ca-certificates"
+        "this machine has no CA certificates to verify HTTPS servers. Cause: {0}. Hint: Install the package ca-certificates"
     )]
     Authorities(io::Error),
     #[error("{}", causes(.0))]
     Request(#[from] hyper_util::client::legacy::Error),
-    #[error("the answer could not be read, or has more than {most} bytes. Cause: {why}")]
+    #[error("the response is unreadable or larger than {most} bytes. Cause: {why}")]
     Body { most: usize, why: Box<dyn Error + Send + Sync> },
-    #[error("there was no answer within {} s", .0.as_secs())]
+    #[error("the server sent no answer within {} s", .0.as_secs())]
     Slow(Duration),
     #[error(transparent)]
     File(#[from] FileError),

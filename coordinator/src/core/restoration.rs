@@ -222,7 +222,7 @@ impl Situation {
         // the restore.
         let title = "restart the kubelet so that it sees the restored objects";
         stages.extend(self.workers.iter().map(|node| kubelet(title, node)));
-        let title = "update kubeadm's objects to the version that the nodes run";
+        let title = "upgrade kubeadm's ConfigMaps and add-ons to the version that the nodes run";
         stages.extend(
             first.map(|member| stage(title, member, vec![self.reapply_kubeadm_objects(member, snapshot)])),
         );
@@ -232,8 +232,7 @@ impl Situation {
         let everywhere = self.members.iter().map(|member| &member.node).chain(&self.workers);
         stages.extend(everywhere.map(|node| kubelet(title, node)));
         if !skip_revisions {
-            let what = "restart operators, ingress controllers and everything else that watches the API. \
-                The data in their caches is newer than the snapshot, so they could miss changes";
+            let what = "restart everything else that watches the API, such as ingress controllers and operators. Their caches no longer match the restored data";
             let instructions = vec![Instruction::Do(what.to_owned())];
             stages.push(by_the_operator("restart everything else that watches the API", instructions));
         }

@@ -164,7 +164,7 @@ impl TryFrom<Vec<HookSpec>> for NodeHookList {
             };
             if twice {
                 return Err(ValueError(format!(
-                    "the hook {what} is listed twice. Hint: Remove one of the entries"
+                    "the hook \"{what}\" is listed twice. Hint: Remove one of the entries"
                 )));
             }
         }

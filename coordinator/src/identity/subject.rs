@@ -162,7 +162,7 @@ impl Peer {
         }
         let noun = if missing.len() == 1 { "right" } else { "rights" };
         Err(format!(
-            "{} lacks the {noun} \"{}\", which this action requires. Hint: Ask an operator for a token with \
+            "{} lacks the access {noun} \"{}\", which this action requires. Hint: Ask an operator for a token with \
              the missing {noun}",
             self.subject,
             Scope::Rights(missing)

@@ -123,8 +123,7 @@ impl State {
         let mut away = self.saved.enrolled.keys().filter(|node| !self.sessions.contains_key(*node));
         let (node, version) = away.find_map(|node| Some((node, self.next_agent(node)?)))?;
         Some(format!(
-            "the agent on {node} has not connected with version {version} since its upgrade, so no other \
-             agent can be upgraded. Hint: To find the cause, run `journalctl -u liftlock-agent` on {node}. \
+            "no other agent can be upgraded until the agent on {node} reconnects with its new version {version}. Hint: To find the cause, run `journalctl -u liftlock-agent` on {node}. \
              Repair the agent on {node}, then try again. Hint: If {node} is lost, revoke its join token \
              (`liftlock token list`, `liftlock token revoke ID`)"
         ))

@@ -74,7 +74,7 @@ impl Keeper {
             // coordinator must check.
             if terms.is_from_the_future(self.clock.unix_ms()) {
                 return Err(KeeperError::NotNow(
-                    "the signature is refused, because your machine's clock is ahead of the coordinator's. \
+                    "the signature is dated in the future. Cause: your machine's clock is ahead of the coordinator's. \
                      Hint: Correct whichever clock is wrong, and sign again"
                         .to_owned(),
                 ));

@@ -199,8 +199,7 @@ impl Keeper {
             let revoked =
                 format_timestamp(from_unix_ms(after_revocation.unsigned_abs().saturating_mul(1000)));
             return Err(KeeperError::NotNow(format!(
-                "{subject} cannot get a new certificate yet. Cause: its earlier certificates were revoked at {revoked}, \
-                 which is in the future according to the coordinator's clock. Hint: If the clock is wrong, \
+                "{subject} cannot get a new certificate yet. Cause: all certificates issued for this name up to {revoked} are revoked. The coordinator's clock has not passed that time yet. Hint: If the clock is wrong, \
                  correct it. Otherwise wait until {revoked}, or create a token for a different name"
             )));
         }
@@ -299,8 +298,7 @@ impl Keeper {
     pub(super) fn require_lasting_ca(&self) -> Result<()> {
         let Some(installation) = &self.installation else { return Ok(()) };
         if rotation::is_finished(&installation.state_dir.join("ca")).map_err(IdentityError::from)? {
-            let why = "cannot create a join token now. Cause: `liftlock ca finish` has run, so the coordinator \
-                       would revoke the token at its next restart. Hint: First run `systemctl restart \
+            let why = "cannot create a join token now. Cause: the coordinator must restart after `liftlock ca finish`, and this restart revokes all unused tokens. Hint: First run `systemctl restart \
                        liftlock` on the coordinator's machine";
             return Err(KeeperError::NotNow(why.to_owned()));
         }

@@ -59,7 +59,7 @@ impl State {
         // do not go away by themselves.
         let of_leases = self.saved.warnings().filter(|record| record.token.is_some());
         let of_leases = of_leases.filter(|record| record.plan.as_ref() == Some(&rollout.plan.id));
-        let paused = "the rollout is also paused, so a retry starts only after `liftlock resume`";
+        let paused = "the rollout is paused, so a retry starts only after `liftlock resume`";
         let paused = rollout.is_also_paused().then(|| paused.to_owned());
         let too_late = "the pause cannot stop this upgrade, because the last node is already being \
              upgraded. Note: When that node is done, the upgrade is complete and cannot be rolled back";

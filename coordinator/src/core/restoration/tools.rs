@@ -112,8 +112,7 @@ impl Tools {
             format!("etcdctl {etcd}")
         };
         vec![Instruction::Do(format!(
-            "install {what}. This node has no program that restores snapshots, and containerd has no image \
-             of etcd"
+            "install {what}. This node has no program or container image that can restore the snapshot"
         ))]
     }
 
@@ -125,8 +124,7 @@ impl Tools {
         };
         vec![
             Instruction::Do(format!(
-                "this node's etcd image cannot restore snapshots, because the images 3.6.0 to 3.6.4 lack \
-                 etcdutl. The following commands therefore use a newer image. If {newer} cannot be pulled, \
+                "the next commands use the image {newer}, because this node's etcd image lacks etcdutl. If the node cannot pull the image, \
                  import it with `ctr --namespace k8s.io images import`"
             )),
             run(&["crictl", "pull", &newer]),

@@ -32,7 +32,7 @@ impl Rollout {
         let absent = |planned: &PlannedNode| !connected.contains(&planned.name);
         if let Some((holder, lease)) = self.leased().find(|(holder, _)| absent(holder)) {
             return Some(format!(
-                "{} holds lease {} and its agent is not connected. Note: The node keeps the lease until the agent reports the end of its work. Hint: See `systemctl status liftlock-agent` on the node. \
+                "{} holds lease {} and its agent is not connected. Note: The agent may still be changing the node. Hint: See `systemctl status liftlock-agent` on the node. \
                  Hint: If the node is lost permanently, first switch the machine off. Then find the ID of \
                  its join token with `liftlock token list`, and run `liftlock token revoke ID --fenced`. \
                  The upgrade of this node then counts as failed, and the rollout halts",
@@ -44,7 +44,7 @@ impl Rollout {
                 self.nodes().filter(|(planned, state)| **state == NodeState::Pending && absent(planned));
             if let Some(why) = not_connected_message(
                 pending.map(|(planned, _)| planned),
-                ["must prepare for the rollout"; 2],
+                ["must be prepared for the rollout"; 2],
                 &is_revoked,
             ) {
                 return Some(why);

@@ -64,14 +64,14 @@ pub enum Alarm {
 pub enum AnswerError {
     /// The answer does not have the format of `/api/v1/alerts`.
     #[error(
-        "the response is not a list of alerts in the format of Prometheus' /api/v1/alerts. Cause: {0}"
+        "the response from /api/v1/alerts is not a list of Prometheus alerts. Cause: {0}"
     )]
     Form(#[from] serde_json::Error),
     /// Prometheus reports an error.
     #[error("Prometheus answered with the status {0:?} instead of \"success\"")]
     Status(String),
     /// Prometheus' response has the status "success" but contains no data.
-    #[error("the response from Prometheus to /api/v1/alerts contains no data")]
+    #[error("the response from /api/v1/alerts contains no data")]
     NoData,
 }
 
@@ -156,13 +156,13 @@ impl fmt::Display for Alarm {
                 let verb = if alerts.len() == 1 { "an alert fires" } else { "alerts fire" };
                 write!(
                     f,
-                    "no other node is upgraded while {verb}: {}{more}. Hint: To ignore some alerts, add their names to the field `spec.alerts.ignore` with `liftlock edit`. Note: A rollout ignores all alerts if you start it with --accept {ALERTS_GATE}",
+                    "no node upgrade starts while {verb}: {}{more}. Hint: To ignore some alerts, add their names to `spec.alerts.ignore` in the UpgradePlan, then run `liftlock edit -f FILE`. Note: A rollout ignores all alerts if you start it with --accept {ALERTS_GATE}",
                     listed(alerts)
                 )
             }
             Self::Unknown(why) => write!(
                 f,
-                "no other node is upgraded until the coordinator can check for alerts. Cause: {why}. Hint: Fix Prometheus, or correct the section [alerts] in the \
+                "no node upgrade starts until the coordinator can check for alerts. Cause: {why}. Hint: Fix Prometheus, or correct the section [alerts] in the \
                  coordinator's configuration"
             ),
         }

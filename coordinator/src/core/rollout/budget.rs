@@ -30,7 +30,7 @@ use crate::core::rollout::{NodeState, Phase, Rollout};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Wait {
     /// The canaries of a pool are upgraded, but their soak time is not over yet.
-    #[error("pool {pool}: the soak time of the canaries ends in {}", span(*.left_ms))]
+    #[error("the canary nodes of pool {pool} must run for another {} (the soak time)", span(*.left_ms))]
     Soaking {
         /// The pool's name.
         pool: String,

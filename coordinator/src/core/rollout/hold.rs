@@ -135,8 +135,7 @@ impl Hold {
                 message::joined(errors)
             )),
             Self::LateEdits { node, lost } => Some(format!(
-                "{node} {what}, because kubeadm would overwrite settings that were changed after the \
-                 rollout had started: {}. Hint: To keep these settings, add them to the ConfigMap \
+                "{node} {what}. Cause: kubeadm would overwrite settings that were edited during the rollout: {}. Hint: To keep these settings, add them to the ConfigMap \
                  kubeadm-config or kubelet-config. The rollout then continues by itself. Hint: To let \
                  kubeadm overwrite the settings instead, run `liftlock retry {node}`",
                 listed(lost)
@@ -160,7 +159,7 @@ impl fmt::Display for Hold {
             Self::Window(shut) => write!(f, "{shut}"),
             Self::Alerts(alarm) => write!(f, "{alarm}"),
             Self::Gate { name, found } => {
-                write!(f, "no other node is upgraded while the gate {name} is closed. Cause: {found}")
+                write!(f, "no node upgrade starts while the gate {name} is closed. Cause: {found}")
             }
             Self::NodeGone(name) => write!(
                 f,
@@ -171,28 +170,27 @@ impl fmt::Display for Hold {
             ),
             Self::AgentUpgrade(name) => write!(
                 f,
-                "the upgrade of {name} waits until liftlock-agent on this node has been upgraded and is \
-                 connected again. The rollout then continues by itself"
+                "liftlock-agent on {name} is being upgraded. Note: The rollout continues when the agent reconnects"
             ),
             Self::UnreadableFiles { .. } | Self::LateEdits { .. } => {
                 f.write_str(&self.in_files("must wait for its upgrade").unwrap_or_default())
             }
             Self::Budget(found) | Self::Hook(found) => f.write_str(found),
             Self::Silent(names) if names.is_empty() => f.write_str(
-                "no control plane has a connected agent. Note: No other node is upgraded until a control plane \
+                "no control plane has a connected agent. Note: No node upgrade starts until a control plane \
                  reports the state of the cluster. Hint: See `systemctl status liftlock-agent` on the \
                  control planes",
             ),
             Self::Silent(names) => write!(
                 f,
-                "no other node is upgraded until every connected control plane reports the state of the \
+                "no node upgrade starts until every connected control plane reports the state of the \
                  cluster. Cause: no report has come from {} for more than a minute. Hint: Run `journalctl -u \
                  liftlock-agent` there to see why. Hint: To make the agent report again, run `systemctl \
                  restart liftlock-agent`",
                 listed(names)
             ),
             Self::Replacement(found) => {
-                write!(f, "Liftlock is waiting and cannot continue to replace nodes yet. Cause: {found}")
+                write!(f, "the node replacement cannot continue yet. Cause: {found}")
             }
         }
     }
@@ -212,8 +210,7 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
     let refusal = |role: Role| {
         let name = role.name();
         let known = match expected.leases(role) {
-            0 => "This estimate is the drain's time limit plus 30 min, because no node with this role was \
-                upgraded in this cluster yet"
+            0 => "Liftlock has not timed such an upgrade yet, so it assumes the drain timeout plus 30 min"
                 .to_owned(),
             1 => "This time was measured in one earlier upgrade of a node with this role".to_owned(),
             leases => format!("This time was measured in {leases} earlier upgrades of nodes with this role"),
@@ -235,7 +232,7 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         );
         refusal!(
             "window-too-short",
-            "no maintenance window has enough time to upgrade a node with the role {name}, which is expected to take {}. Note: {known}. Note: {longest}",
+            "no maintenance window is long enough to upgrade a {name} node (about {}). Note: {known}. Note: {longest}",
             minutes(duration(expected.lease_ms(role)))
         )
     };
@@ -261,22 +258,22 @@ pub fn estimate_schedule(
             used.push(opening.closes);
         }
         if used.len() > MAX_ESTIMATED_WINDOWS {
-            return Some(format!("the upgrades of all nodes take more than {MAX_ESTIMATED_WINDOWS} windows"));
+            return Some(format!("the upgrade takes more than {MAX_ESTIMATED_WINDOWS} maintenance windows"));
         }
     }
     let (zone, begins) = (&conduct.windows.first()?.time_zone, first?);
     let begins = if begins == now {
-        "the upgrade of the first node can start now".to_owned()
+        "the upgrade can start now".to_owned()
     } else {
-        format!("the upgrade of the first node starts on {} or later", zone.format_time(begins))
+        format!("the upgrade can start on {}", zone.format_time(begins))
     };
     let windows = if used.len() == 1 {
-        "fit into one window".to_owned()
+        "fits into one maintenance window".to_owned()
     } else {
-        format!("take {} windows", used.len())
+        format!("takes {} maintenance windows", used.len())
     };
     Some(format!(
-        "{begins}. Together, the upgrades of all nodes {windows}. The last node would be done around {}",
+        "{begins}. It {windows} and would end around {}",
         zone.format_time(at)
     ))
 }

@@ -51,7 +51,7 @@ impl HookUrls {
             return Ok(());
         }
         Err(format!(
-            "this URL (starting with {}) is not allowed by the coordinator's configuration. Hint: Add the \
+            "the URL {} is not allowed by the coordinator's configuration. Hint: Add the \
              URL, or a prefix of it, to `hook-urls` in /etc/liftlock/coordinator.toml. Then run `systemctl restart liftlock`",
             origin(url)
         ))

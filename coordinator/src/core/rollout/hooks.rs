@@ -287,10 +287,9 @@ impl Call {
     /// Explains to operators why the rollout waits for this hook.
     pub fn waiting(&self) -> String {
         match self.failure() {
-            None => format!("waits for {self}"),
+            None => format!("the rollout waits for {self}"),
             Some(why) => format!(
-                "{self} {}. Cause: {why}. Note: The coordinator retries the hook every minute. No other \
-                 node is upgraded until the hook succeeds. Hint: Fix the hook, or remove it from the field `spec.hooks` with `liftlock edit`",
+                "{self} {}. Cause: {why}. Note: The coordinator retries the hook every minute. No node upgrade starts until the hook succeeds. Hint: Fix the hook. Hint: Or remove it from `spec.hooks` in the UpgradePlan, then run `liftlock edit -f FILE`",
                 match self.last.as_ref().map_or(1, |last| last.failures) {
                     0 | 1 => "has failed".to_owned(),
                     failures => format!("has failed {failures} times"),

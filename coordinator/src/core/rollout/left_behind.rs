@@ -67,9 +67,7 @@ impl Rollout {
                 String::new()
             } else {
                 format!(
-                    " and may already run some components of {target}. Hint: To upgrade the other \
-                     components, run `liftlock apply {target}`. Hint: If a control plane already has \
-                     kubeadm {target} but still runs the old API server, add --accept drift to that command"
+                    " and may already run some components of {target}. Hint: To finish the upgrade, run `liftlock apply {target}`. Add --accept drift if a control plane has the new kubeadm but the old API server"
                 )
             };
             let listed = listed_if_any(&names)?;
@@ -117,12 +115,10 @@ impl Rollout {
             (true, false) => None,
             (true, true) if !replaces => None,
             (true, true) => Some(format!(
-                "{name} has joined the cluster, but the node that it replaces has not been removed. Note: As a result, etcd has an extra member, \
-                 and may now need more healthy members for a quorum. {leave}"
+                "{name} has joined the cluster, but the node that it replaces has not been removed. Note: The extra etcd member may increase the quorum size. {leave}"
             )),
             (false, true) => Some(format!(
-                "{name} may have joined the cluster only partly. Note: If its etcd member was added but does not \
-                 answer, etcd is closer to losing its quorum. {leave}"
+                "{name} may have joined the cluster only partly. Note: It may have left an unhealthy etcd member, which puts the quorum at risk. {leave}"
             )),
             (false, false) => Some(format!("{name} may have joined the cluster only partly. {leave}")),
         }
@@ -134,7 +130,7 @@ impl Rollout {
         let PlannedNode { name, .. } = planned;
         (state.is_started() && !state.is_raised() && !state.is_rolled_back()).then(|| {
             format!(
-                "the upgrade of etcd on {name} was started and is not complete. Note: The field `etcd.local.imageTag` in the ConfigMap kubeadm-config may still pin the etcd release. Hint: To complete the upgrade, run `liftlock \
+                "the upgrade of etcd on {name} did not finish. Note: The field `etcd.local.imageTag` in the ConfigMap kubeadm-config may still pin the etcd release. Hint: To complete the upgrade, run `liftlock \
                  apply {}`",
                 self.plan.to_version
             )
@@ -150,11 +146,11 @@ impl Rollout {
         }
         if may_be_past(planned, state, |step| matches!(step, Step::KubeadmReset { .. })) {
             return Some(format!(
-                "{name} has started to leave the cluster. Hint: To finish its removal, first run {}",
+                "{name} was only partly removed from the cluster. Hint: To finish its removal, first run {}",
                 self.leave(name, *role, certificates)
             ));
         }
-        Some(format!("{name} is still in the cluster, but may have been cordoned in preparation for its removal. {}", uncordon(name.as_str())))
+        Some(format!("{name} was not removed from the cluster, but may be cordoned. {}", uncordon(name.as_str())))
     }
 
     /// Describes the machines that have left the cluster but whose Node objects and etcd members
@@ -208,18 +204,17 @@ impl Rollout {
         let on = on.map_or("CONTROL-PLANE", |planned| planned.name.as_str());
         let condition = match names {
             [name] => format!("If {name} is in the list"),
-            several => format!("For each of {} that is in the list", listed(several)),
+            several => format!("For each removed node ({}) in the list", listed(several)),
         };
         format!(
-            "`{} member list`. {condition}, run the same command with `member remove ID` \
-             in place of `member list`",
+            "`{} member list`. {condition}, remove it with etcdctl's `member remove ID`, using the same options",
             etcdctl(on, certificates)
         )
     }
 }
 
 fn uncordon(names: &str) -> String {
-    format!("Hint: To allow new pods there again, run `kubectl uncordon {names}`")
+    format!("Hint: To allow scheduling again, run `kubectl uncordon {names}`")
 }
 
 /// Whether the node may have started a step that matches the predicate `wanted`.

@@ -136,7 +136,7 @@ impl Rollout {
             match part {
                 None => return Err(self.unknown(node)),
                 Some(Part::Join | Part::End) => {
-                    let why = "a machine that has joined the cluster cannot be rolled back alone. Hint: Run \
+                    let why = "a newly added node cannot be rolled back alone. Hint: Run \
                                `liftlock rollback --cluster` to roll back the whole plan";
                     return refused(why.to_owned());
                 }

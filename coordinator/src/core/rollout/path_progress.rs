@@ -168,7 +168,7 @@ impl Stop {
             .then(|| format!("the new plan starts from {} instead of {}", now.from_version, self.from_version));
         let differences: Vec<String> = [added, removed, from].into_iter().flatten().collect();
         Some(if differences.is_empty() {
-            "the nodes are in a different order, the nodes have other steps, or the add-ons have changed"
+            "the node order, the steps or the add-ons differ"
                 .to_owned()
         } else {
             differences.join("; ")

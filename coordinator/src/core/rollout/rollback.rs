@@ -40,8 +40,7 @@ impl Rollout {
                 let earlier_data = if is_for_external_etcd(&self.plan) {
                     ""
                 } else {
-                    ". Hint: If you need the data that etcd had before the rollout, `liftlock etcd restore \
-                     --cluster` shows how to restore that data"
+                    ". Hint: `liftlock etcd restore --cluster` shows how to restore the etcd data from before the rollout"
                 };
                 return refused(format!(
                     "the rollout to {to} is complete, and only an active rollout can be rolled back. Note: The nodes stay at {to}{earlier_data}"
@@ -100,7 +99,7 @@ impl Rollout {
                     ""
                 };
                 return refused(format!(
-                    "{0} comes later in the plan and was changed too. Nodes are rolled back in reverse order. Hint: First run `liftlock rollback {0}`{or_all}",
+                    "nodes are rolled back in reverse order, so {0} must be rolled back first. Hint: Run `liftlock rollback {0}`{or_all}",
                     last.name
                 ));
             }
@@ -121,8 +120,7 @@ impl Rollout {
         }
         if let Some((planned, _)) = started.iter().find(|(planned, at)| is_replaced(planned, *at)) {
             return refused(format!(
-                "the operating system of {} was replaced as a whole, and the earlier system no longer \
-                 exists. Hint: Continue the upgrade{}. Hint: Or reinstall the earlier system by hand",
+                "the operating system of {} was replaced, and the earlier system no longer exists. Hint: Continue the upgrade{}. Hint: Or reinstall the earlier system by hand",
                 planned.name,
                 self.with_command()
             ));
@@ -158,7 +156,7 @@ impl Rollout {
         if is_any(|state| matches!(state, NodeState::ToRollBack { .. })) {
             ORDERED
         } else if is_any(NodeState::is_rolled_back) {
-            "its changes are undone already"
+            "it was already rolled back"
         } else {
             "nothing was changed, so there is nothing to roll back"
         }

@@ -115,7 +115,7 @@ impl Rollout {
             }
             Event::NextStopStarted { at_ms } => {
                 if self.hook_after().is_some() {
-                    let why = "a hook that runs after the upgrade to the current version has not succeeded yet".into();
+                    let why = "a hook must succeed before the next upgrade starts".into();
                     return Err(TransitionError::NotNow { what: "continue this rollout", why });
                 }
                 next.leave_the_stop(Next::Started)?;
@@ -144,7 +144,7 @@ impl Rollout {
         if self.phase() != Phase::BetweenStops {
             return Err(TransitionError::NotNow {
                 what: "continue this rollout",
-                why: "the rollout is not waiting to start the upgrade to a further version".into(),
+                why: "the rollout is not waiting to start another upgrade".into(),
             });
         }
         self.path.next = next;
@@ -267,6 +267,6 @@ impl Rollout {
 fn stale(node: &NodeName, token: FencingToken, state: &NodeState) -> TransitionError {
     let present = state
         .lease()
-        .map_or_else(|| "it holds none".to_owned(), |lease| format!("it holds lease {}", lease.token));
+        .map_or_else(|| "it holds no lease".to_owned(), |lease| format!("it holds lease {}", lease.token));
     TransitionError::StaleToken { node: node.clone(), token, present }
 }

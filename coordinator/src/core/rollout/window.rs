@@ -291,14 +291,14 @@ impl fmt::Display for WindowWait {
         match (&self.ending, &self.next) {
             (_, None) => write!(
                 f,
-                "no maintenance window is long enough for the upgrade of the next node, which is expected to take {takes}. Hint: Make a window in the field `spec.windows` longer with `liftlock edit`"
+                "no maintenance window is long enough to upgrade the next node (about {takes}). Hint: Set a longer window in the UpgradePlan (`spec.windows`), then run `liftlock edit -f FILE`"
             ),
             (None, Some(next)) => {
-                write!(f, "waits for the window that opens {}", next.zone.format_time(next.opens))
+                write!(f, "the rollout waits for the maintenance window that opens {}", next.zone.format_time(next.opens))
             }
             (Some(ending), Some(next)) => write!(
                 f,
-                "waits for the next window. Cause: the upgrade of the next node is expected to take {takes}, and would not finish before the current window closes on {}. Note: The next window opens {}",
+                "the rollout waits for the next maintenance window. Cause: the next node needs about {takes}, but the current window closes on {}. Note: The next window opens {}",
                 ending.zone.format_time(ending.closes),
                 next.zone.format_time(next.opens)
             ),
