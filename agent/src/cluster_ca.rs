@@ -13,7 +13,10 @@ use crate::{control_plane_folders, kubeconfig};
 /// On a simulated node, `certificates` is resolved below the node's root folder.
 pub(crate) async fn in_folder(host: &Host, certificates: &Utf8Path) -> HostResult<Vec<String>> {
     let path = host.layout.at(certificates.join("ca.crt").as_str());
-    let malformed = |why: String| HostError::Malformed { what: format!("cannot read the cluster's CA certificate {path}"), why };
+    let malformed = |why: String| HostError::Malformed {
+        what: format!("cannot read the cluster's CA certificate {path}"),
+        why,
+    };
     let pem = host.files.read(&path).await?.ok_or_else(|| malformed("it is missing".to_owned()))?;
     hashes(&pem).map_err(malformed)
 }

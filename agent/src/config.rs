@@ -201,8 +201,8 @@ impl Config {
         }
         let invalid = |error: &dyn Display| {
             ConfigError(format!(
-                "the agent cannot use the host name as this node's name. Cause: {}. Hint: Set the node's name with \
-                 `--node NAME`, or with `node = \"NAME\"` in /etc/liftlock/agent.toml",
+                "the agent cannot use the host name as this node's name. Cause: {}. Hint: Set the node's \
+                 name with `--node NAME`, or with `node = \"NAME\"` in /etc/liftlock/agent.toml",
                 liftlock_proto::message::without_hints(&error.to_string())
             ))
         };

@@ -23,14 +23,19 @@ pub async fn untrusted_reason(
     for path in place.ancestors().take_while(|path| *path != layout.root) {
         let Some(entry) = look(path).await? else { continue };
         if matches!(entry.kind, Kind::Link(_)) {
-            return Ok(Some(format!("{path} is a symbolic link, which the agent does not follow for security reasons. Hint: Replace the link with the file or folder that it points to. Hint: Or, if you set this path with a flag or in a file in /etc/liftlock, change it to the link's target")));
+            return Ok(Some(format!(
+                "{path} is a symbolic link, which the agent does not follow for security reasons. \
+                 Hint: Replace the link with the file or folder that it points to. Hint: Or, if you set \
+                 this path with a flag or in a file in /etc/liftlock, change it to the link's target"
+            )));
         }
         let others = if entry.gid == gid { 0o002 } else { 0o022 };
         // In a folder with the sticky bit, users cannot rename the files of other users.
         let sticky = path != place && entry.mode & 0o1000 != 0;
         if entry.uid != uid || (entry.mode & others != 0 && !sticky) {
             return Ok(Some(format!(
-                "{path} is writable by users other than root, so the agent does not trust it. Hint: Run `chown root:root {path}` and `chmod go-w {path}`"
+                "{path} is writable by users other than root, so the agent does not trust it. Hint: Run \
+                 `chown root:root {path}` and `chmod go-w {path}`"
             )));
         }
     }

@@ -286,7 +286,9 @@ impl IdentityStore {
             ))
         })?;
         let token = text_file::decode(&bytes).map_err(|_| JoinTokenError).and_then(|text| text.parse());
-        token.map_err(|error| IdentityError::Files(format!("cannot use the content of {path}. Cause: {error}")))
+        token.map_err(|error| {
+            IdentityError::Files(format!("cannot use the content of {path}. Cause: {error}"))
+        })
     }
 
     fn read(&self, name: &str) -> Result<Option<String>, IdentityError> {
@@ -318,8 +320,9 @@ fn io_error(doing: &str, path: &Utf8Path) -> impl FnOnce(io::Error) -> IdentityE
 /// Reads the certificate and checks that it belongs to the key.
 fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled, String> {
     let unread = |error: &dyn fmt::Display| format!("the certificate cannot be parsed. Cause: {error}");
-    let key = KeyPair::from_pem(&identity.key_pem)
-        .map_err(|error| format!("the private key is damaged or has an unsupported format. Cause: {error}"))?;
+    let key = KeyPair::from_pem(&identity.key_pem).map_err(|error| {
+        format!("the private key is damaged or has an unsupported format. Cause: {error}")
+    })?;
     let der = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes())
         .map_err(|error| unread(&error))?;
     let (_, certificate) = X509Certificate::from_der(&der).map_err(|error| unread(&error))?;
@@ -328,8 +331,9 @@ fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled,
     }
     let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
     let node = name.unwrap_or_default().parse();
-    let node =
-        node.map_err(|error: NameError| format!("the certificate's common name {:?} is not a valid node name", error.text))?;
+    let node = node.map_err(|error: NameError| {
+        format!("the certificate's common name {:?} is not a valid node name", error.text)
+    })?;
     let ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
     let begins_at_ms = ms(certificate.validity().not_before.timestamp());
     let ends_at_ms = ms(certificate.validity().not_after.timestamp());

@@ -77,11 +77,8 @@ pub struct NoInvitations;
 impl Invitations for NoInvitations {
     async fn ask(&self, _: &Permit, plan: &PlanId) -> HostResult<Invitation> {
         Err(HostError::Malformed {
-            what: format!(
-                "this machine cannot get the credentials for joining the cluster (plan {plan})"
-            ),
-            why: "the agent is not connected to the coordinator"
-                .to_owned(),
+            what: format!("this machine cannot get the credentials for joining the cluster (plan {plan})"),
+            why: "the agent is not connected to the coordinator".to_owned(),
         })
     }
 }
@@ -117,7 +114,8 @@ impl TryFrom<v1::Invitation> for Invitation {
     /// Validates every field, because the agent writes the values to kubeadm's configuration.
     fn try_from(message: v1::Invitation) -> HostResult<Self> {
         let malformed = |why: &str| HostError::Malformed {
-            what: "this machine cannot join the cluster, because a control plane sent invalid settings for `kubeadm join`"
+            what: "this machine cannot join the cluster, because a control plane sent invalid settings for \
+                   `kubeadm join`"
                 .to_owned(),
             why: why.to_owned(),
         };
@@ -138,7 +136,8 @@ impl TryFrom<v1::Invitation> for Invitation {
         let folder = Some(message.certificates_dir).filter(|folder| !folder.is_empty());
         let folder = folder.map(|folder| clean(&folder)).transpose();
         Ok(Self {
-            certificates_dir: folder.map_err(|_| malformed("the path of the certificates folder is invalid"))?,
+            certificates_dir: folder
+                .map_err(|_| malformed("the path of the certificates folder is invalid"))?,
             token: token.ok_or_else(|| malformed("the bootstrap token is missing or invalid"))?,
             api_server: message.api_server,
             ca_cert_hashes: message.ca_cert_hashes,
@@ -173,14 +172,17 @@ impl Invitation {
             Some(key) => key
                 .decrypt(&message.encrypted)
                 .and_then(|plain| Ok(v1::Invitation::decode(plain.as_slice())?))
-                .map_err(|error| refused(format!("the message with the credentials cannot be decrypted. Cause: {error}")))?,
+                .map_err(|error| {
+                    refused(format!("the message with the credentials cannot be decrypted. Cause: {error}"))
+                })?,
         };
         let invitation = Self::try_from(message)?;
         // kubeadm trusts every listed hash, so remove the hashes that are not in `cluster_ca`.
         let ca_cert_hashes = cluster_ca::filter_known(&invitation.ca_cert_hashes, cluster_ca);
         if ca_cert_hashes.is_empty() {
             return Err(refused(format!(
-                "the credentials are for the wrong cluster. Note: That cluster's CA is {}, but this machine expects {}. Hint: To move the machine to another cluster, enrol it again",
+                "the credentials are for the wrong cluster. Note: That cluster's CA is {}, but this machine \
+                 expects {}. Hint: To move the machine to another cluster, enrol it again",
                 invitation.ca_cert_hashes.join(", "),
                 cluster_ca.join(", ")
             )));
@@ -240,9 +242,10 @@ pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Resu
 async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<String>> {
     if host.kube.nodes().await?.iter().any(|one| one.name == node.as_str() && one.ready) {
         return Ok(Some(format!(
-            "the new machine cannot join the cluster, because a Node named {node} already exists and is Ready. Hint: If an existing \
-             machine has this name, enrol the new machine with a different name. Hint: If the Node is left \
-             over from an interrupted `kubeadm join`, wait. The Node becomes NotReady within a minute, and the agent then tries again"
+            "the new machine cannot join the cluster, because a Node named {node} already exists and is \
+             Ready. Hint: If an existing machine has this name, enrol the new machine with a different \
+             name. Hint: If the Node is left over from an interrupted `kubeadm join`, wait. The Node \
+             becomes NotReady within a minute, and the agent then tries again"
         )));
     }
     let members = if role.is_control_plane() { host.etcd.members().await? } else { Vec::new() };
@@ -251,8 +254,9 @@ async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<
     };
     let etcdctl = etcdctl::command(host, &host.kube.node().await?.name).await;
     Ok(Some(format!(
-        "the new machine cannot join the cluster. Cause: etcd already has a member {node}, left over from an earlier machine \
-         or an interrupted `kubeadm join`. Hint: Remove this member with `{etcdctl} member remove {:x}`",
+        "the new machine cannot join the cluster. Cause: etcd already has a member {node}, left over from \
+         an earlier machine or an interrupted `kubeadm join`. Hint: Remove this member with `{etcdctl} \
+         member remove {:x}`",
         member.id
     )))
 }

@@ -191,7 +191,9 @@ impl Start {
         {
             bail!(
                 "the node name in the agent's configuration is {node}, but the agent's certificate is for \
-                 {}. Hint: Correct the name in the configuration. Hint: Or enrol this node as {node}. Run `liftlock token create --nodes {node}` on the coordinator's machine, then run the printed command on this node",
+                 {}. Hint: Correct the name in the configuration. Hint: Or enrol this node as {node}. Run \
+                 `liftlock token create --nodes {node}` on the coordinator's machine, then run the printed \
+                 command on this node",
                 enrolled.node
             );
         }
@@ -230,7 +232,8 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     match invitation::own_key(start.disk.as_ref(), &config.layout.state_dir) {
         Ok(key) => resources.invitation_key = Some(key),
         Err(error) => {
-            tracing::warn!(%error, "cannot store this machine's key for joining a cluster. Note: Without the key, a signed plan cannot add this machine to a cluster");
+            tracing::warn!(%error, "cannot store this machine's key for joining a cluster. Note: Without \
+                                    the key, a signed plan cannot add this machine to a cluster");
         }
     }
     let place = AgentContext {
@@ -260,13 +263,18 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
 async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     let listener = match &listen {
         Some(path) => half::listen(path).map_err(|error| {
-            anyhow!("cannot create the socket {path}. Cause: {error}. Hint: Set --listen to an unused path in an existing folder")
+            anyhow!(
+                "cannot create the socket {path}. Cause: {error}. Hint: Set --listen to an unused path in \
+                 an existing folder"
+            )
         })?,
         None => io::stdin().as_fd().try_clone_to_owned()?.into(),
     };
-    listener
-        .local_addr()
-        .map_err(|error| anyhow!("standard input is not a Unix socket. Cause: {error}. Hint: Name a socket with --listen SOCKET"))?;
+    listener.local_addr().map_err(|error| {
+        anyhow!(
+            "standard input is not a Unix socket. Cause: {error}. Hint: Name a socket with --listen SOCKET"
+        )
+    })?;
     listener.set_nonblocking(true)?;
     half::serve(listener.try_into()?).await.context("the agent's network service cannot accept connections")
 }
@@ -307,7 +315,8 @@ async fn join(args: JoinArgs) -> Result<()> {
     if let Some(expected) = expected.filter(|expected| *expected != own) {
         bail!(
             "the join token is for {expected}, but this machine has the name {own}. Hint: Run this command \
-             on {expected}. Hint: Or, if this machine's Node is named {expected} in Kubernetes, add `--node {expected}`"
+             on {expected}. Hint: Or, if this machine's Node is named {expected} in Kubernetes, add `--node \
+             {expected}`"
         );
     }
     if from_input {
@@ -336,7 +345,9 @@ async fn join(args: JoinArgs) -> Result<()> {
     let config = start.config.host(node.clone());
     let started = RealCommands::new(&config.layout, config.path).start_agent().await;
     started.map_err(|error| {
-        anyhow::anyhow!("{node} has enrolled, but its service liftlock-agent has not started. Cause: {error:#}")
+        anyhow::anyhow!(
+            "{node} has enrolled, but its service liftlock-agent has not started. Cause: {error:#}"
+        )
     })?;
     tracing::info!(
         %node, %coordinator,
@@ -377,7 +388,8 @@ async fn keys(args: NodeArgs) -> Result<()> {
         let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
         let hint = if is_denied { ". Hint: Run this command as root" } else { "" };
         anyhow!(
-            "cannot read or create this machine's key for joining a cluster. Cause: cannot use the folder {}. Cause: {error}{hint}",
+            "cannot read or create this machine's key for joining a cluster. Cause: cannot use the folder \
+             {}. Cause: {error}{hint}",
             config.layout.state_dir
         )
     })?;
@@ -389,7 +401,13 @@ async fn keys(args: NodeArgs) -> Result<()> {
     };
     let signers = start.config.resources().signing.signers.clone().map_or_else(
         || "none; this node accepts unsigned plans".to_owned(),
-        |signers| format!("{} per plan, from the keys {}", signers.required, Vec::from_iter(signers.keys).join(", ")),
+        |signers| {
+            format!(
+                "{} per plan, from the keys {}",
+                signers.required,
+                Vec::from_iter(signers.keys).join(", ")
+            )
+        },
     );
     writeln!(
         io::stdout(),
@@ -427,8 +445,8 @@ async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args:
             // this id in the paths of its files.
             if let Err(error) = RealCommands::new(&config.layout, config.path.clone()).restart_journal().await
             {
-                tracing::warn!(%error, "cannot restart journald. Hint: Until the next reboot, use `journalctl \
-                    --merge` to see new log entries");
+                tracing::warn!(%error, "cannot restart journald. Hint: Until the next reboot, use \
+                                        `journalctl --merge` to see new log entries");
             }
         }
     }

@@ -49,7 +49,8 @@ impl TryFrom<BTreeMap<String, RawHook>> for HookCommands {
             // treat the path as a variable assignment.
             if program.contains('=') {
                 return Err(format!(
-                    "`command` under [hooks.{name}] is invalid. Cause: the program {program:?} has a `=` in its path. Hint: Move the program to a path without `=`"
+                    "`command` under [hooks.{name}] is invalid. Cause: the program {program:?} has a `=` in \
+                     its path. Hint: Move the program to a path without `=`"
                 ));
             }
         }

@@ -38,7 +38,8 @@ pub(crate) type HttpsClient = Client<HttpsConnector<HttpConnector>, String>;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpsError {
     #[error(
-        "this machine has no CA certificates to verify HTTPS servers. Cause: {0}. Hint: Install the package ca-certificates"
+        "this machine has no CA certificates to verify HTTPS servers. Cause: {0}. Hint: Install the package \
+         ca-certificates"
     )]
     Authorities(io::Error),
     #[error("{}", causes(.0))]

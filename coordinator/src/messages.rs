@@ -316,8 +316,8 @@ pub fn forecast(met: Result<Forecast, String>, durations: Durations) -> v1::Fore
 fn unmeasured(machines: &[NodeName]) -> String {
     let names: Vec<&str> = machines.iter().map(NodeName::as_str).collect();
     format!(
-        "the coordinator does not know the CPU and memory capacity of {}. Hint: Check the output of `liftlock-agent facts` there. Hint: Install the same version of \
-         Liftlock on all machines",
+        "the coordinator does not know the CPU and memory capacity of {}. Hint: Check the output of \
+         `liftlock-agent facts` there. Hint: Install the same version of Liftlock on all machines",
         names.join(", ")
     )
 }

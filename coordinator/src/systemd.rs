@@ -18,8 +18,8 @@ pub(crate) enum ServiceError {
     )]
     NoSystemd,
     #[error(
-        "`systemctl {verb} {UNIT}` failed. Cause: {}. Hint: To see the coordinator's log, run `journalctl -u \
-         liftlock -n 30`",
+        "`systemctl {verb} {UNIT}` failed. Cause: {}. Hint: To see the coordinator's log, run `journalctl \
+         -u liftlock -n 30`",
         why.trim_end_matches('.')
     )]
     Failed { verb: &'static str, why: String },

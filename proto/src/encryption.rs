@@ -139,7 +139,8 @@ impl SecretKey {
     /// cut off.
     pub fn decrypt(&self, encrypted: &[u8]) -> io::Result<Vec<u8>> {
         let mut plain = Vec::new();
-        let damaged = |_| io::Error::new(io::ErrorKind::InvalidData, "the encrypted data is incomplete or was changed");
+        let damaged =
+            |_| io::Error::new(io::ErrorKind::InvalidData, "the encrypted data is incomplete or was changed");
         self.reader(encrypted)?.read_to_end(&mut plain).map_err(damaged)?;
         Ok(plain)
     }
@@ -188,7 +189,10 @@ mod tests {
             let other = SecretKey::generate().decrypt(&encrypted).unwrap_err();
             assert_eq!(other.to_string(), "the data was encrypted for another key");
             *encrypted.last_mut().unwrap() ^= 1;
-            assert_eq!(key.decrypt(&encrypted).unwrap_err().to_string(), "the encrypted data is incomplete or was changed");
+            assert_eq!(
+                key.decrypt(&encrypted).unwrap_err().to_string(),
+                "the encrypted data is incomplete or was changed"
+            );
         }
     }
 }

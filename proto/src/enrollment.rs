@@ -142,7 +142,8 @@ pub enum EnrollmentError {
     /// The coordinator could not answer, or its answer was lost. Try again with the same token and
     /// key.
     #[error(
-        "the coordinator at {coordinator} cannot check the join token at the moment. Cause: {}. Hint: Try again later",
+        "the coordinator at {coordinator} cannot check the join token at the moment. Cause: {}. Hint: Try \
+         again later",
         causes(status)
     )]
     NotNow {

@@ -50,6 +50,12 @@ pub fn split_summary(message: &str) -> (&str, &str) {
     message.split_at(parts(message).first().map_or(0, |summary| summary.len()))
 }
 
+/// Adds a note to a message. The note comes before the hints, so that the advice stays last.
+pub fn with_note(message: &str, note: &str) -> String {
+    let (facts, hints) = message.split_at(message.find(". Hint: ").unwrap_or(message.len()));
+    format!("{facts}. Note: {note}{hints}")
+}
+
 /// Removes the hints from a message. Use this if the advice does not apply, for example because
 /// Liftlock tries again by itself.
 pub fn without_hints(message: &str) -> String {
@@ -90,6 +96,12 @@ mod tests {
     #[test]
     fn summary_ends_before_the_first_label() {
         assert_eq!(split_summary("a. B. Note: c. Hint: d"), ("a. B", ". Note: c. Hint: d"));
+    }
+
+    #[test]
+    fn note_is_added_before_the_hints() {
+        assert_eq!(with_note("a. Cause: b. Hint: C", "N"), "a. Cause: b. Note: N. Hint: C");
+        assert_eq!(with_note("a", "N"), "a. Note: N");
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl FromStr for NodeName {
         } else {
             Err(NameError {
                 text: text.to_owned(),
-                what: "a node's name",
+                what: "a valid node name",
                 advice: "Use lower-case letters, digits, '-' and '.', at most 253 characters",
             })
         }

@@ -27,8 +27,8 @@ pub fn certificate_sha256(der: &[u8]) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the coordinator's CA does not match the hash in the join token (SHA-256 {expected}). Hint: If the CA \
-     was replaced after the token was created, get a new token. Hint: Otherwise check the coordinator's address. Another \
-     coordinator may be answering there, or something may be intercepting the connection"
+     was replaced after the token was created, get a new token. Hint: Otherwise check the coordinator's \
+     address. Another coordinator may be answering there, or something may be intercepting the connection"
 )]
 pub struct ForeignCa {
     /// The hash of the CA, as given in the join token.

@@ -45,13 +45,16 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
     let name = name(place, &object)?;
     if record::is_record(&name) {
         return Err(format!(
-            "{place}. Cause: the {name} is reserved for Liftlock's own data. \
-             Hint: Remove this ConfigMap from the file"
+            "{place}. Cause: the {name} is reserved for Liftlock's own data. Hint: Remove this ConfigMap \
+             from the file"
         ));
     }
     let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
     let metadata = metadata.ok_or_else(|| {
-        format!("{place}. Cause: the field `metadata` is not a map. Hint: Write the object's name in `metadata.name`")
+        format!(
+            "{place}. Cause: the field `metadata` is not a map. Hint: Write the object's name in \
+             `metadata.name`"
+        )
     })?;
     // Remove the fields that only the API server sets. A manifest contains these fields if it was
     // exported from a cluster.
@@ -62,7 +65,10 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
     }
     let labels = labels.as_object_mut();
     let labels = labels.ok_or_else(|| {
-        format!("{place}. Cause: the field `metadata.labels` is not a map. Hint: Write each label as `name: value`")
+        format!(
+            "{place}. Cause: the field `metadata.labels` is not a map. Hint: Write each label as `name: \
+             value`"
+        )
     })?;
     labels.insert(LABEL.to_owned(), json!("true"));
     if let Some(object) = object.as_object_mut() {
@@ -100,8 +106,8 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
         };
         if value.matches('/').count() > slashes || !value.split('/').all(is_part) {
             return Err(format!(
-                "{place}. Cause: the field `{field}` has the invalid value {value:?}. Hint: Use only letters, \
-                 digits, `-`, `.`, `_` and `:`"
+                "{place}. Cause: the field `{field}` has the invalid value {value:?}. Hint: Use only \
+                 letters, digits, `-`, `.`, `_` and `:`"
             ));
         }
     }

@@ -38,8 +38,8 @@ pub async fn preview(
         Some(Err(why)) => return Ok(Err(why)),
         None => {
             return Ok(Err(format!(
-                "the add-on manifests that the plan applies for {version} no longer exist. Hint: Restore them, or make a new \
-                 plan"
+                "the add-on manifests that the plan applies for {version} no longer exist. Hint: Restore \
+                 them, or make a new plan"
             )));
         }
     };
@@ -61,8 +61,8 @@ pub async fn preview(
 /// is the digest that the plan records for this set.
 pub fn changed_since(set: &Set, digest: &str) -> String {
     format!(
-        "the add-on manifests in the folder {} have changed since the plan was made. Note: Their SHA-256 is now {} instead \
-         of {digest}. Hint: Restore the earlier files, or make a new plan",
+        "the add-on manifests in the folder {} have changed since the plan was made. Note: Their SHA-256 is \
+         now {} instead of {digest}. Hint: Restore the earlier files, or make a new plan",
         set.name, set.digest
     )
 }
@@ -87,13 +87,13 @@ async fn preview_object(
         let (kind, why) = if set.defines(&name.api_version, &name.kind) {
             (
                 AddonChangeKind::Created,
-                "Liftlock creates this object's CustomResourceDefinition first"
-                    .to_owned(),
+                "Liftlock creates this object's CustomResourceDefinition first".to_owned(),
             )
         } else {
             let ObjectName { kind, api_version, .. } = name;
             let why = format!(
-                "the API server does not serve the kind {kind} ({api_version}) yet. Liftlock can apply this object only if the upgrade to {version} adds that kind"
+                "the API server does not serve the kind {kind} ({api_version}) yet. Liftlock can apply this \
+                 object only if the upgrade to {version} adds that kind"
             );
             (AddonChangeKind::Unknown, why)
         };
@@ -123,11 +123,7 @@ async fn preview_object(
         Applied::Refused { code: 404, .. }
             if resource.namespace_of(name).is_some_and(|namespace| set.makes_namespace(namespace)) =>
         {
-            new_change(
-                AddonChangeKind::Created,
-                "Liftlock creates this object's namespace first"
-                    .to_owned(),
-            )
+            new_change(AddonChangeKind::Created, "Liftlock creates this object's namespace first".to_owned())
         }
         Applied::Refused { code: 400, why } if why.contains("dry run") => {
             new_change(AddonChangeKind::Unknown, why)

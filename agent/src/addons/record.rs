@@ -52,9 +52,13 @@ impl Record {
         let json = map.pointer("/data").and_then(|data| data.get(KEY)).and_then(Value::as_str);
         let record = serde_json::from_str(json.unwrap_or_default());
         record.map(Some).map_err(|error| HostError::Malformed {
-            what: format!("cannot parse the ConfigMap {NAMESPACE}/{NAME}, which lists the add-ons that Liftlock has applied"),
+            what: format!(
+                "cannot parse the ConfigMap {NAMESPACE}/{NAME}, which lists the add-ons that Liftlock has \
+                 applied"
+            ),
             why: format!(
-                "{error}. Hint: Restore this ConfigMap. Hint: Or delete it. You must then remove obsolete objects of these add-ons yourself"
+                "{error}. Hint: Restore this ConfigMap. Hint: Or delete it. You must then remove obsolete \
+                 objects of these add-ons yourself"
             ),
         })
     }

@@ -103,7 +103,10 @@ impl Set {
         }
         if manifests.is_empty() {
             return Err(format!(
-                "the folder {folder} contains no Kubernetes objects. Note: Liftlock refuses an empty folder, because applying it would delete every add-on that Liftlock applied earlier. Hint: Put the manifests of the add-ons into this folder. Hint: Or remove the folder to leave the add-ons as they are"
+                "the folder {folder} contains no Kubernetes objects. Note: Liftlock refuses an empty \
+                 folder, because applying it would delete every add-on that Liftlock applied earlier. \
+                 Hint: Put the manifests of the add-ons into this folder. Hint: Or remove the folder to \
+                 leave the add-ons as they are"
             ));
         }
         if manifests.len() > MAX_OBJECTS {
@@ -170,7 +173,8 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "the add-on manifests for one Kubernetes version may total at most {} MiB, and {path} takes them over this limit",
+            "the add-on manifests for one Kubernetes version may total at most {} MiB, and {path} takes \
+             them over this limit",
             MAX_SET_BYTES >> 20
         )));
     };

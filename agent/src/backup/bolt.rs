@@ -165,7 +165,9 @@ impl<'a> Database<'a> {
             Meta::read(page.get(PAGE_HEADER..)?)
         });
         let newest = metas.max_by_key(|meta| meta.transaction);
-        let meta = newest.ok_or("the file is damaged or is not an etcd database: it has no valid header (bbolt meta page)")?;
+        let meta = newest.ok_or(
+            "the file is damaged or is not an etcd database: it has no valid header (bbolt meta page)",
+        )?;
         let (size, needed) = (file.size(), meta.end.saturating_mul(meta.page_size));
         if size < needed {
             return Err(format!(

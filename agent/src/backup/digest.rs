@@ -146,8 +146,8 @@ impl SnapshotWriter {
         let digest = self.proof.finish().map_err(|why| HostError::Malformed {
             what: "the snapshot that etcd sent is damaged".to_owned(),
             why: format!(
-                "{why}. Note: The agent did not keep this snapshot. Hint: To take another one, run `liftlock \
-                 retry` for this node"
+                "{why}. Note: The agent did not keep this snapshot. Hint: To take another one, run \
+                 `liftlock retry` for this node"
             ),
         })?;
         self.file.finish().await?;

@@ -115,7 +115,9 @@ impl Index {
             return Err(unreadable(
                 folder,
                 format!(
-                    "another version of liftlock-agent wrote the index in format {}. This version reads only format {FORMAT}. Hint: To use this backup, reinstall the liftlock-agent version that made it",
+                    "another version of liftlock-agent wrote the index in format {}. This version reads \
+                     only format {FORMAT}. Hint: To use this backup, reinstall the liftlock-agent version \
+                     that made it",
                     index.format
                 ),
             ));
@@ -136,7 +138,10 @@ fn malformed(folder: &Folder, why: &str) -> HostError {
     unreadable(
         folder,
         format!(
-            "{why}. Note: Without this backup, the node cannot be rolled back. Hint: Restore the backup's folder from a copy. Hint: Or move the folder away and run `liftlock retry` for this node. The upgrade then continues with a new backup. Hint: Or, if a rollback has already started, move the folder away, then run `liftlock abort` and `liftlock apply VERSION`"
+            "{why}. Note: Without this backup, the node cannot be rolled back. Hint: Restore the backup's \
+             folder from a copy. Hint: Or move the folder away and run `liftlock retry` for this node. The \
+             upgrade then continues with a new backup. Hint: Or, if a rollback has already started, move \
+             the folder away, then run `liftlock abort` and `liftlock apply VERSION`"
         ),
     )
 }

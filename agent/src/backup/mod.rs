@@ -217,7 +217,9 @@ impl Backup {
         Self::find(cx).await?.ok_or_else(|| {
             StepFailure::Refused(format!(
                 "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. \
-                 Hint: Restore the backup's folder, then run `liftlock retry {0}`. Hint: If the backup is lost, retry anyway. The agent then makes a new backup, except during a rollback. The new backup cannot undo what the upgrade has already changed",
+                 Hint: Restore the backup's folder, then run `liftlock retry {0}`. Hint: If the backup is \
+                 lost, retry anyway. The agent then makes a new backup, except during a rollback. The new \
+                 backup cannot undo what the upgrade has already changed",
                 cx.node,
                 cx.plan,
                 cx.host.layout.backups()
@@ -232,8 +234,9 @@ impl Backup {
         Self::find(cx).await?.filter(|backup| !backup.index.late).ok_or_else(|| {
             StepFailure::Refused(format!(
                 "{0} has no complete backup from before the upgrade, so the agent cannot restore the \
-                 earlier state. Hint: If you have a copy of the folder {1}/liftlock-{2}-{0}-*, restore \
-                 this folder and run `liftlock retry {0}`. Hint: Otherwise, repair {0} by hand. Then move the files /var/lib/liftlock/journal/{2}-* to another folder, and run `liftlock abort`",
+                 earlier state. Hint: If you have a copy of the folder {1}/liftlock-{2}-{0}-*, restore this \
+                 folder and run `liftlock retry {0}`. Hint: Otherwise, repair {0} by hand. Then move the \
+                 files /var/lib/liftlock/journal/{2}-* to another folder, and run `liftlock abort`",
                 cx.node,
                 cx.host.layout.backups(),
                 cx.plan
@@ -277,7 +280,8 @@ impl Backup {
             return Ok(Some(content));
         }
         Err(StepFailure::Unproven(format!(
-            "the backup file {file} is damaged (wrong checksum), so the agent cannot restore from it. Hint: Restore its data by hand from another source"
+            "the backup file {file} is damaged (wrong checksum), so the agent cannot restore from it. \
+             Hint: Restore its data by hand from another source"
         )))
     }
 

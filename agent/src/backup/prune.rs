@@ -68,9 +68,10 @@ fn surplus(backups: &[Stored], retention: Retention, now_ms: u64) -> Vec<PrunedB
         } else if let Some(age) = retention.age.filter(|age| age_ms > age.0.as_millis()) {
             Some(format!("older than {age}"))
         } else {
-            retention.size.filter(|Size(most)| with_it > *most).map(|size| {
-                format!("keeping it would exceed the total size limit of {size}")
-            })
+            retention
+                .size
+                .filter(|Size(most)| with_it > *most)
+                .map(|size| format!("keeping it would exceed the total size limit of {size}"))
         };
         if let Some(reason) = reason {
             surplus.push(PrunedBackup { name: backup.name.to_string(), bytes: backup.bytes, reason });

@@ -69,7 +69,8 @@ pub async fn rehearse<C: Clearance>(
         // `run_undisturbing` waits for the command if it is still running, and otherwise starts it
         // again. A second run is harmless: it fails at once, because the folder exists.
         if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE_LIMITS, lines).await {
-            tracing::debug!(%error, "a trial restore of the etcd snapshot was interrupted; the agent starts it again");
+            tracing::debug!(%error, "a trial restore of the etcd snapshot was interrupted; the agent starts \
+                                     it again");
         }
     }
     host.files.remove_tree(&clear()?, &scratch).await?;

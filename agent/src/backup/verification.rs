@@ -74,9 +74,9 @@ impl Verdict {
                 || index.entries.binary_search_by(|entry| entry.path.cmp(file)).is_ok()
         };
         let foreign = files.into_iter().filter(|file| !named(file));
-        self.findings.extend(
-            foreign.map(|file| format!("{file} does not belong to the backup: the backup's index does not list this file")),
-        );
+        self.findings.extend(foreign.map(|file| {
+            format!("{file} does not belong to the backup: the backup's index does not list this file")
+        }));
         Ok(())
     }
 
@@ -135,7 +135,10 @@ mod tests {
             assert_eq!(missing, [format!("{name} is missing")]);
         }
         let foreign = findings(|disk, folder| disk.put(folder.join("files/etc/passwd"), "root", 0o600));
-        assert_eq!(foreign, ["files/etc/passwd does not belong to the backup: the backup's index does not list this file"]);
+        assert_eq!(
+            foreign,
+            ["files/etc/passwd does not belong to the backup: the backup's index does not list this file"]
+        );
     }
 
     #[test]

@@ -36,8 +36,9 @@ pub struct Difference {
 pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
     (kubeadm.minor != running.minor).then(|| {
         format!(
-            "the check for manual edits needs kubeadm and the API server to have the same minor version. The node has kubeadm {kubeadm}, but its API server runs {running}. Hint: Install \
-             kubeadm {}. Hint: Or check /etc/kubernetes/manifests on this node for edits yourself",
+            "the check for manual edits needs kubeadm and the API server to have the same minor version. \
+             The node has kubeadm {kubeadm}, but its API server runs {running}. Hint: Install kubeadm {}. \
+             Hint: Or check /etc/kubernetes/manifests on this node for edits yourself",
             running.minor_name()
         )
     })

@@ -96,7 +96,9 @@ struct Entry {
 pub enum JournalError {
     /// The disk has no space for the journal record, so the engine did not start its next action.
     #[error(
-        "cannot write the journal {path}. Cause: {source}. Note: The agent has stopped before its next change to the node, and nothing is lost. Hint: Free some disk space, or raise the quota or file size limit. Then run `liftlock retry` for this node"
+        "cannot write the journal {path}. Cause: {source}. Note: The agent has stopped before its next \
+         change to the node, and nothing is lost. Hint: Free some disk space, or raise the quota or file \
+         size limit. Then run `liftlock retry` for this node"
     )]
     NoRoom {
         /// The journal's path.
@@ -124,9 +126,10 @@ pub enum JournalError {
     Unusable(Utf8PathBuf),
     /// The file was damaged after it was written.
     #[error(
-        "the journal {path} is damaged at byte {offset}. Cause: {why}. Note: The agent runs no steps, because only the journal says which steps have already run. Hint: Check by \
-         hand how far the upgrade of this node has come. Then move the journal to another folder and \
-         restart liftlock-agent. Finally, run `liftlock retry` for this node"
+        "the journal {path} is damaged at byte {offset}. Cause: {why}. Note: The agent runs no steps, \
+         because only the journal says which steps have already run. Hint: Check by hand how far the \
+         upgrade of this node has come. Then move the journal to another folder and restart liftlock-agent. \
+         Finally, run `liftlock retry` for this node"
     )]
     Damaged {
         /// The journal's path.
@@ -139,8 +142,11 @@ pub enum JournalError {
     /// The plan cannot be rolled back, because one of its journals is missing. Without that
     /// journal, the agent does not know what the plan changed on this node.
     #[error(
-        "cannot roll back this node. Cause: a journal of plan {plan} is missing from {folder}, so the agent does not know which steps to undo. Hint: If you have a copy of the journals, restore them and \
-         run `liftlock retry` for this node. Hint: Otherwise, repair the node by hand from its backup in /etc/kubernetes/tmp. Then move that backup and this plan's other journals to another folder, and run `liftlock abort`"
+        "cannot roll back this node. Cause: a journal of plan {plan} is missing from {folder}, so the agent \
+         does not know which steps to undo. Hint: If you have a copy of the journals, restore them and run \
+         `liftlock retry` for this node. Hint: Otherwise, repair the node by hand from its backup in \
+         /etc/kubernetes/tmp. Then move that backup and this plan's other journals to another folder, and \
+         run `liftlock abort`"
     )]
     NothingKnown {
         /// The plan to roll back.
@@ -158,7 +164,10 @@ pub enum JournalError {
         why: String,
     },
     /// The engine tried to record an event that cannot follow the last one. Nothing was written.
-    #[error("internal error: the agent produced an inconsistent entry for the journal {path}, and did not write it. Cause: {source}. Hint: Please report this bug")]
+    #[error(
+        "internal error: the agent produced an inconsistent entry for the journal {path}, and did not write \
+         it. Cause: {source}. Hint: Please report this bug"
+    )]
     Illegal {
         /// The journal's path.
         path: Utf8PathBuf,
@@ -266,7 +275,9 @@ fn scan(
     let format: Format = serde_json::from_slice(payload).map_err(|error| damaged(0, &error))?;
     if format.format != FORMAT {
         let why = format!(
-            "another version of liftlock-agent wrote the journal in format {}. The installed version reads only format {FORMAT}. Hint: Reinstall the liftlock-agent version that this node had before. Keep it until the node's upgrade or rollback has finished",
+            "another version of liftlock-agent wrote the journal in format {}. The installed version reads \
+             only format {FORMAT}. Hint: Reinstall the liftlock-agent version that this node had before. \
+             Keep it until the node's upgrade or rollback has finished",
             format.format
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });
@@ -291,7 +302,9 @@ struct Format {
 fn start(path: &Utf8Path, header: &Header) -> Result<State, JournalError> {
     if header.step_list != STEP_LIST_VERSION {
         let why = format!(
-            "an incompatible version of liftlock-agent wrote the journal (step format {} instead of {STEP_LIST_VERSION}). Hint: Reinstall the liftlock-agent version that this node had before. Keep it until the node's upgrade or rollback has finished",
+            "an incompatible version of liftlock-agent wrote the journal (step format {} instead of \
+             {STEP_LIST_VERSION}). Hint: Reinstall the liftlock-agent version that this node had before. \
+             Keep it until the node's upgrade or rollback has finished",
             header.step_list
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });

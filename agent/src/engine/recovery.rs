@@ -199,7 +199,8 @@ impl Journals {
         if !header.same_lease(granted) {
             return Err(self.foreign(
                 entry,
-                "the journal and the coordinator list different steps for the same lease. Hint: To get a new lease, run `liftlock retry` for this node",
+                "the journal and the coordinator list different steps for the same lease. Hint: To get a \
+                 new lease, run `liftlock retry` for this node",
             ));
         }
         match (state.end(), entry.open) {
@@ -237,8 +238,8 @@ impl Journals {
         if (&header.plan, header.token) != (&entry.plan, entry.token) {
             return Err(self.foreign(
                 entry,
-                "the file seems to have been renamed: its name does not match the plan and lease number stored in it. Hint: Give the file its \
-                 original name and restart liftlock-agent",
+                "the file seems to have been renamed: its name does not match the plan and lease number \
+                 stored in it. Hint: Give the file its original name and restart liftlock-agent",
             ));
         }
         Ok(())

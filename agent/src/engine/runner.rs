@@ -185,7 +185,8 @@ impl Engine {
         if cut_off >= MAX_INTERRUPTIONS {
             let why = format!(
                 "the step was interrupted {cut_off} times, because the agent or the machine stopped. \
-                 Hint: Look for the reason with `journalctl -u liftlock-agent` on the node, then run `liftlock retry {}`",
+                 Hint: Look for the reason with `journalctl -u liftlock-agent` on the node, then run \
+                 `liftlock retry {}`",
                 cx.node
             );
             return Err(StepFailure::Unproven(why).into());
@@ -282,10 +283,16 @@ impl Engine {
 
     fn runner(&self, index: usize) -> Result<(Context, Box<dyn StepRunner>), String> {
         let step = self.journal.header().steps.get(index);
-        let step = step.ok_or_else(|| format!("internal error: the agent tried to run step number {index}, which does not exist. Hint: Please report this bug"))?;
+        let step = step.ok_or_else(|| {
+            format!(
+                "internal error: the agent tried to run step number {index}, which does not exist. \
+                 Hint: Please report this bug"
+            )
+        })?;
         let runner = (self.gear.steps)(step).ok_or_else(|| {
             format!(
-                "internal error: the step {} is in the wrong part of the plan. It must run before the node's upgrade starts. Hint: Please report this bug",
+                "internal error: the step {} is in the wrong part of the plan. It must run before the \
+                 node's upgrade starts. Hint: Please report this bug",
                 step.name()
             )
         })?;
@@ -306,8 +313,12 @@ async fn run_and_verify(runner: &dyn StepRunner, cx: &Context, pre: &PreState) -
     runner.run(cx, pre).await?;
     let why = match runner.check(cx).await? {
         Observed::Done => return Ok(()),
-        Observed::Partial => "the step ran without an error, but a check afterwards found only some of the expected changes",
-        Observed::Absent => "the step ran without an error, but a check afterwards found none of the expected changes",
+        Observed::Partial => {
+            "the step ran without an error, but a check afterwards found only some of the expected changes"
+        }
+        Observed::Absent => {
+            "the step ran without an error, but a check afterwards found none of the expected changes"
+        }
     };
     Err(StepFailure::Unproven(why.to_owned()).into())
 }

@@ -204,9 +204,7 @@ impl State {
                     _ => return Err(self.refuse(*index, "started, but the step was already done")),
                 };
                 if runs.started.checked_add(1) != Some(*attempt) {
-                    return Err(
-                        self.refuse(*index, "started, but the attempt number is out of sequence")
-                    );
+                    return Err(self.refuse(*index, "started, but the attempt number is out of sequence"));
                 }
                 let captured = next.captured.entry(self.step(*index)?.name.clone());
                 if captured.or_insert_with(|| pre.clone()) != pre {
@@ -220,7 +218,9 @@ impl State {
             Event::Adopted { index } => match self.runnable_state(*index)? {
                 StepState::Pending => (*index, StepState::Adopted),
                 _ => {
-                    return Err(self.refuse(*index, "was skipped, but the step had already started or was done"));
+                    return Err(
+                        self.refuse(*index, "was skipped, but the step had already started or was done")
+                    );
                 }
             },
             Event::Succeeded { index, .. } => match self.runnable_state(*index)? {
@@ -245,10 +245,7 @@ impl State {
             Event::Undone { index, .. } => {
                 let step = self.step(*index)?;
                 if step.state != StepState::Undoing {
-                    return Err(self.refuse(
-                        *index,
-                        "was undone, but the agent was not undoing this step",
-                    ));
+                    return Err(self.refuse(*index, "was undone, but the agent was not undoing this step"));
                 }
                 next.captured.remove(&step.name);
                 (*index, StepState::Undone)
@@ -259,7 +256,7 @@ impl State {
                     Purpose::Raise if self.next_to_run().is_none() => {}
                     Purpose::Raise => {
                         return Err(
-                            "an entry says that all steps succeeded, but some steps are not done".into(),
+                            "an entry says that all steps succeeded, but some steps are not done".into()
                         );
                     }
                     Purpose::RollBack if self.next_to_undo().is_none() => {}
@@ -335,7 +332,12 @@ impl State {
     }
 
     fn step(&self, index: usize) -> Result<&Tracked, Illegal> {
-        let no_such_step = || format!("an entry refers to step number {index} (counted from 0), but there are only {} steps", self.steps.len());
+        let no_such_step = || {
+            format!(
+                "an entry refers to step number {index} (counted from 0), but there are only {} steps",
+                self.steps.len()
+            )
+        };
         self.steps.get(index).ok_or_else(|| Illegal(no_such_step()))
     }
 
@@ -420,7 +422,8 @@ mod tests {
         );
         let (early, other) = (
             "the record is about step second, but an earlier step is not done yet",
-            "the record is about step first, but was retried, but the two attempts saved different data for a rollback",
+            "the record is about step first, but was retried, but the two attempts saved different data for \
+             a rollback",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),
@@ -431,10 +434,7 @@ mod tests {
                 vec![started(0, 1), succeeded(0), ended(None)],
                 "an entry says that all steps succeeded, but some steps are not done",
             ),
-            (
-                vec![ended(Some("no")), started(0, 1)],
-                "an entry follows the journal's final entry",
-            ),
+            (vec![ended(Some("no")), started(0, 1)], "an entry follows the journal's final entry"),
         ] {
             assert_eq!(after(&events).unwrap_err().to_string(), why);
         }
@@ -450,10 +450,7 @@ mod tests {
             |events: &[Event]| events.iter().try_fold(rolling_back(), |state, event| state.after(event));
         assert!(after(&undo(0)).is_err(), "the first step was undone before the second");
         let early = after(&[&undo(1)[..], &[ended(None)]].concat()).unwrap_err().to_string();
-        assert_eq!(
-            early,
-            "an entry says that the rollback succeeded, but some steps have not been undone"
-        );
+        assert_eq!(early, "an entry says that the rollback succeeded, but some steps have not been undone");
         let undone = after(&[undo(1), undo(0)].concat()).unwrap();
         assert_eq!(undone.next_to_undo(), None);
         assert!(undone.after(&started(0, 1)).is_err(), "a step ran after the undo");

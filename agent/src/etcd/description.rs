@@ -78,7 +78,9 @@ async fn configured(host: &Host, description: &mut EtcdDescription) -> HostResul
     if let Some(servers) = external(host).await? {
         return Err(HostError::Malformed {
             what: format!("Liftlock cannot restore the etcd at {servers}"),
-            why: "this is an external etcd, which Liftlock does not back up. Hint: Restore it from a backup of your own".to_owned(),
+            why: "this is an external etcd, which Liftlock does not back up. Hint: Restore it from a backup \
+                  of your own"
+                .to_owned(),
         });
     }
     let pod = required(host, "etcd").await?;

@@ -128,7 +128,8 @@ impl RealEtcd {
         Err(HostError::Malformed {
             what: "Liftlock cannot check or back up this cluster's etcd".to_owned(),
             why: format!(
-                "{path} points the API server to an external etcd ({servers}). Hint: Take a snapshot of this etcd yourself"
+                "{path} points the API server to an external etcd ({servers}). Hint: Take a snapshot of \
+                 this etcd yourself"
             ),
         })
     }

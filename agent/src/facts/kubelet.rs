@@ -201,7 +201,8 @@ fn layer(source: Utf8PathBuf, value: Value) -> HostResult<Layer> {
 async fn server(host: &Host) -> HostResult<String> {
     let path = host.layout.kubelet_kubeconfig();
     let what = format!("the kubelet's kubeconfig {path}");
-    let malformed = |why: &str| HostError::Malformed { what: format!("cannot use {what}"), why: why.to_owned() };
+    let malformed =
+        |why: &str| HostError::Malformed { what: format!("cannot use {what}"), why: why.to_owned() };
     let text = host.files.read(&path).await?.ok_or_else(|| malformed("it is missing"))?;
     let kubeconfig: Value = yaml::parse(&what, &text)?;
     // A kubeconfig from kubeadm contains exactly one cluster.

@@ -93,13 +93,15 @@ async fn expired_certificates(host: &Host) -> HostResult<Vec<Obstacle>> {
     let (kubeadms, others): (Vec<_>, Vec<_>) = expired.partition(|leaf| leaf.missing_key.is_none());
     let kubeadms = (
         kubeadms,
-        "Hint: Renew them with `kubeadm certs renew all` (`kubeadm alpha certs renew all` before 1.20)".to_owned(),
+        "Hint: Renew them with `kubeadm certs renew all` (`kubeadm alpha certs renew all` before 1.20)"
+            .to_owned(),
     );
     let keys: BTreeSet<&str> =
         others.iter().filter_map(|leaf| leaf.missing_key.as_deref()).map(Utf8Path::as_str).collect();
     let cure = format!(
-        "Note: The key of their CA ({}) is not on this node, so kubeadm cannot renew them. Hint: Create signing \
-         requests with `kubeadm certs generate-csr`, and sign the requests on the machine that has the key",
+        "Note: The key of their CA ({}) is not on this node, so kubeadm cannot renew them. Hint: Create \
+         signing requests with `kubeadm certs generate-csr`, and sign the requests on the machine that has \
+         the key",
         keys.into_iter().collect::<Vec<_>>().join(", ")
     );
     let found = [kubeadms, (others, cure)].into_iter().filter(|(expired, _)| !expired.is_empty());

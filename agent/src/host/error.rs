@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use liftlock_proto::argv::Argv;
+use liftlock_proto::message::with_note;
 use rustix::io::Errno;
 
 use crate::host::lease::LeaseLost;
@@ -60,7 +61,7 @@ pub enum HostError {
         output: String,
     },
     /// An API did not answer, or refused the request.
-    #[error("{what}. Cause: {}", with_endpoint(why, endpoint))]
+    #[error("{what}. Cause: {}", with_note(why, &format!("The agent sent the request to {endpoint}")))]
     Api {
         /// Says which request failed, such as `cannot read the Node`.
         what: String,
@@ -103,12 +104,6 @@ impl HostError {
         let damage = Errno::BADMSG.raw_os_error();
         matches!(self, Self::File { source, .. } if source.raw_os_error() == Some(damage))
     }
-}
-
-/// Adds a note with the API's address to `why`. If `why` has hints, the note comes before them.
-fn with_endpoint(why: &str, endpoint: &str) -> String {
-    let (cause, hints) = why.split_at(why.find(". Hint: ").unwrap_or(why.len()));
-    format!("{cause}. Note: The request was for {endpoint}{hints}")
 }
 
 /// Formats the last lines that a command printed, for the end of an error message. Empty if the

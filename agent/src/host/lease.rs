@@ -31,9 +31,7 @@ impl Permit {
 
 /// The lease ended, was refused, or could not be renewed. The agent must not start anything else.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the agent has lost lease {token} and may no longer change this node. Cause: {why}"
-)]
+#[error("the agent has lost lease {token} and may no longer change this node. Cause: {why}")]
 pub struct LeaseLost {
     /// The fencing token of the lost lease.
     pub token: FencingToken,

@@ -222,7 +222,8 @@ pub(super) fn error_text(status: &kube::core::Status) -> String {
     } else {
         status.reason.as_str()
     };
-    let text = if messages.is_empty() { "the API server returned an error".to_owned() } else { messages.join(" ") };
+    let text =
+        if messages.is_empty() { "the API server returned an error".to_owned() } else { messages.join(" ") };
     format!("{text} ({} {reason})", status.code)
 }
 

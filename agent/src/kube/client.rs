@@ -45,8 +45,9 @@ pub(super) fn client(config: &Config) -> Result<Client> {
     http.set_connect_timeout(Some(CONNECT_TIMEOUT));
     let mut https = HttpsConnectorBuilder::new().with_tls_config(tls(config)?).https_or_http();
     if let Some(name) = &config.tls_server_name {
-        let name =
-            ServerName::try_from(name.clone()).ok().context("the field `tls-server-name` is not a valid host name")?;
+        let name = ServerName::try_from(name.clone())
+            .ok()
+            .context("the field `tls-server-name` is not a valid host name")?;
         https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
     }
     let https = https.enable_http1().wrap_connector(http);
@@ -89,7 +90,8 @@ fn identity(user: &AuthInfo) -> Result<Option<ClientIdentity>> {
     let certificates: Result<Vec<_>, pem::Error> =
         match (&user.client_certificate_data, &user.client_certificate) {
             (Some(data), _) => {
-                let data = decoded(data).context("the field `client-certificate-data` is not valid Base64")?;
+                let data =
+                    decoded(data).context("the field `client-certificate-data` is not valid Base64")?;
                 CertificateDer::pem_slice_iter(&data).collect()
             }
             (None, Some(path)) => CertificateDer::pem_file_iter(Path::new(path)).and_then(Iterator::collect),
@@ -98,7 +100,8 @@ fn identity(user: &AuthInfo) -> Result<Option<ClientIdentity>> {
     let certificates = certificates.context("cannot parse the client certificate")?;
     let key = match (&user.client_key_data, &user.client_key) {
         (Some(data), _) => {
-            let data = decoded(data.expose_secret()).context("the field `client-key-data` is not valid Base64")?;
+            let data =
+                decoded(data.expose_secret()).context("the field `client-key-data` is not valid Base64")?;
             PrivateKeyDer::from_pem_slice(&data)
         }
         (None, Some(path)) => PrivateKeyDer::from_pem_file(Path::new(path)),

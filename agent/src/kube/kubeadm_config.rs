@@ -54,10 +54,7 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
     let mut configuration = configuration(map)?;
     let local = configuration.pointer_mut("/etcd/local").and_then(Value::as_object_mut);
     let local = local.ok_or_else(|| {
-        malformed(
-            "the configuration has no `etcd.local` section, so kubeadm does \
-         not manage etcd",
-        )
+        malformed("the configuration has no `etcd.local` section, so kubeadm does not manage etcd")
     })?;
     match tag.unwrap_or(&pin.image_tag) {
         "" => drop(local.remove("imageTag")),

@@ -180,7 +180,8 @@ impl Kube for RealKube {
             Err(missed) => missed,
         };
         if let WatchFailure::Unasked(error) = missed {
-            last = format!("{last}. Note: The Node may have changed without the agent noticing. Cause: {error}");
+            last =
+                format!("{last}. Note: The Node may have changed without the agent noticing. Cause: {error}");
         }
         let version = expected.map(|expected| format!(" with kubelet {expected}")).unwrap_or_default();
         let what = format!("the Node {} to be Ready{version}", self.node);
@@ -358,7 +359,10 @@ impl Kube for RealKube {
                     format!("the Lease has had no holder since {}", lease.renew_time)
                 }
                 (WatchFailure::Limit, Some(lease)) => {
-                    format!("the holder {} last renewed the Lease at {}", lease.holder_identity, lease.renew_time)
+                    format!(
+                        "the holder {} last renewed the Lease at {}",
+                        lease.holder_identity, lease.renew_time
+                    )
                 }
                 (WatchFailure::Limit, None) => "the Lease does not exist".to_owned(),
             },
@@ -585,7 +589,9 @@ impl RealKube {
         let Some(manifest) = self.files.read(&path).await? else {
             return Err(HostError::Malformed {
                 what: format!("cannot read the manifest {path}"),
-                why: "the file is missing. Note: An interrupted `kubeadm upgrade` can cause this. Hint: Restore the newest copy of the file from kubeadm's backups in /etc/kubernetes/tmp"
+                why: "the file is missing. Note: An interrupted `kubeadm upgrade` can cause this. \
+                      Hint: Restore the newest copy of the file from kubeadm's backups in \
+                      /etc/kubernetes/tmp"
                     .to_owned(),
             });
         };

@@ -86,7 +86,8 @@ impl StaticPod {
         self.flag(flag).ok_or_else(|| HostError::Malformed {
             what: format!("cannot use {}", path(&self.name)),
             why: format!(
-                "the manifest has no --{flag} flag, which the agent needs. Hint: Add the flag to the container's command"
+                "the manifest has no --{flag} flag, which the agent needs. Hint: Add the flag to the \
+                 container's command"
             ),
         })
     }

@@ -62,8 +62,7 @@ async fn next<M: Message + Default>(socket: &mut (impl AsyncRead + Unpin)) -> io
         let length = usize::try_from(timeout(SILENCE, socket.read_u32()).await??).unwrap_or(usize::MAX);
         if length > MAX_MESSAGE_BYTES {
             return Err(io::Error::other(format!(
-                "the agent's other process sent a message of {length} bytes, which \
-                is too large"
+                "the agent's other process sent a message of {length} bytes, which is too large"
             )));
         }
         if length > 0 {

@@ -107,7 +107,9 @@ async fn certificate(RequestCertificate { coordinator, trust, request }: Request
         Some(TrustMessage::CaPem(pem)) => Trust::CaPem(pem),
         None => {
             return Answer::Unreachable(
-                "internal error: the agent's request for a certificate does not say which CA to trust. Hint: Please report this bug".to_owned(),
+                "internal error: the agent's request for a certificate does not say which CA to trust. \
+                 Hint: Please report this bug"
+                    .to_owned(),
             );
         }
     };

@@ -50,8 +50,8 @@ impl Relay {
     ) -> Result<BoxStream<'static, Answer>, String> {
         let socket = UnixStream::connect(&self.0).await.map_err(|error| {
             format!(
-                "cannot connect to the agent's network service at {}. \
-                 Cause: {error}. Hint: See `systemctl status liftlock-agent-network.socket`",
+                "cannot connect to the agent's network service at {}. Cause: {error}. Hint: See `systemctl \
+                 status liftlock-agent-network.socket`",
                 self.0
             )
         })?;

@@ -51,7 +51,8 @@ impl Apt {
         serde_json::from_slice(&note).map_err(|error| HostError::Malformed {
             what: format!("the agent's list of held packages in {} is damaged", self.pending_holds_path()),
             why: format!(
-                "{error}. Hint: Remove the file. If the Kubernetes packages should stay on hold, also run `apt-mark hold kubeadm kubelet kubectl`"
+                "{error}. Hint: Remove the file. If the Kubernetes packages should stay on hold, also run \
+                 `apt-mark hold kubeadm kubelet kubectl`"
             ),
         })
     }
@@ -192,7 +193,8 @@ impl Manager for Apt {
             Some(found) if found == expected => Ok(path),
             Some(found) => Err(malformed(format!(
                 "the file is damaged. Its checksum is {found}, but the repository lists {expected}. \
-                 Hint: Remove the file, so that apt downloads it again. Hint: Or, if the file is part of a local repository, replace it with an intact copy"
+                 Hint: Remove the file, so that apt downloads it again. Hint: Or, if the file is part of a \
+                 local repository, replace it with an intact copy"
             ))),
             None => Err(malformed(
                 "the file is missing. Hint: Check whether apt's download failed, or whether a setting in \

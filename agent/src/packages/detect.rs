@@ -217,7 +217,8 @@ impl Packages for NodePackages {
         let kubeadm = manager.unpack(&package, &scratch).await?;
         let map = self.kube.config_map("kubeadm-config").await?.ok_or_else(|| HostError::Malformed {
             what: "cannot find out which images the upgrade needs".to_owned(),
-            why: "the ConfigMap kubeadm-config is missing. Hint: Restore the ConfigMap from a backup".to_owned(),
+            why: "the ConfigMap kubeadm-config is missing. Hint: Restore the ConfigMap from a backup"
+                .to_owned(),
         })?;
         let configuration =
             scratch.write("cluster-configuration.yaml", &image_configuration(&map, version)?)?;

@@ -119,8 +119,10 @@ impl Directory {
 
     /// Reads a `SHA256SUMS` file, and returns the SHA-256 of each file that it lists.
     async fn read(&self, list: &Utf8Path) -> HostResult<BTreeMap<String, String>> {
-        let malformed =
-            |why: String| HostError::Malformed { what: format!("cannot use the list of checksums {list}"), why };
+        let malformed = |why: String| HostError::Malformed {
+            what: format!("cannot use the list of checksums {list}"),
+            why,
+        };
         let Some(text) = self.files.read(list).await? else { return Err(no_list(list)) };
         parse(&String::from_utf8_lossy(&text)).map_err(malformed)
     }
@@ -243,7 +245,8 @@ impl Directory {
             return Err(HostError::Malformed {
                 what: format!("cannot find {name} {version}"),
                 why: format!(
-                    "{} does not list this {}. Hint: Copy the file {} into the folder that contains {LIST}, and add its checksum to {LIST}",
+                    "{} does not list this {}. Hint: Copy the file {} into the folder that contains {LIST}, \
+                     and add its checksum to {LIST}",
                     self.path.join(LIST),
                     if self.format == PackageFormat::Program { "program" } else { "package" },
                     spelled(self.format, name, &version),
@@ -267,8 +270,8 @@ impl Directory {
         let sum = listed.get(file).ok_or_else(|| HostError::Malformed {
             what: format!("cannot use the file {path}"),
             why: format!(
-                "the file is no longer listed in {LIST}. Hint: Add its checksum to {LIST}, then run `liftlock \
-                 retry` for this node"
+                "the file is no longer listed in {LIST}. Hint: Add its checksum to {LIST}, then run \
+                 `liftlock retry` for this node"
             ),
         })?;
         self.take(file, sum).await
@@ -282,7 +285,9 @@ impl Directory {
         let refused = |why: String| HostError::Malformed { what: format!("cannot use the file {path}"), why };
         if self.path.starts_with(self.copies_folder()) {
             return Err(refused(format!(
-                "the folder {} is reserved for the agent's own copies. Hint: Put packages and images into another folder, and set `directory` under [packages] in /etc/liftlock/agent.toml to that folder",
+                "the folder {} is reserved for the agent's own copies. Hint: Put packages and images into \
+                 another folder, and set `directory` under [packages] in /etc/liftlock/agent.toml to that \
+                 folder",
                 self.copies_folder()
             )));
         }
@@ -295,7 +300,8 @@ impl Directory {
             Some(found) if found.sha256 != expected => {
                 self.files.discard(&copy).await?;
                 Err(refused(format!(
-                    "the file has the SHA-256 {}, but {LIST} lists {expected}. Hint: Replace the file with an intact copy",
+                    "the file has the SHA-256 {}, but {LIST} lists {expected}. Hint: Replace the file with \
+                     an intact copy",
                     found.sha256
                 )))
             }
@@ -307,9 +313,9 @@ impl Directory {
 fn no_list(list: &Utf8Path) -> HostError {
     HostError::Malformed {
         what: format!("cannot read the list of checksums {list}"),
-        why:
-            "the file is missing. Hint: Put the packages and images into that folder. Then create the file with `sha256sum`"
-                .to_owned(),
+        why: "the file is missing. Hint: Put the packages and images into that folder. Then create the file \
+              with `sha256sum`"
+            .to_owned(),
     }
 }
 

@@ -55,8 +55,10 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
             let place = Place { root: cx.host.layout.at(tree.path.as_str()), path };
             let slice = pack.add(cx, &place, hash).await?.ok_or_else(|| {
                 StepFailure::Unproven(format!(
-                    "the protected file {0} changed while the agent was copying it. Hint: Stop the program that writes to this path, then run `liftlock retry {1}`. Hint: Or, if the path is allowed to change, add the line `except {0}` to a \
-                     .conf file in /etc/liftlock/protect.d. Then run `liftlock retry {1}`",
+                    "the protected file {0} changed while the agent was copying it. Hint: Stop the program \
+                     that writes to this path, then run `liftlock retry {1}`. Hint: Or, if the path is \
+                     allowed to change, add the line `except {0}` to a .conf file in \
+                     /etc/liftlock/protect.d. Then run `liftlock retry {1}`",
                     place.display(),
                     cx.node
                 ))
@@ -84,10 +86,7 @@ impl Contents {
         let path = backup.folder.path().join(NAME);
         let bytes = cx.host.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
             what: "cannot restore the protected files".to_owned(),
-            why: format!(
-                "their backup {path} is missing. Hint: Restore the changed files by \
-                 hand"
-            ),
+            why: format!("their backup {path} is missing. Hint: Restore the changed files by hand"),
         })?;
         Ok(Self(bytes))
     }

@@ -216,7 +216,9 @@ impl RepairPlanner<'_> {
         let Some(entry) = self.tree.tree.entry(path) else {
             let is_ours = path.split().is_some_and(|(_, name)| name.as_bytes() == PART.as_bytes());
             return match path.as_bytes() {
-                [] => RepairAction::None("undoing this would delete the whole path, which the agent never does"),
+                [] => {
+                    RepairAction::None("undoing this would delete the whole path, which the agent never does")
+                }
                 _ if self.tree.kept || is_ours => RepairAction::Aside,
                 _ => RepairAction::None(NEW_FILE_NOT_REMOVED),
             };
@@ -226,7 +228,9 @@ impl RepairPlanner<'_> {
         }
         let metadata = [Difference::Owner, Difference::Mode, Difference::Attributes, Difference::Time];
         match &entry.kind {
-            Kind::MountPoint => RepairAction::None("it was a mount point, and the agent cannot restore mounts"),
+            Kind::MountPoint => {
+                RepairAction::None("it was a mount point, and the agent cannot restore mounts")
+            }
             Kind::File { .. } if found.iter().all(|difference| metadata.contains(difference)) => {
                 RepairAction::Metadata(entry.clone())
             }

@@ -62,7 +62,8 @@ fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
     }
     let kept = if restored.iter().any(Finding::is_kept_aside) {
         format!(
-            ". Note: The changed versions are kept in {aside} on {}. Hint: If the changes were intended (made by you or your CNI plugin, for example), copy these versions back",
+            ". Note: The changed versions are kept in {aside} on {}. Hint: If the changes were intended \
+             (made by you or your CNI plugin, for example), copy these versions back",
             cx.node
         )
     } else {
@@ -86,8 +87,9 @@ fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
         cx.reporter.line(cx.step, &format!("a protected path changed and cannot be restored: {finding}"));
     }
     Err(StepFailure::Unproven(format!(
-        "protected paths of {0} changed and cannot be restored: {1}. Hint: Correct them by hand, then run `liftlock retry {0}`. Hint: Or, if another program is allowed to change a path, add the line `except PATH` to a .conf file in \
-         /etc/liftlock/protect.d on {0}. Then run `liftlock retry {0}`",
+        "protected paths of {0} changed and cannot be restored: {1}. Hint: Correct them by hand, then run \
+         `liftlock retry {0}`. Hint: Or, if another program is allowed to change a path, add the line \
+         `except PATH` to a .conf file in /etc/liftlock/protect.d on {0}. Then run `liftlock retry {0}`",
         cx.node,
         named(&left)
     )))
@@ -164,7 +166,8 @@ impl Repair<'_> {
             RepairAction::Content(entry, hash, slice) => {
                 let content = self.contents.get(*slice, *hash).ok_or_else(|| {
                     StepFailure::Unproven(format!(
-                        "cannot restore {0}. Cause: the copy in the backup is damaged. Hint: Restore the file by hand",
+                        "cannot restore {0}. Cause: the copy in the backup is damaged. Hint: Restore the \
+                         file by hand",
                         finding.path
                     ))
                 })?;

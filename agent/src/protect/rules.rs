@@ -232,7 +232,8 @@ fn class(class_name: &str) -> Result<Class, String> {
             "the protection class `managed` is reserved for Liftlock's own rule for {KUBERNETES}"
         )),
         other => Err(format!(
-            "{other:?} is not a protection class. A line must start with `sealed`, `live`, `except` or an absolute path"
+            "{other:?} is not a protection class. A line must start with `sealed`, `live`, `except` or an \
+             absolute path"
         )),
     }
 }

@@ -45,8 +45,9 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     };
     if key.is_none() {
         let text = format!(
-            "the agent saves this node's files in {store} before it replaces the operating system. These files contain secrets and are not encrypted. \
-             Hint: To encrypt them, set `key-file` under [redeploy] in /etc/liftlock/agent.toml"
+            "the agent saves this node's files in {store} before it replaces the operating system. These \
+             files contain secrets and are not encrypted. Hint: To encrypt them, set `key-file` under \
+             [redeploy] in /etc/liftlock/agent.toml"
         );
         cx.reporter.warn(cx.step, &text);
     }
@@ -150,7 +151,11 @@ async fn require_space(cx: &Context, store: &Utf8Path, index: &Index) -> Result<
     let largest: Vec<String> =
         largest.iter().take(3).map(|(size, path)| format!("{path} ({} MiB)", mebibytes(*size))).collect();
     Err(StepFailure::Refused(format!(
-        "cannot save this node's files before its operating system is replaced. Cause: they need {0} MiB in {store}, but only {1} MiB are free. Note: The largest folders to save are {2}. Hint: Free some space, then run `liftlock retry {3}`. Hint: Or move these folders to a file system that will not be erased, and list them under `keeps` in /etc/liftlock/agent.toml. Then restart liftlock-agent and run `liftlock retry {3}`",
+        "cannot save this node's files before its operating system is replaced. Cause: they need {0} MiB in \
+         {store}, but only {1} MiB are free. Note: The largest folders to save are {2}. Hint: Free some \
+         space, then run `liftlock retry {3}`. Hint: Or move these folders to a file system that will not \
+         be erased, and list them under `keeps` in /etc/liftlock/agent.toml. Then restart liftlock-agent \
+         and run `liftlock retry {3}`",
         mebibytes(need),
         mebibytes(free),
         largest.join(", "),

@@ -71,14 +71,17 @@ pub enum ImportError {
     /// The folder for saved files is missing. So the agent cannot tell whether any files were saved
     /// before the host's system was replaced.
     #[error(
-        "cannot look for files saved from this node's previous operating system. Cause: the folder {0} is missing. Note: Nothing was changed. Hint: Mount the folder. Then run \
-         `systemctl start liftlock-agent` to restore any saved files and start the agent"
+        "cannot look for files saved from this node's previous operating system. Cause: the folder {0} is \
+         missing. Note: Nothing was changed. Hint: Mount the folder. Then run `systemctl start \
+         liftlock-agent` to restore any saved files and start the agent"
     )]
     NoStore(Utf8PathBuf),
     /// The folder contains saved files of other nodes, but none of this node.
     #[error(
-        "cannot restore the files from this node's previous operating system. Cause: the folder {store} contains files saved by {others}, but no files saved by {node}. Note: Nothing was changed. Hint: Mount the folder with the files of {node} at {store}. Hint: Or, if {node} is the wrong name for this node, run `liftlock-agent redeploy import \
-         --node NAME`"
+        "cannot restore the files from this node's previous operating system. Cause: the folder {store} \
+         contains files saved by {others}, but no files saved by {node}. Note: Nothing was changed. \
+         Hint: Mount the folder with the files of {node} at {store}. Hint: Or, if {node} is the wrong name \
+         for this node, run `liftlock-agent redeploy import --node NAME`"
     )]
     OtherNodes {
         /// The folder for the saved files.
@@ -91,8 +94,11 @@ pub enum ImportError {
     /// The file with the fencing token is damaged, and this system has no journal from which to
     /// recover the token.
     #[error(
-        "cannot tell whether to restore the files saved from this node's previous operating system. Cause: the file {fence} is damaged. Note: Nothing was changed. Hint: If the operating system was just replaced and needs the saved files, remove {fence} and run `systemctl start liftlock-agent`. Hint: Or, if the node has been in use since the files were saved, move {saved} to another folder and run `systemctl \
-         start liftlock-agent`"
+        "cannot tell whether to restore the files saved from this node's previous operating system. \
+         Cause: the file {fence} is damaged. Note: Nothing was changed. Hint: If the operating system was \
+         just replaced and needs the saved files, remove {fence} and run `systemctl start liftlock-agent`. \
+         Hint: Or, if the node has been in use since the files were saved, move {saved} to another folder \
+         and run `systemctl start liftlock-agent`"
     )]
     Fence {
         /// The path of the damaged file.
@@ -102,19 +108,23 @@ pub enum ImportError {
     },
     /// Users other than root can write to the folder for the saved files.
     #[error(
-        "cannot restore the files from this node's previous operating system, so nothing was changed. Cause: {0}. Hint: After the fix, run `systemctl start liftlock-agent` to restore the saved \
-         files and start the agent"
+        "cannot restore the files from this node's previous operating system, so nothing was changed. \
+         Cause: {0}. Hint: After the fix, run `systemctl start liftlock-agent` to restore the saved files \
+         and start the agent"
     )]
     Distrusted(String),
     /// Data that should have survived the replacement of the node's system is missing.
     #[error(
-        "{0} is missing or empty, but it should have survived the replacement of the operating system. Note: Nothing was changed. Hint: Mount this path. Then run `systemctl start liftlock-agent` to restore this node's other files and start the agent"
+        "{0} is missing or empty, but it should have survived the replacement of the operating system. \
+         Note: Nothing was changed. Hint: Mount this path. Then run `systemctl start liftlock-agent` to \
+         restore this node's other files and start the agent"
     )]
     NotKept(Utf8PathBuf),
     /// The content of a file in the export is damaged or missing.
     #[error(
-        "cannot finish restoring the files from this node's previous operating system. Cause: the copy of {path} in {folder} is damaged or missing. Hint: Replace the folder with an intact copy. Then run `systemctl start \
-         liftlock-agent` to try again"
+        "cannot finish restoring the files from this node's previous operating system. Cause: the copy of \
+         {path} in {folder} is damaged or missing. Hint: Replace the folder with an intact copy. Then run \
+         `systemctl start liftlock-agent` to try again"
     )]
     Damaged {
         /// The folder of the export.
@@ -160,7 +170,8 @@ pub async fn import(
     };
     if let Some(seen) = seen_since(host, export, fence.as_deref()).await? {
         return Ok(Imported::Nothing(format!(
-            "the files in {} are only for a newly installed operating system, but this system has already been in use. Note: The files are from lease {}, and this system has received lease {seen}",
+            "the files in {} are only for a newly installed operating system, but this system has already \
+             been in use. Note: The files are from lease {}, and this system has received lease {seen}",
             export.folder, export.token
         )));
     }
@@ -174,12 +185,15 @@ pub async fn import(
     let index = Index::read(host, &export.folder, key.as_ref()).await?;
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
-            "the folder's index belongs to another backup (number {} of node {}). \
-             Hint: Replace the folder with an intact copy",
+            "the folder's index belongs to another backup (number {} of node {}). Hint: Replace the folder \
+             with an intact copy",
             index.token, index.node
         );
         return Err(HostError::Malformed {
-            what: format!("cannot restore the files of this node's previous operating system from {}", export.folder),
+            what: format!(
+                "cannot restore the files of this node's previous operating system from {}",
+                export.folder
+            ),
             why,
         }
         .into());

@@ -98,15 +98,21 @@ impl Index {
     /// `key` is given, the index must also be encrypted and authenticated with that key.
     pub async fn read(host: &Host, folder: &Utf8Path, key: Option<&SecretKey>) -> HostResult<Self> {
         let path = key::path(folder, NAME, key.is_some());
-        let malformed =
-            |why: String| HostError::Malformed { what: format!("cannot read the files saved from this node's previous operating system. Cause: cannot use their index {path}"), why };
+        let malformed = |why: String| HostError::Malformed {
+            what: format!(
+                "cannot read the files saved from this node's previous operating system. Cause: cannot use \
+                 their index {path}"
+            ),
+            why,
+        };
         let missing = match key {
             Some(_) => {
-                "the index is missing. Note: The agent looks only for an encrypted index, because `key-file` is set"
+                "the index is missing. Note: The agent looks only for an encrypted index, because \
+                 `key-file` is set"
             }
             None => {
-                "the index is missing. Hint: If the saved files are encrypted, set `key-file` under [redeploy] in \
-                 /etc/liftlock/agent.toml"
+                "the index is missing. Hint: If the saved files are encrypted, set `key-file` under \
+                 [redeploy] in /etc/liftlock/agent.toml"
             }
         };
         let mut json = host.files.read(&path).await?.ok_or_else(|| malformed(missing.to_owned()))?;
@@ -123,9 +129,7 @@ impl Index {
             return Err(malformed(why));
         }
         if index.sha256().map_err(|error| malformed(error.to_string()))? != sha256 {
-            return Err(malformed(
-                "the index is damaged (its checksum is wrong)".to_owned(),
-            ));
+            return Err(malformed("the index is damaged (its checksum is wrong)".to_owned()));
         }
         Ok(index)
     }

@@ -30,7 +30,9 @@ pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> 
         |why: String| HostError::Malformed { what: format!("cannot use the encryption key {path}"), why };
     let missing = || {
         unusable(
-            "the file is missing. Hint: Provide the same key file on this node's old operating system and on the system that replaces it".to_owned(),
+            "the file is missing. Hint: Provide the same key file on this node's old operating system and \
+             on the system that replaces it"
+                .to_owned(),
         )
     };
     let bytes = host.files.read(&path).await?.ok_or_else(missing)?;

@@ -65,8 +65,7 @@ impl TryFrom<RawSettings> for Replacement {
         let limit = |limit: Option<SignedDuration>, usual: Duration| {
             let limit = limit.map_or(Ok(usual), Duration::try_from).ok().filter(|limit| !limit.is_zero());
             limit.ok_or_else(|| {
-                "the settings `time-limit` and `silence-limit` must be positive durations, such as \
-                 '30m'"
+                "the settings `time-limit` and `silence-limit` must be positive durations, such as '30m'"
                     .to_owned()
             })
         };
@@ -133,20 +132,23 @@ impl Replacement {
         let program = Utf8Path::new(command.first().map(String::as_str).unwrap_or_default());
         if !files.exists(program).await? {
             return Ok(Some(format!(
-                "the program {program} is missing. Note: The agent runs it to replace the operating system. Hint: Install the program"
+                "the program {program} is missing. Note: The agent runs it to replace the operating system. \
+                 Hint: Install the program"
             )));
         }
         if !files.exists(&store).await? {
             return Ok(Some(format!(
-                "the folder {store} is missing. Note: The agent saves this node's files there before it replaces the operating system. Hint: Mount or create the folder"
+                "the folder {store} is missing. Note: The agent saves this node's files there before it \
+                 replaces the operating system. Hint: Mount or create the folder"
             )));
         }
         let root = files.space(&host.layout.root).await?.device;
         if files.space(&store).await?.device == root && !self.keeps(&self.store) {
             return Ok(Some(format!(
-                "the folder {store} is on the root file system, which would be erased. Note: The agent saves this node's files in that folder, so they would be lost. Hint: Put the folder on a separate file \
-                 system. Hint: Or, if your `command` under [redeploy] leaves the folder intact, add the folder to \
-                 `keeps` in /etc/liftlock/agent.toml"
+                "the folder {store} is on the root file system, which would be erased. Note: The agent \
+                 saves this node's files in that folder, so they would be lost. Hint: Put the folder on a \
+                 separate file system. Hint: Or, if your `command` under [redeploy] leaves the folder \
+                 intact, add the folder to `keeps` in /etc/liftlock/agent.toml"
             )));
         }
         if let Some(why) = untrusted_reason(host.trees.as_ref(), &host.layout, &store).await? {
@@ -155,9 +157,9 @@ impl Replacement {
         if let Some(file) = &self.key_file {
             if file.starts_with(&self.store) {
                 return Ok(Some(format!(
-                    "the key {file} is in the same folder as the files that it encrypts, so anybody who can read that \
-                     folder can decrypt the files. Hint: Put the key into the image of the new operating \
-                     system, or on another file system"
+                    "the key {file} is in the same folder as the files that it encrypts, so anybody who can \
+                     read that folder can decrypt the files. Hint: Put the key into the image of the new \
+                     operating system, or on another file system"
                 )));
             }
             if let Err(error) = key::read(host, file).await {
@@ -167,10 +169,10 @@ impl Replacement {
         let state = host.layout.on_node(&host.layout.state_dir);
         if self.outlives(host, &state).await? {
             return Ok(Some(format!(
-                "the agent's state folder {state} would survive the replacement of the operating system. Note: The agent recognises a new system only if this folder was erased. Hint: If the setting `keeps` in \
-                 /etc/liftlock/agent.toml lists {state}, remove that entry. Hint: If the state folder \
-                 is on the same mount as {store}, put {store} on a separate file \
-                 system"
+                "the agent's state folder {state} would survive the replacement of the operating system. \
+                 Note: The agent recognises a new system only if this folder was erased. Hint: If the \
+                 setting `keeps` in /etc/liftlock/agent.toml lists {state}, remove that entry. Hint: If the \
+                 state folder is on the same mount as {store}, put {store} on a separate file system"
             )));
         }
         Ok(None)

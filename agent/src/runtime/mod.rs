@@ -91,9 +91,9 @@ impl RealRuntime {
             self.v1alpha2.store(answer.is_ok(), Ordering::Relaxed);
             answer.map_err(|status| error(error_text(&status), transient(&status)))
         };
-        tokio::time::timeout(limit, calling)
-            .await
-            .unwrap_or_else(|_| Err(error(format!("the container runtime did not answer within {limit:?}"), true)))
+        tokio::time::timeout(limit, calling).await.unwrap_or_else(|_| {
+            Err(error(format!("the container runtime did not answer within {limit:?}"), true))
+        })
     }
 }
 
@@ -214,9 +214,9 @@ where
     M: Message + 'static,
     R: Message + Default + 'static,
 {
-    let path: PathAndQuery = format!("/runtime.{version}.{method}")
-        .parse()
-        .map_err(|_| Status::internal("internal error in Liftlock: the name of the CRI method is not a valid URL path"))?;
+    let path: PathAndQuery = format!("/runtime.{version}.{method}").parse().map_err(|_| {
+        Status::internal("internal error in Liftlock: the name of the CRI method is not a valid URL path")
+    })?;
     let mut grpc = tonic::client::Grpc::new(channel.clone()).max_decoding_message_size(LARGEST_ANSWER);
     grpc.ready().await.map_err(|error| Status::unavailable(causes(&error)))?;
     let codec: ProstCodec<M, R> = ProstCodec::default();

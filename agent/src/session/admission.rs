@@ -40,12 +40,14 @@ pub(crate) enum Refused {
     #[error("{0}")]
     Unsigned(#[from] SignatureError),
     #[error(
-        "this node refuses the coordinator's request, because it differs from the signed plan. Cause: {0}. Hint: Check whether somebody has tampered with the coordinator"
+        "this node refuses the coordinator's request, because it differs from the signed plan. Cause: {0}. \
+         Hint: Check whether somebody has tampered with the coordinator"
     )]
     Differs(String),
     #[error(
         "this plan is outdated: the node has already run a plan with a newer signature. Hint: Run `liftlock \
-         abort` and apply your plan again. Hint: If that signature has a wrong date, first remove {LAST} from the agent's state folder (/var/lib/liftlock)"
+         abort` and apply your plan again. Hint: If that signature has a wrong date, first remove {LAST} \
+         from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
     #[error(
@@ -54,7 +56,8 @@ pub(crate) enum Refused {
     )]
     OtherCluster { signed: String, own: String },
     #[error(
-        "this node refuses the coordinator's request to run `kubeadm reset`. Cause: {0}. Hint: Check whether somebody has tampered with the coordinator"
+        "this node refuses the coordinator's request to run `kubeadm reset`. Cause: {0}. Hint: Check \
+         whether somebody has tampered with the coordinator"
     )]
     BareReset(&'static str),
     #[error("the machine that is joining the cluster has an invalid encryption key. Cause: {0}")]
@@ -294,7 +297,9 @@ fn read<T: DeserializeOwned>(place: &AgentContext, name: &str) -> Result<Option<
     let path = place.host.layout.state_dir.join(name);
     let parse = |json: Vec<u8>| {
         let damaged = |error| {
-            io::Error::other(format!("the file is damaged. Cause: {error}. Hint: Remove the file, and try again"))
+            io::Error::other(format!(
+                "the file is damaged. Cause: {error}. Hint: Remove the file, and try again"
+            ))
         };
         serde_json::from_slice(&json).map_err(damaged)
     };

@@ -168,7 +168,8 @@ pub(crate) enum Done {
 /// the agent can continue the lease's steps after a restart.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the agent had an internal error while it ran this node's steps, and now exits. Cause: {0}. Note: After a restart, the agent continues where it stopped. Hint: Please report this bug"
+    "the agent had an internal error while it ran this node's steps, and now exits. Cause: {0}. Note: After \
+     a restart, the agent continues where it stopped. Hint: Please report this bug"
 )]
 pub(crate) struct EngineFailed(String);
 
@@ -519,7 +520,8 @@ impl Duties {
                 self.refuse(
                     &plan,
                     token,
-                    "the coordinator revoked this node's lease (its permission to run steps) before the steps had finished. Note: None of these steps is still running",
+                    "the coordinator revoked this node's lease (its permission to run steps) before the \
+                     steps had finished. Note: None of these steps is still running",
                 );
             }
             let journals = self.journals.clone();
@@ -562,7 +564,8 @@ impl Stage {
                 outbox.push(Message::OutputLine(v1::OutputLine { line, ..v1::OutputLine::default() }));
             };
             while let Err(error) = host.commands.until_idle(&waits).await {
-                tracing::warn!(%error, "cannot tell whether the commands of the revoked lease are still running; the agent will check again");
+                tracing::warn!(%error, "cannot tell whether the commands of the revoked lease are still \
+                                        running; the agent will check again");
                 host.clock.sleep(RETRY_AFTER).await;
             }
         };
@@ -599,12 +602,14 @@ fn record_success(place: &AgentContext, token: FencingToken) {
 /// the error says why the node may be busy.
 fn idle(turn: &WorkLock, held: Option<&Held>, unreadable: Option<&str>) -> Idleness {
     match (held, unreadable) {
-        (Some(held), _) => {
-            Err(format!("this node is busy with a rollout (it holds lease {}). Hint: Try again when `liftlock status` shows that the node's steps have ended", held.token))
-        }
-        (None, Some(why)) => {
-            Err(format!("the agent cannot find out whether a rollout is still changing this node. Cause: {why}"))
-        }
+        (Some(held), _) => Err(format!(
+            "this node is busy with a rollout (it holds lease {}). Hint: Try again when `liftlock status` \
+             shows that the node's steps have ended",
+            held.token
+        )),
+        (None, Some(why)) => Err(format!(
+            "the agent cannot find out whether a rollout is still changing this node. Cause: {why}"
+        )),
         (None, None) => turn.idle().ok_or_else(|| {
             "the agent on this node is busy with another task, such as testing a backup or finishing a \
              lease. Hint: Try again later"

@@ -61,7 +61,10 @@ impl FactRequests {
             return std::future::pending().await;
         };
         let mut facts = under_way.await.unwrap_or_else(|error| NodeFacts {
-            errors: vec![format!("the agent had an internal error while it inspected this node. Cause: {error}. Hint: Please report this bug")],
+            errors: vec![format!(
+                "the agent had an internal error while it inspected this node. Cause: {error}. Hint: Please \
+                 report this bug"
+            )],
             ..NodeFacts::default()
         });
         facts.answers = *number;

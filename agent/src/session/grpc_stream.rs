@@ -46,7 +46,8 @@ pub(crate) enum Broken {
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
     #[error(
-        "this node's lease (its permission to run steps) expired before it was renewed. Note: The agent reconnects and asks the coordinator for the same lease"
+        "this node's lease (its permission to run steps) expired before it was renewed. Note: The agent \
+         reconnects and asks the coordinator for the same lease"
     )]
     LeaseLapsed,
     /// The agent failed while it ran the steps of a lease. Only a restart of the agent can fix

@@ -52,7 +52,10 @@ impl Preparing {
         };
         let result = work.await;
         let result = result.unwrap_or_else(|error| {
-            Err(format!("the agent had an internal error while it prepared the node. Cause: {error}. Hint: Please report this bug"))
+            Err(format!(
+                "the agent had an internal error while it prepared the node. Cause: {error}. Hint: Please \
+                 report this bug"
+            ))
         });
         match &result {
             Ok(()) => tracing::info!(%plan, "the node is prepared for the plan"),
@@ -76,7 +79,8 @@ async fn prepare(
     for step in &steps {
         let preparation = (place.preparations)(step).ok_or_else(|| {
             format!(
-                "the agent refuses to run the step {} in advance. Cause: this step needs a lease (permission to change the node)",
+                "the agent refuses to run the step {} in advance. Cause: this step needs a lease \
+                 (permission to change the node)",
                 step.name()
             )
         })?;

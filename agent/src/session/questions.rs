@@ -59,7 +59,9 @@ enum NoReply {
     #[error(transparent)]
     Host(#[from] HostError),
     /// The task that computes the answer failed.
-    #[error("the agent could not answer, because of an internal error. Cause: {0}. Hint: Please report this bug")]
+    #[error(
+        "the agent could not answer, because of an internal error. Cause: {0}. Hint: Please report this bug"
+    )]
     Task(#[from] TaskFailed),
 }
 
@@ -85,7 +87,9 @@ impl Questions {
         let node = &place.node;
         let asked = match question.asked.and_then(|asked| asked.kind) {
             None => Err(NoReply::Refused(format!(
-                "the agent on {node} cannot answer the coordinator, because the agent {UNKNOWN_QUESTION}. Note: The agent's version is probably too old. Hint: Install the same version of Liftlock on {node} and on the coordinator"
+                "the agent on {node} cannot answer the coordinator, because the agent {UNKNOWN_QUESTION}. \
+                 Note: The agent's version is probably too old. Hint: Install the same version of Liftlock \
+                 on {node} and on the coordinator"
             ))),
             // The limit `MAX_CONCURRENT_QUESTIONS` does not apply to a request for join
             // credentials. A joining machine must not have to wait until the agent has answered
@@ -170,7 +174,9 @@ async fn reply(
         Kind::CompareProtectedPaths(_) => {
             let verdict = report::verify(host, node).await?.ok_or_else(|| {
                 NoReply::Refused(format!(
-                    "cannot check the protected paths of {node} for changes, because their state has not been recorded yet. Note: Liftlock records it during the next upgrade, before it changes the node"
+                    "cannot check the protected paths of {node} for changes, because their state has not \
+                     been recorded yet. Note: Liftlock records it during the next upgrade, before it \
+                     changes the node"
                 ))
             })?;
             Ok(ReplyKind::ProtectedPathsVerdict(verdict))
@@ -222,8 +228,8 @@ async fn output(host: &Host, node: &NodeName, wanted: &v1::ReadOutput) -> Result
     let page = outputs::page(host.files.as_ref(), &host.layout, wanted).await?;
     page.map(ReplyKind::Output).ok_or_else(|| {
         NoReply::Refused(format!(
-            "{node} no longer has the output of the command {}. Hint: To list the output that the node still has, run \
-             `liftlock logs {node}`",
+            "{node} no longer has the output of the command {}. Hint: To list the output that the node \
+             still has, run `liftlock logs {node}`",
             wanted.command
         ))
     })
@@ -235,8 +241,8 @@ async fn workloads(host: &Host) -> Result<v1::WorkloadDescription, NoReply> {
     let bytes = description.encoded_len();
     if bytes > LARGEST_DESCRIPTION {
         return Err(NoReply::Refused(format!(
-            "the cluster has too many workloads: listing them takes {bytes} bytes, but the agent can send only \
-             {LARGEST_DESCRIPTION} bytes"
+            "the cluster has too many workloads: listing them takes {bytes} bytes, but the agent can send \
+             only {LARGEST_DESCRIPTION} bytes"
         )));
     }
     Ok(description)
@@ -303,7 +309,8 @@ async fn rehearsed(host: &Host, node: &NodeName, idle: &Idle, name: &str) -> Res
     let Verdict { findings, .. } = Verdict::of(host, backup).await?;
     if !findings.is_empty() {
         return Err(NoReply::Refused(format!(
-            "the backup {name} on {node} is damaged, so the agent does not test whether it can be restored. Cause: {}",
+            "the backup {name} on {node} is damaged, so the agent does not test whether it can be restored. \
+             Cause: {}",
             findings.join("; ")
         )));
     }

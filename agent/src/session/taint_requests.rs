@@ -61,7 +61,9 @@ impl TaintRequests {
         let answer = match under_way.await {
             Ok(Ok(Marked { added, removed })) => NodesMarked { id, added, removed, failure: String::new() },
             Ok(Err(error)) => failed(error.to_string()),
-            Err(error) => failed(format!("the agent had an internal error. Cause: {error}. Hint: Report this as a bug in Liftlock")),
+            Err(error) => failed(format!(
+                "the agent had an internal error. Cause: {error}. Hint: Report this as a bug in Liftlock"
+            )),
         };
         self.under_way = None;
         if let Some(next) = self.next.take() {

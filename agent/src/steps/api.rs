@@ -25,10 +25,7 @@ where
             Err(error @ HostError::Api { transient: true, .. }) if clock.monotonic() < deadline => {
                 if !retry_logged {
                     let error = message::without_hints(&error.to_string());
-                    cx.reporter.line(
-                        cx.step,
-                        &format!("retrying a failed request. Cause: {error}"),
-                    );
+                    cx.reporter.line(cx.step, &format!("retrying a failed request. Cause: {error}"));
                     retry_logged = true;
                 }
                 clock.sleep(RETRY_INTERVAL).await;

@@ -123,13 +123,14 @@ impl ApplyAddons {
             Some(Ok(set)) => changed_since(&set, &self.digest),
             Some(Err(why)) => why,
             None => format!(
-                "the plan needs the add-on manifests for {}, but there are none in {}. Hint: To upgrade without them, make a new plan",
+                "the plan needs the add-on manifests for {}, but there are none in {}. Hint: To upgrade \
+                 without them, make a new plan",
                 self.version, self.addons.directory
             ),
         };
         Err(StepFailure::Refused(format!(
-            "no add-on was applied. Cause: {why}. Hint: To keep the current plan, restore its add-on manifests and run \
-             `liftlock retry {}`",
+            "no add-on was applied. Cause: {why}. Hint: To keep the current plan, restore its add-on \
+             manifests and run `liftlock retry {}`",
             cx.node
         )))
     }
@@ -192,7 +193,9 @@ async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, S
         Applied::Refused { code, why } => (code, why),
     };
     let what_to_do = if code == 409 {
-        "Remove the conflicting fields from the manifest, then make a new plan. Hint: Or, to let Liftlock take over these fields, set `take-over = true` under [addons] in agent.toml on every control plane. Then make a new plan"
+        "Remove the conflicting fields from the manifest, then make a new plan. Hint: Or, to let Liftlock \
+         take over these fields, set `take-over = true` under [addons] in agent.toml on every control \
+         plane. Then make a new plan"
             .to_owned()
     } else {
         format!(
@@ -233,8 +236,8 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
             };
             if cx.host.clock.monotonic() >= started + ROLLOUT {
                 return Err(StepFailure::Unproven(format!(
-                    "the {name} was applied but was not ready within {} min. Last state: {missing}. Hint: Check this \
-                     object and its pods, then run `liftlock retry {}`",
+                    "the {name} was applied but was not ready within {} min. Last state: {missing}. \
+                     Hint: Check this object and its pods, then run `liftlock retry {}`",
                     ROLLOUT.as_secs() / 60,
                     cx.node
                 )));
@@ -257,8 +260,8 @@ async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), S
     };
     if is_never_deleted(&name.kind) {
         let line = format!(
-            "the rollback kept the {name}, because deleting it could also delete objects that Liftlock did not create. \
-             Hint: If nobody needs the {name}, delete it yourself"
+            "the rollback kept the {name}, because deleting it could also delete objects that Liftlock did \
+             not create. Hint: If nobody needs the {name}, delete it yourself"
         );
         cx.reporter.line(cx.step, &line);
         return Ok(());
@@ -281,8 +284,8 @@ async fn restore(cx: &Context, name: &ObjectName, object: &Value) -> Result<(), 
     match send(cx, &resource, name, object, true).await? {
         Applied::Is(_) => Ok(()),
         Applied::Refused { why, .. } => Err(StepFailure::Unproven(format!(
-            "cannot restore the {name}. Cause: {why}. Hint: Apply this object yourself from addons.json in this \
-             node's backup. Then run `liftlock retry {}`",
+            "cannot restore the {name}. Cause: {why}. Hint: Apply this object yourself from addons.json in \
+             this node's backup. Then run `liftlock retry {}`",
             cx.node
         ))),
     }

@@ -164,7 +164,8 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         cx.reporter.remark(
             cx.step,
             &format!(
-                "cannot check whether the static pod manifests on {} were edited. Cause: {why}. Note: kubeadm will overwrite any edits",
+                "cannot check whether the static pod manifests on {} were edited. Cause: {why}. \
+                 Note: kubeadm will overwrite any edits",
                 cx.node
             ),
         );
@@ -210,7 +211,8 @@ impl StepRunner for BackUpNode {
         index.late = cx.captured.keys().any(|step| !BEFORE_CHANGES.contains(&step.as_str()));
         if index.late {
             let lost = format!(
-                "{0} can no longer be rolled back, because its backup from before the upgrade is missing. Note: The agent now backs up the partly upgraded node",
+                "{0} can no longer be rolled back, because its backup from before the upgrade is missing. \
+                 Note: The agent now backs up the partly upgraded node",
                 cx.node
             );
             cx.reporter.warn(cx.step, &lost);

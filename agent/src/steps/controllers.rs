@@ -105,7 +105,8 @@ pub(super) async fn wait_until_services_follow(cx: &Context, going: &[PodState])
         if !cx.timed(TimeSpent::Wait, there).await? {
             cx.reporter.line(
                 cx.step,
-                "timed out while waiting for the new kube-proxy to run on every node. Note: The drain continues anyway",
+                "timed out while waiting for the new kube-proxy to run on every node. Note: The drain \
+                 continues anyway",
             );
         }
         service_forwarder::wait_until_reconnected(cx).await?;

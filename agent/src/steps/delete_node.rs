@@ -48,8 +48,8 @@ impl StepRunner for DeleteNode {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "cannot roll back the deletion of these Nodes: {}. Hint: To add a machine to the cluster again, use \
-             `liftlock replace`",
+            "cannot roll back the deletion of these Nodes: {}. Hint: To add a machine to the cluster again, \
+             use `liftlock replace`",
             gone.join(", ")
         )))
     }

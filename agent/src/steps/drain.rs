@@ -68,11 +68,13 @@ impl Drain {
             Fate::Evicted
         } else if pod.controller.is_none() && !self.delete_unmanaged_pods {
             Fate::Refused(
-                "has no controller that would recreate it, so its eviction needs the option --delete-unmanaged-pods",
+                "has no controller that would recreate it, so its eviction needs the option \
+                 --delete-unmanaged-pods",
             )
         } else if pod.empty_dir && !self.delete_empty_dir_data {
             Fate::Refused(
-                "would lose the data in its emptyDir volume, so its eviction needs the option --delete-empty-dir-data",
+                "would lose the data in its emptyDir volume, so its eviction needs the option \
+                 --delete-empty-dir-data",
             )
         } else {
             Fate::Evicted
@@ -95,8 +97,9 @@ impl Drain {
             return Ok(evicted);
         }
         Err(StepFailure::Refused(format!(
-            "{0} was not drained, and no pod was evicted. Cause: {1}. Hint: Move or delete the blocking pods and \
-             run `liftlock retry {0}`. Hint: Or run `liftlock abort` and apply a plan with the options named above",
+            "{0} was not drained, and no pod was evicted. Cause: {1}. Hint: Move or delete the blocking \
+             pods and run `liftlock retry {0}`. Hint: Or run `liftlock abort` and apply a plan with the \
+             options named above",
             cx.node,
             sentences(&refused)
         )))
@@ -114,7 +117,8 @@ impl Drain {
         let nodes = match retry_transient(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "the agent cannot list Nodes, so it does not check whether another node can run the pods. Cause: {why}. Note: The coordinator made this check when it created the plan"
+                    "the agent cannot list Nodes, so it does not check whether another node can run the \
+                     pods. Cause: {why}. Note: The coordinator made this check when it created the plan"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());
@@ -174,7 +178,8 @@ impl Drain {
         let refused: Vec<&Blocked> = blocked.iter().filter(|blocked| blocked.refused).collect();
         let seen: Vec<String> = refused.iter().copied().map(Blocked::sentence).collect();
         let text = format!(
-            "deleting {} on {}, because the plan has the setting `onBlocked: force` and the drain timed out after {} s. Last state: {}",
+            "deleting {} on {}, because the plan has the setting `onBlocked: force` and the drain timed out \
+             after {} s. Last state: {}",
             counted_pods(refused.len()),
             cx.node,
             self.timeout.as_secs(),
@@ -383,7 +388,9 @@ fn sentences(entries: &[String]) -> String {
     let shown: Vec<&str> = entries.iter().take(NAMES).map(String::as_str).collect();
     match entries.len().saturating_sub(NAMES) {
         0 => message::joined(&shown),
-        more => format!("{}. Note: The drain is blocked by these pods and {more} more", message::joined(&shown)),
+        more => {
+            format!("{}. Note: The drain is blocked by these pods and {more} more", message::joined(&shown))
+        }
     }
 }
 

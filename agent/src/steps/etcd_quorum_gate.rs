@@ -55,7 +55,8 @@ impl EtcdQuorumGate {
                 cx.reporter.line(
                     cx.step,
                     &format!(
-                        "waiting up to 5 min until this node's etcd member can be stopped safely. Cause: {why}"
+                        "waiting up to 5 min until this node's etcd member can be stopped safely. \
+                         Cause: {why}"
                     ),
                 );
                 last_logged = why;
@@ -71,16 +72,17 @@ impl EtcdQuorumGate {
         if !alarms.is_empty() {
             let hints = alarm_hints(alarms, etcdctl);
             return Err(StepFailure::Refused(format!(
-                "etcd has an active alarm ({}){hints}. Hint: When the alarm is gone, run `liftlock \
-                 retry` for the failed node",
+                "etcd has an active alarm ({}){hints}. Hint: When the alarm is gone, run `liftlock retry` \
+                 for the failed node",
                 alarms.join(", ")
             )));
         }
         if let Some(learner) = members.iter().find(|member| member.learner) {
             return Err(StepFailure::Refused(format!(
-                "the agent cannot continue while etcd member {0} is a learner (a member without a vote). Hint: To remove this member, run `{etcdctl} member remove {1:x}`. Hint: To give \
-                 it a vote instead, run the same command with `member promote {1:x}`. Hint: After either command, run `liftlock \
-                 retry` for the failed node",
+                "the agent cannot continue while etcd member {0} is a learner (a member without a vote). \
+                 Hint: To remove this member, run `{etcdctl} member remove {1:x}`. Hint: To give it a vote \
+                 instead, run the same command with `member promote {1:x}`. Hint: After either command, run \
+                 `liftlock retry` for the failed node",
                 name(learner),
                 learner.id
             )));
@@ -88,8 +90,9 @@ impl EtcdQuorumGate {
         for member in members {
             if let Err(why) = healthy(member) {
                 return Err(StepFailure::Unproven(format!(
-                    "etcd member {} is not healthy. Cause: {why}. Hint: Read the member's log in /var/log/pods/kube-system_etcd-* on its node. Repair the member, then run \
-                     `liftlock retry` for the failed node",
+                    "etcd member {} is not healthy. Cause: {why}. Hint: Read the member's log in \
+                     /var/log/pods/kube-system_etcd-* on its node. Repair the member, then run `liftlock \
+                     retry` for the failed node",
                     name(member)
                 )));
             }
@@ -106,8 +109,9 @@ impl EtcdQuorumGate {
             ),
             n => format!(
                 "etcd has {n} member{}, so it would lose its quorum of {quorum} while this node's member \
-                 restarts. Note: The Kubernetes API would be down during that time. Hint: Add control planes until etcd has 3 members. Hint: Or run \
-                 `liftlock abort` and apply a plan with `--accept api-outage`",
+                 restarts. Note: The Kubernetes API would be down during that time. Hint: Add control \
+                 planes until etcd has 3 members. Hint: Or run `liftlock abort` and apply a plan with \
+                 `--accept api-outage`",
                 if n == 1 { "" } else { "s" }
             ),
         }))
@@ -119,7 +123,10 @@ fn alarm_hints(alarms: &[String], etcdctl: &str) -> String {
     let has = |kind: &str| alarms.iter().any(|alarm| alarm.contains(kind));
     let mut hints = if has("NOSPACE") {
         format!(
-            ". Hint: To free space in etcd, first read the field `Revision` in the output of `{etcdctl} endpoint status --cluster --write-out=fields`. Hint: Then run these etcdctl commands in order, with the same connection options: `compact REVISION`, `defrag --cluster --command-timeout=5m`, `alarm disarm`"
+            ". Hint: To free space in etcd, first read the field `Revision` in the output of `{etcdctl} \
+             endpoint status --cluster --write-out=fields`. Hint: Then run these etcdctl commands in order, \
+             with the same connection options: `compact REVISION`, `defrag --cluster --command-timeout=5m`, \
+             `alarm disarm`"
         )
     } else {
         String::new()
@@ -160,8 +167,9 @@ fn one_minor_apart(members: &[EtcdMember]) -> Result<(), StepFailure> {
     }
     let all: Vec<&str> = versions.iter().map(|(_, _, version)| *version).collect();
     Err(StepFailure::Refused(format!(
-        "the versions of etcd's members differ too much: {}. Note: Liftlock allows at most two different versions, and they \
-         must be at most one minor version apart. Hint: First upgrade all members to the same version",
+        "the versions of etcd's members differ too much: {}. Note: Liftlock allows at most two different \
+         versions, and they must be at most one minor version apart. Hint: First upgrade all members to the \
+         same version",
         all.join(", ")
     )))
 }

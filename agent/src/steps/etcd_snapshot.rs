@@ -143,8 +143,9 @@ fn suggests_damage(error: &HostError) -> bool {
 
 async fn unsafe_to_go_on(cx: &Context, why: &str) -> StepFailure {
     StepFailure::Refused(format!(
-        "the new etcd snapshot failed verification. Cause: {why}. Note: Nothing on {0} was changed. Hint: Check the node's disk and etcd for faults. To compare the etcd members, run `{1} endpoint hashkv \
-         --cluster`. Then run `liftlock retry {0}`",
+        "the new etcd snapshot failed verification. Cause: {why}. Note: Nothing on {0} was changed. \
+         Hint: Check the node's disk and etcd for faults. To compare the etcd members, run `{1} endpoint \
+         hashkv --cluster`. Then run `liftlock retry {0}`",
         cx.node,
         etcdctl::command(&cx.host, cx.node.as_str()).await
     ))

@@ -62,10 +62,8 @@ impl StepRunner for InstallPackages {
                 |error| format!("does not report its version. Cause: {error}"),
                 |reported| format!("reports {reported}"),
             );
-            let line = format!(
-                "the {0} package has version {version}, but the {0} binary {reported}",
-                self.program
-            );
+            let line =
+                format!("the {0} package has version {version}, but the {0} binary {reported}", self.program);
             cx.reporter.line(cx.step, &line);
         } else if of(&before) == of(&now) {
             return Ok(Observed::Absent);
@@ -74,7 +72,8 @@ impl StepRunner for InstallPackages {
                 installed.iter().map(|(name, found)| format!("{name} {found}")).collect();
             let listed = |each: &[String]| if each.is_empty() { "none".to_owned() } else { each.join(", ") };
             let line = format!(
-                "the installation of {version} is incomplete: a package has the wrong version, or its hold (version lock) has changed. Note: The installed packages are {}. Packages on hold: {}",
+                "the installation of {version} is incomplete: a package has the wrong version, or its hold \
+                 (version lock) has changed. Note: The installed packages are {}. Packages on hold: {}",
                 listed(&installed),
                 listed(&held)
             );

@@ -126,9 +126,8 @@ async fn diagnosis(cx: &Context) -> String {
     let kube = &cx.host.kube;
     let mut waits = Vec::new();
     match kube.nodes().await {
-        Err(error) => waits.push(format!(
-            "the Kubernetes API. The agent's own request to the API failed. Cause: {error}"
-        )),
+        Err(error) => waits
+            .push(format!("the Kubernetes API. The agent's own request to the API failed. Cause: {error}")),
         Ok(nodes) => {
             let unready = nodes.iter().filter(|node| node.control_plane && !node.ready);
             waits.extend(unready.map(|node| format!("the control plane {} to be Ready", node.name)));
@@ -149,7 +148,8 @@ async fn diagnosis(cx: &Context) -> String {
         }
     }
     if waits.is_empty() {
-        return "The agent cannot tell why kubeadm hung. The API, CoreDNS, the control planes and the static pods are healthy"
+        return "The agent cannot tell why kubeadm hung. The API, CoreDNS, the control planes and the static \
+                pods are healthy"
             .to_owned();
     }
     format!("kubeadm was probably waiting for {}", waits.join(". Note: kubeadm may also have waited for "))
@@ -188,8 +188,9 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
         )
     };
     Err(StepFailure::Refused(format!(
-        "there is not enough space for kubeadm to copy etcd's data to {backups}. Cause: the copy needs {} MiB, but only {} MiB are \
-         free. Hint: Free some space on that file system, then run `liftlock retry {}`{copies}",
+        "there is not enough space for kubeadm to copy etcd's data to {backups}. Cause: the copy needs {} \
+         MiB, but only {} MiB are free. Hint: Free some space on that file system, then run `liftlock retry \
+         {}`{copies}",
         mebibytes(need),
         mebibytes(free),
         cx.node

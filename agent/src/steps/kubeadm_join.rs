@@ -160,8 +160,9 @@ impl StepRunner for KubeadmJoin {
             let has_member = cx.host.files.exists(&cx.host.layout.manifests().join("etcd.yaml")).await?;
             let role = if has_member { Role::ControlPlane } else { Role::Worker };
             return Err(StepFailure::Refused(format!(
-                "{0} cannot join the cluster: the machine already belongs to a cluster, or has a cluster's files in \
-                 /etc/kubernetes. Hint: Check what this machine is used for. If no cluster needs the machine, run `{1}` on {0}. Then run `liftlock retry {0}`",
+                "{0} cannot join the cluster: the machine already belongs to a cluster, or has a cluster's \
+                 files in /etc/kubernetes. Hint: Check what this machine is used for. If no cluster needs \
+                 the machine, run `{1}` on {0}. Then run `liftlock retry {0}`",
                 cx.node,
                 argv::kubeadm_reset(role).join(" ")
             )));
@@ -170,8 +171,8 @@ impl StepRunner for KubeadmJoin {
             return Err(StepFailure::Refused(format!(
                 "{0} cannot become a control plane: /var/lib/etcd already contains etcd data, and kubeadm \
                  needs this folder for the new etcd member. Hint: If the data is still needed, run \
-                 `liftlock abort` and choose another machine. Hint: If the data is not needed, empty the folder and run `liftlock \
-                 retry {0}`",
+                 `liftlock abort` and choose another machine. Hint: If the data is not needed, empty the \
+                 folder and run `liftlock retry {0}`",
                 cx.node
             )));
         }
@@ -205,7 +206,8 @@ impl StepRunner for KubeadmJoin {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "{} has joined the cluster, and a join cannot be rolled back. Hint: Run `liftlock abort`. `liftlock status` then shows how to remove the node from the cluster",
+            "{} has joined the cluster, and a join cannot be rolled back. Hint: Run `liftlock abort`. \
+             `liftlock status` then shows how to remove the node from the cluster",
             cx.node
         )))
     }

@@ -85,7 +85,9 @@ impl StepRunner for KubeadmReset {
 
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Err(StepFailure::Refused(format!(
-            "cannot roll back: {} has already started to leave the cluster. Hint: Run `liftlock abort`. `liftlock status` then shows how to finish removing the node. Hint: To add the machine to the cluster again later, use `liftlock replace`",
+            "cannot roll back: {} has already started to leave the cluster. Hint: Run `liftlock abort`. \
+             `liftlock status` then shows how to finish removing the node. Hint: To add the machine to the \
+             cluster again later, use `liftlock replace`",
             cx.node
         )))
     }

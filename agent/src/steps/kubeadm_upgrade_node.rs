@@ -45,8 +45,9 @@ impl UpgradeNode {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "refusing to run `kubeadm upgrade node`: kubeadm would use version {cluster} from the ConfigMap kubeadm-config instead of the target version {0}. Hint: Run `kubeadm upgrade apply {0}` on the first \
-             control plane, then run `liftlock retry {1}`",
+            "refusing to run `kubeadm upgrade node`: kubeadm would use version {cluster} from the ConfigMap \
+             kubeadm-config instead of the target version {0}. Hint: Run `kubeadm upgrade apply {0}` on the \
+             first control plane, then run `liftlock retry {1}`",
             self.version, cx.node
         )))
     }

@@ -62,7 +62,11 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
     }
     for file in &edited {
         for edit in &file.edits {
-            let text = format!("{} was edited after the node was backed up. Note: {}", file.path, edits::describe(edit));
+            let text = format!(
+                "{} was edited after the node was backed up. Note: {}",
+                file.path,
+                edits::describe(edit)
+            );
             cx.reporter.remark(cx.step, &text);
         }
     }
@@ -94,9 +98,9 @@ pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Re
         return Ok(());
     }
     Err(StepFailure::Refused(format!(
-        "kubeadm would overwrite these settings, which somebody changed on {} during the upgrade: \
-         {}. Hint: To keep these settings, add them to the ConfigMap kubeadm-config or kubelet-config. Then \
-         run `liftlock retry {}`. Note: Settings that you do not add will be lost",
+        "kubeadm would overwrite these settings, which somebody changed on {} during the upgrade: {}. \
+         Hint: To keep these settings, add them to the ConfigMap kubeadm-config or kubelet-config. Then run \
+         `liftlock retry {}`. Note: Settings that you do not add will be lost",
         cx.node,
         lost.join(", "),
         cx.node

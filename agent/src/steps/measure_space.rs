@@ -126,8 +126,8 @@ pub(super) async fn require_space(
         return Ok(());
     }
     Err(StepFailure::Refused(format!(
-        "{0} does not have enough space to {action}. Cause: {1}. Hint: Free some space, then run `liftlock retry \
-         {0}`",
+        "{0} does not have enough space to {action}. Cause: {1}. Hint: Free some space, then run `liftlock \
+         retry {0}`",
         cx.node,
         message::joined(&findings)
     )))
@@ -172,7 +172,9 @@ impl Preparation for MeasureSpace {
             let (backups, manifests) = (cx.host.layout.backups(), cx.host.layout.manifests());
             if cx.host.files.space(&backups).await?.device != cx.host.files.space(&manifests).await?.device {
                 return Err(StepFailure::Refused(format!(
-                    "{backups} and {manifests} are on different file systems, and kubeadm cannot move manifests between file systems (EXDEV, kubernetes/kubeadm issue 3023). Hint: Put both folders on the same file system, then run `liftlock retry {}`",
+                    "{backups} and {manifests} are on different file systems, and kubeadm cannot move \
+                     manifests between file systems (EXDEV, kubernetes/kubeadm issue 3023). Hint: Put both \
+                     folders on the same file system, then run `liftlock retry {}`",
                     cx.node
                 )));
             }

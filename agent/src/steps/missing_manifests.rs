@@ -73,10 +73,8 @@ pub(super) async fn wait_until_stopped(cx: &Context, missing: &[&str]) -> HostRe
     let what = format!("the kubelet of {} to stop the static pods that have no valid manifest", cx.node);
     match wait_until_none(cx, what, STOPS_WITHIN, || still_running(cx, missing)).await {
         Err(timeout @ HostError::Timeout { .. }) => {
-            cx.reporter.line(
-                cx.step,
-                &format!("{timeout}. Note: The agent restores the missing manifests anyway"),
-            );
+            cx.reporter
+                .line(cx.step, &format!("{timeout}. Note: The agent restores the missing manifests anyway"));
             Ok(())
         }
         ended => ended,

@@ -52,7 +52,13 @@ pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
             if !mirror.pending {
                 reported.insert(mirror.static_uid);
             } else if runs(&mirror, &running) {
-                cx.reporter.line(cx.step, &format!("setting the phase of the mirror pod {name} to Running, because its containers already run"));
+                cx.reporter.line(
+                    cx.step,
+                    &format!(
+                        "setting the phase of the mirror pod {name} to Running, because its containers \
+                         already run"
+                    ),
+                );
                 match cx.host.kube.report_running(&cx.permit()?, &mirror).await {
                     Ok(()) | Err(HostError::Api { transient: true, .. }) => {}
                     Err(error) => return Err(error.into()),

@@ -82,7 +82,8 @@ impl StepRunner for Redeploy {
                 return Ok(());
             }
             return Err(StepFailure::Refused(format!(
-                "the new operating system of {0} does not have Kubernetes {1}. Cause: {2}. Hint: Install {3} {1} on the node yourself, then run `liftlock retry {0}`",
+                "the new operating system of {0} does not have Kubernetes {1}. Cause: {2}. Hint: Install \
+                 {3} {1} on the node yourself, then run `liftlock retry {0}`",
                 cx.node,
                 self.version,
                 message::joined(&wrong),
@@ -104,8 +105,8 @@ impl StepRunner for Redeploy {
         if is_replaced(cx).await? {
             return Err(StepFailure::Refused(format!(
                 "cannot roll back {}: its whole operating system was replaced, and the old system no longer \
-                 exists. Hint: To keep the new system and finish the upgrade, run `liftlock retry {}`. Hint: To return to the old version, reinstall the old system \
-                 yourself",
+                 exists. Hint: To keep the new system and finish the upgrade, run `liftlock retry {}`. \
+                 Hint: To return to the old version, reinstall the old system yourself",
                 cx.node, cx.node
             )));
         }
@@ -122,8 +123,8 @@ impl Redeploy {
     async fn replacement(&self, cx: &Context) -> Result<Replacement, StepFailure> {
         let refused = |why: String| {
             Err(StepFailure::Refused(format!(
-                "the operating system of {0} was not replaced. Cause: {why}. Hint: To keep the current plan, fix the cause and run \
-                 `liftlock retry {0}`",
+                "the operating system of {0} was not replaced. Cause: {why}. Hint: To keep the current \
+                 plan, fix the cause and run `liftlock retry {0}`",
                 cx.node
             )))
         };
@@ -136,8 +137,9 @@ impl Redeploy {
         };
         if replacement.command != self.command {
             return refused(format!(
-                "the section [redeploy] in agent.toml has the command `{}`, but the plan was made with `{}`. Hint: To \
-                 use the new command, run `liftlock abort` and make a new plan. Hint: Or restore the earlier command in agent.toml and restart liftlock-agent",
+                "the section [redeploy] in agent.toml has the command `{}`, but the plan was made with \
+                 `{}`. Hint: To use the new command, run `liftlock abort` and make a new plan. Hint: Or \
+                 restore the earlier command in agent.toml and restart liftlock-agent",
                 replacement.command.join(" "),
                 self.command.join(" ")
             ));
@@ -182,10 +184,7 @@ impl Redeploy {
                     let export = export::export(cx, &replacement).await?;
                     cx.reporter.line(
                         cx.step,
-                        &format!(
-                            "copied the files that the new operating system needs to {}",
-                            export.folder
-                        ),
+                        &format!("copied the files that the new operating system needs to {}", export.folder),
                     );
                     // The marker file records that the command was started. Write this file only
                     // after the export, so that the new system does not get a copy of it.
@@ -220,8 +219,9 @@ impl Redeploy {
 
     fn not_replaced_error(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
-            "`{1}` did not replace the operating system of {0}: the old system is still running, although {since}. Note: The agent's copy of this node's files is intact. Hint: Check what \
-             the command did. Then run `liftlock retry {0}` to copy the files again and rerun the command",
+            "`{1}` did not replace the operating system of {0}: the old system is still running, although \
+             {since}. Note: The agent's copy of this node's files is intact. Hint: Check what the command \
+             did. Then run `liftlock retry {0}` to copy the files again and rerun the command",
             cx.node,
             self.command.join(" ")
         ))

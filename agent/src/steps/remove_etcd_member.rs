@@ -47,8 +47,9 @@ impl RemoveEtcdMember {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "cannot remove the etcd member {}, because etcd has no quorum. Note: A quorum needs {quorum} healthy voting members, but etcd has only {well} of {}. Hint: Repair the other members, then run \
-             `liftlock retry` for the failed node",
+            "cannot remove the etcd member {}, because etcd has no quorum. Note: A quorum needs {quorum} \
+             healthy voting members, but etcd has only {well} of {}. Hint: Repair the other members, then \
+             run `liftlock retry` for the failed node",
             self.member,
             voters.len()
         )))
@@ -76,7 +77,8 @@ impl StepRunner for RemoveEtcdMember {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "the etcd member {} was removed, and the removal cannot be rolled back. Note: If that machine joins the cluster again, it gets a new etcd member",
+            "the etcd member {} was removed, and the removal cannot be rolled back. Note: If that machine \
+             joins the cluster again, it gets a new etcd member",
             self.member
         )))
     }

@@ -74,7 +74,8 @@ impl RunHooks {
     async fn call(&self, cx: &Context, hook: &NodeHook) -> Result<(), StepFailure> {
         let refused = |why: String| {
             StepFailure::Refused(format!(
-                "the hook `{}` was not called. Cause: {why}. Hint: When this is fixed, run `liftlock retry {}`",
+                "the hook `{}` was not called. Cause: {why}. Hint: When this is fixed, run `liftlock retry \
+                 {}`",
                 hook.name, cx.node
             ))
         };

@@ -40,7 +40,8 @@ pub(super) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
             return Ok(());
         }
         let line = format!(
-            "waiting {} s for the cluster's kube-proxy replacement to reconnect to the restarted API server. Note: Without this wait, Services could send traffic to evicted pods",
+            "waiting {} s for the cluster's kube-proxy replacement to reconnect to the restarted API \
+             server. Note: Without this wait, Services could send traffic to evicted pods",
             left.as_millis().div_ceil(1000)
         );
         cx.reporter.line(cx.step, &line);

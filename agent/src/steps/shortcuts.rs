@@ -35,7 +35,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = useless_api_server::stop_when_useless(cx, backup).await
         {
             let text = format!(
-                "cannot stop this node's old API server. Cause: {}. Note: The upgrade continues, but may take longer",
+                "cannot stop this node's old API server. Cause: {}. Note: The upgrade continues, but may \
+                 take longer",
                 message::without_hints(&error.to_string())
             );
             cx.reporter.line(cx.step, &text);
@@ -46,7 +47,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = outdated_mirror_pods::delete_each(cx).await
         {
             let text = format!(
-                "cannot delete an outdated mirror pod. Cause: {}. Note: The upgrade continues, but may take longer",
+                "cannot delete an outdated mirror pod. Cause: {}. Note: The upgrade continues, but may take \
+                 longer",
                 message::without_hints(&error.to_string())
             );
             cx.reporter.line(cx.step, &text);
@@ -57,7 +59,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = pending_mirror_pods::report_each(cx).await
         {
             let text = format!(
-                "cannot set the phase of a mirror pod to Running. Cause: {}. Note: The upgrade continues, but may take longer",
+                "cannot set the phase of a mirror pod to Running. Cause: {}. Note: The upgrade continues, \
+                 but may take longer",
                 message::without_hints(&error.to_string())
             );
             cx.reporter.line(cx.step, &text);

@@ -35,9 +35,8 @@ pub(super) async fn check(
         if !digests.contains(&found) {
             return Err(StepFailure::Refused(format!(
                 "refusing to install the package {file}: the signed plan does not list its SHA-256 {found}. \
-                 Hint: Check where the package came from. If it is genuine, run \
-                 `liftlock abort`. Then add the SHA-256 to the file that you give with --package-digests, \
-                 and apply the plan again"
+                 Hint: Check where the package came from. If it is genuine, run `liftlock abort`. Then add \
+                 the SHA-256 to the file that you give with --package-digests, and apply the plan again"
             )));
         }
     }

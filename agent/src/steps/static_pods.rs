@@ -235,7 +235,9 @@ pub(super) async fn unlike_manifests(
             && manifest.version() != Some(version)
         {
             let image = &manifest.image;
-            findings.push(format!("the manifest of {component} has the image {image}, which is not version {version}"));
+            findings.push(format!(
+                "the manifest of {component} has the image {image}, which is not version {version}"
+            ));
             continue;
         }
         let pod = name_of(cx, component);
@@ -368,7 +370,13 @@ where
                 return Ok(());
             }
             if findings != last_logged {
-                cx.reporter.line(cx.step, &format!("waiting for static pods: {}", message::without_hints(&message::joined(&findings))));
+                cx.reporter.line(
+                    cx.step,
+                    &format!(
+                        "waiting for static pods: {}",
+                        message::without_hints(&message::joined(&findings))
+                    ),
+                );
                 last_logged.clone_from(&findings);
             }
             if clock.monotonic() >= deadline {
@@ -385,8 +393,10 @@ where
 pub(super) async fn wait_for_own_api_server(cx: &Context) -> Result<(), StepFailure> {
     let manifest = Manifest::read(cx, "kube-apiserver").await?;
     if let Some(version) = manifest.and_then(|manifest| manifest.version()) {
-        cx.reporter
-            .line(cx.step, &format!("waiting for this node's own API server to be ready with version {version}"));
+        cx.reporter.line(
+            cx.step,
+            &format!("waiting for this node's own API server to be ready with version {version}"),
+        );
         let answered = cx.host.kube.wait_for_own_api_server(version, LIMIT);
         cx.timed(TimeSpent::Wait, answered).await?;
     }
@@ -406,8 +416,9 @@ pub(super) async fn refuse_etcd_downgrade(cx: &Context, backup: &Backup) -> Resu
     }
     Err(StepFailure::Refused(format!(
         "{0} cannot be rolled back: its etcd has changed from {1} to {2}, and etcd's data cannot return to \
-         an earlier minor version. Hint: Run `liftlock abort`. Then either finish the upgrade with `liftlock apply VERSION`, or restore the etcd snapshot in {3} yourself. Note: A restore loses everything that was \
-         written after the snapshot",
+         an earlier minor version. Hint: Run `liftlock abort`. Then either finish the upgrade with \
+         `liftlock apply VERSION`, or restore the etcd snapshot in {3} yourself. Note: A restore loses \
+         everything that was written after the snapshot",
         cx.node,
         before.image,
         now.image,

@@ -133,12 +133,16 @@ fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Dur
 async fn stop_api_server(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "This API server cannot answer while etcd restarts. If it kept running, the kubelet would wait about 30 s for it",
+            "This API server cannot answer while etcd restarts. If it kept running, the kubelet would wait \
+             about 30 s for it",
             Duration::ZERO,
         ),
         Useless::Replaced => ("The new API server starts only after the old one has stopped", GRACE),
     };
-    cx.reporter.remark(cx.step, &format!("stopping this node's old API server to speed up the upgrade. Note: {why}"));
+    cx.reporter.remark(
+        cx.step,
+        &format!("stopping this node's old API server to speed up the upgrade. Note: {why}"),
+    );
     Ok(cx.host.runtime.stop(&cx.permit()?, &old.id, grace).await?)
 }
 

@@ -20,7 +20,9 @@ impl StepRunner for VerifyProtectedPaths {
         let backup = Backup::require(cx).await?;
         let Some(manifest) = Manifest::of(&cx.host, &backup).await? else {
             return Err(StepFailure::Refused(format!(
-                "cannot check the protected paths (files that the upgrade must not change). Cause: the step `seal-protected-paths` has not saved their earlier state in the backup {}. Hint: To run that step, use `liftlock retry {}`",
+                "cannot check the protected paths (files that the upgrade must not change). Cause: the step \
+                 `seal-protected-paths` has not saved their earlier state in the backup {}. Hint: To run \
+                 that step, use `liftlock retry {}`",
                 backup.folder.path(),
                 cx.node
             )));

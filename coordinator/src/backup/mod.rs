@@ -52,15 +52,15 @@ pub enum BackupError {
     },
     /// The state folder has no CA.
     #[error(
-        "cannot find the coordinator's CA in {}. Hint: Run this command on the coordinator's machine, or name the \
-         coordinator's state folder with --state-dir",
+        "cannot find the coordinator's CA in {}. Hint: Run this command on the coordinator's machine, or \
+         name the coordinator's state folder with --state-dir",
         .0.display()
     )]
     NoCa(PathBuf),
     /// The coordinator that answered does not use the CA that is in the state folder.
     #[error(
-        "this command connected to the wrong coordinator: its CA differs from the CA in the state folder {}. Hint: Run the command without \
-         --coordinator and --identity",
+        "this command connected to the wrong coordinator: its CA differs from the CA in the state folder \
+         {}. Hint: Run the command without --coordinator and --identity",
         .0.display()
     )]
     OtherCoordinator(PathBuf),

@@ -91,7 +91,8 @@ impl Planned {
             plan.policy == policy && plan.to_version == target
         };
         if !proposal.plans.last().is_some_and(is_asked) {
-            let why = "cannot sign the plan that the coordinator returned, because its target version or options differ from those that you requested";
+            let why = "cannot sign the plan that the coordinator returned, because its target version or \
+                       options differ from those that you requested";
             return Err(CliError::Refused(why.to_owned()));
         }
         approve::review(&proposal)?;

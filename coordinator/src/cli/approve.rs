@@ -92,7 +92,8 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
     let signer = args.signing.signer()?;
     if signer.is_none() && !args.confirm.dry_run {
         return Err(CliError::Usage(
-            "no signing key was given. Hint: Add --sign KEY. Hint: Or use --dry-run to only show the plan".to_owned(),
+            "no signing key was given. Hint: Add --sign KEY. Hint: Or use --dry-run to only show the plan"
+                .to_owned(),
         ));
     }
     args.confirm.check()?;
@@ -104,7 +105,9 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
         args.digests.set_terms(&mut proposal)?;
     } else if args.digests.read()?.is_some_and(|digests| digests != proposal.terms.package_digests) {
         return Err(CliError::Refused(
-            "the plan was already signed with different package digests. Hint: To sign the same digests, leave out --package-digests. Hint: To change the digests, run `liftlock abort` and apply the plan again"
+            "the plan was already signed with different package digests. Hint: To sign the same digests, \
+             leave out --package-digests. Hint: To change the digests, run `liftlock abort` and apply the \
+             plan again"
                 .to_owned(),
         ));
     }
@@ -229,8 +232,11 @@ impl Signer {
 /// of its first signature is in the future.
 pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
     let is_early = proposal.terms.is_from_the_future(SystemClock.unix_ms());
-    let early = is_early
-        .then(|| "the plan's first signature is dated in the future. Hint: Compare the clocks of this machine and of the first signer's machine".to_owned());
+    let early = is_early.then(|| {
+        "the plan's first signature is dated in the future. Hint: Compare the clocks of this machine and of \
+         the first signer's machine"
+            .to_owned()
+    });
     match proposal.flaw().or(early) {
         None => Ok(()),
         Some(why) => Err(CliError::Refused(format!("this plan cannot be signed. Cause: {why}"))),
@@ -253,7 +259,8 @@ pub(super) fn describe_terms(proposal: &Proposal) -> String {
     }
     if !terms.invitation_keys.is_empty() {
         text.push_str(
-            "Only these machines get the credentials to join the cluster. On each machine, check that `liftlock-agent keys` prints the key shown below:\n",
+            "Only these machines get the credentials to join the cluster. On each machine, check that \
+             `liftlock-agent keys` prints the key shown below:\n",
         );
     }
     for (node, key) in &terms.invitation_keys {

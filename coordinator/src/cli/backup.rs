@@ -44,8 +44,9 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
         output::check_file(&path)?;
     } else if stdout().is_terminal() {
         return Err(CliError::Usage(
-            "refusing to print the backup on a terminal, because the backup contains the private key of Liftlock's CA. \
-             Hint: Redirect the output to a file or a program, or name a file with --output FILE"
+            "refusing to print the backup on a terminal, because the backup contains the private key of \
+             Liftlock's CA. Hint: Redirect the output to a file or a program, or name a file with --output \
+             FILE"
                 .to_owned(),
         ));
     }
@@ -62,11 +63,10 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
     let mut bytes =
         Backup::new(taken_at_ms, ca, configuration, records)?.with_next_ca(next_ca).to_text()?.into_bytes();
     let advice = if encrypt_to.is_empty() {
-        "Keep the backup secret, or encrypt it with --encrypt-to. The backup contains the private key of Liftlock's CA, and with this key \
-         anybody can act as an operator or as an agent."
+        "Keep the backup secret, or encrypt it with --encrypt-to. The backup contains the private key of \
+         Liftlock's CA, and with this key anybody can act as an operator or as an agent."
     } else {
-        bytes = encrypt(&encrypt_to, &bytes)
-            .map_err(|error| not_encrypted(&encrypt_to, &error))?;
+        bytes = encrypt(&encrypt_to, &bytes).map_err(|error| not_encrypted(&encrypt_to, &error))?;
         "The backup is encrypted. To restore it, give the private key to `liftlock restore` with \
          --decrypt-with."
     };
@@ -88,7 +88,9 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
 fn not_encrypted(keys: &[Recipient], error: &std::io::Error) -> CliError {
     let is_classic = |key: &Recipient| matches!(key, Recipient::Classic(_));
     let why = if keys.iter().any(is_classic) && !keys.iter().all(is_classic) {
-        "post-quantum keys (from `age-keygen -pq`) cannot be combined with ordinary keys. Hint: Use only one of these kinds with --encrypt-to".to_owned()
+        "post-quantum keys (from `age-keygen -pq`) cannot be combined with ordinary keys. Hint: Use only \
+         one of these kinds with --encrypt-to"
+            .to_owned()
     } else {
         error.to_string()
     };

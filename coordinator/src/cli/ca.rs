@@ -75,15 +75,18 @@ async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), 
     let behind = state
         .ok_or_else(|| {
             CliError::Refused(
-                "cannot finish the CA rotation, because the coordinator still uses the old CA. Hint: Run `systemctl restart liftlock`"
+                "cannot finish the CA rotation, because the coordinator still uses the old CA. Hint: Run \
+                 `systemctl restart liftlock`"
                     .to_owned(),
             )
         })?
         .behind;
     if !behind.is_empty() && !force {
         return Err(CliError::Refused(format!(
-            "cannot finish the CA rotation, because these agents and users would lose their access: {}. Cause: they have no certificate from the new CA yet. Hint: Users get one with `liftlock login`. Agents get one automatically once they are connected and up to date. Hint: To finish anyway, add \
-             --force",
+            "cannot finish the CA rotation, because these agents and users would lose their access: {}. \
+             Cause: they have no certificate from the new CA yet. Hint: Users get one with `liftlock \
+             login`. Agents get one automatically once they are connected and up to date. Hint: To finish \
+             anyway, add --force",
             behind.join(", ")
         )));
     }

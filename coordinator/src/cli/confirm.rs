@@ -47,7 +47,9 @@ pub fn can_confirm(instead: &str) -> Result<(), CliError> {
     if can_ask() {
         return Ok(());
     }
-    Err(CliError::Usage(format!("cannot ask for confirmation without a terminal. Hint: To continue, {instead}")))
+    Err(CliError::Usage(format!(
+        "cannot ask for confirmation without a terminal. Hint: To continue, {instead}"
+    )))
 }
 
 /// Asks for confirmation on the terminal. Fails unless the answer is `y` or `yes`.

@@ -79,7 +79,10 @@ impl ConnectOptions {
         let coordinator = match &self.coordinator {
             Some(named) => named.clone(),
             None => part(COORDINATOR)?.trim().parse::<CoordinatorUrl>().map_err(|error| {
-                CliError::Failed(format!("the coordinator's address in the file {} is invalid. Cause: {error}", folder.join(COORDINATOR).display()))
+                CliError::Failed(format!(
+                    "the coordinator's address in the file {} is invalid. Cause: {error}",
+                    folder.join(COORDINATOR).display()
+                ))
             })?,
         };
         Ok(LoadedIdentity { folder, identity, coordinator })

@@ -28,7 +28,9 @@ pub enum CliError {
     /// None of the searched folders contains an identity (key and certificate). Each entry names a
     /// folder and says why it was skipped.
     #[error(
-        "found no identity (key and certificate) in {}. Hint: On the coordinator's machine, run this command as root. Hint: On other machines, ask an administrator for a token (`liftlock token create --operator NAME`). Then run `liftlock login --token-file FILE --coordinator URL`",
+        "found no identity (key and certificate) in {}. Hint: On the coordinator's machine, run this \
+         command as root. Hint: On other machines, ask an administrator for a token (`liftlock token create \
+         --operator NAME`). Then run `liftlock login --token-file FILE --coordinator URL`",
         .0.join(" or in ")
     )]
     NoIdentity(Vec<String>),
@@ -74,7 +76,8 @@ pub enum CliError {
     Configuration(#[from] ServeError),
     /// The document that describes the upgrade is invalid.
     #[error(
-        "{name} is not a valid UpgradePlan. Cause: {error}. Hint: `liftlock schema` prints the allowed fields"
+        "{name} is not a valid UpgradePlan. Cause: {error}. Hint: `liftlock schema` prints the allowed \
+         fields"
     )]
     Document {
         /// The file's name, or `standard input`.
@@ -102,13 +105,15 @@ pub enum CliError {
     },
     /// The connection broke after it was established. The text is the network error.
     #[error(
-        "lost the connection to the coordinator. Cause: {0}. Hint: If `liftlock serve` has stopped, start it again. A running rollout then continues. Hint: If the coordinator has rejected your certificate, run \
-         `liftlock login` with a new token"
+        "lost the connection to the coordinator. Cause: {0}. Hint: If `liftlock serve` has stopped, start \
+         it again. A running rollout then continues. Hint: If the coordinator has rejected your \
+         certificate, run `liftlock login` with a new token"
     )]
     Lost(String),
     /// The coordinator's certificate is not trusted.
     #[error(
-        "cannot trust the certificate of the coordinator at {coordinator}. Cause: {}. Note: The TLS library reports `{why}`",
+        "cannot trust the certificate of the coordinator at {coordinator}. Cause: {}. Note: The TLS library \
+         reports `{why}`",
         certificate_advice(why)
     )]
     CoordinatorNotTrusted {
@@ -119,8 +124,8 @@ pub enum CliError {
     },
     /// The identity's certificate has expired.
     #[error(
-        "your certificate in {} expired at {ended}. Hint: Get a new token from an administrator and run `liftlock \
-         login` again",
+        "your certificate in {} expired at {ended}. Hint: Get a new token from an administrator and run \
+         `liftlock login` again",
         folder.display()
     )]
     CertificateEnded {
@@ -154,12 +159,14 @@ pub enum CliError {
     },
     /// The coordinator does not know the request, because it runs a different version of Liftlock.
     #[error(
-        "the coordinator does not know this command. Hint: Install the same version of Liftlock on this machine and on the coordinator"
+        "the coordinator does not know this command. Hint: Install the same version of Liftlock on this \
+         machine and on the coordinator"
     )]
     OtherVersion,
     /// The coordinator sent an invalid plan or rollout.
     #[error(
-        "the coordinator's answer is invalid. Cause: {0}. Hint: Install the same version of Liftlock on this machine and on the coordinator"
+        "the coordinator's answer is invalid. Cause: {0}. Hint: Install the same version of Liftlock on \
+         this machine and on the coordinator"
     )]
     Rollout(#[from] MessageError),
     /// The join token is malformed.
@@ -263,7 +270,8 @@ pub(crate) fn is_connection_lost(status: &Status) -> bool {
 fn certificate_advice(why: &CertificateError) -> &'static str {
     match why {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "the certificate is not valid for this address. Hint: Use another host name in --coordinator URL. The coordinator's /etc/liftlock/coordinator.toml lists the valid ones under `names`"
+            "the certificate is not valid for this address. Hint: Use another host name in --coordinator \
+             URL. The coordinator's /etc/liftlock/coordinator.toml lists the valid ones under `names`"
         }
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }
@@ -273,7 +281,8 @@ fn certificate_advice(why: &CertificateError) -> &'static str {
              and of the coordinator. If both are right, restart the coordinator"
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the certificate is not from the CA that you trust. Hint: Check that the address is your coordinator's. Hint: If the coordinator has a new CA, run `liftlock login` with a new token"
+            "the certificate is not from the CA that you trust. Hint: Check that the address is your \
+             coordinator's. Hint: If the coordinator has a new CA, run `liftlock login` with a new token"
         }
         _ => "the certificate is invalid. Hint: Check that the address is your coordinator's",
     }

@@ -93,14 +93,17 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
     {
         if !situation.others_are_a_quorum(node) {
             return Err(CliError::Refused(format!(
-                "cannot restore {node} on its own. Cause: the other etcd members have no quorum, so {node} cannot rejoin them. Note: Restoring {node} alone from a snapshot would start a second etcd cluster. \
-                 Hint: Restore all members with --cluster"
+                "cannot restore {node} on its own. Cause: the other etcd members have no quorum, so {node} \
+                 cannot rejoin them. Note: Restoring {node} alone from a snapshot would start a second etcd \
+                 cluster. Hint: Restore all members with --cluster"
             )));
         }
         let stages = situation.replace(node).unwrap_or_default();
         desk.show(&RestorationView::replacement(node, stages), args.output)?;
         let why = format!(
-            "the other etcd members are healthy and have newer data. Hint: Run the commands above, which remove the member on {node} and add it again. The new member then copies the data from the other members"
+            "the other etcd members are healthy and have newer data. Hint: Run the commands above, which \
+             remove the member on {node} and add it again. The new member then copies the data from the \
+             other members"
         );
         if args.from.is_some() || args.backup.is_some() || !args.accept.is_empty() {
             return Err(CliError::Refused(format!("cannot restore {node} from a snapshot. Cause: {why}")));
@@ -113,7 +116,9 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
     let loss = situation.loss(snapshot.revision);
     let description = describe_loss(loss, &snapshot);
     if loss != Loss::Nothing && !args.accept.contains(&Accepted::DataLoss) {
-        return Err(CliError::Refused(format!("{description} Hint: To accept this loss, give --accept data-loss")));
+        return Err(CliError::Refused(format!(
+            "{description} Hint: To accept this loss, give --accept data-loss"
+        )));
     }
     let stages = situation.restore(&snapshot);
     desk.show(&RestorationView::restore(&backup.name, &snapshot, loss, description, stages), args.output)
@@ -126,15 +131,18 @@ fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
             format!("Nothing was written after the snapshot (revision {revision}, {taken_at}).")
         }
         Loss::Revisions(count) => format!(
-            "The restore discards everything that was written after the snapshot (revision {revision}, {taken_at}). You lose {}.",
+            "The restore discards everything that was written after the snapshot (revision {revision}, \
+             {taken_at}). You lose {}.",
             counted(count, "revision")
         ),
         Loss::AnotherHistory => format!(
-            "The restore discards all data of the running etcd, because the snapshot (revision {revision}, {taken_at}) comes from a different etcd cluster."
+            "The restore discards all data of the running etcd, because the snapshot (revision {revision}, \
+             {taken_at}) comes from a different etcd cluster."
         ),
         Loss::RestoredSince => format!(
             "The restore discards everything that was written after the snapshot (revision {revision}, \
-             {taken_at}). Liftlock cannot count these writes, because an earlier restore has changed etcd's revision counter."
+             {taken_at}). Liftlock cannot count these writes, because an earlier restore has changed etcd's \
+             revision counter."
         ),
         Loss::Unknown => format!(
             "The restore discards everything that was written after the snapshot (revision {revision}, \
@@ -193,7 +201,8 @@ async fn rehearse(client: &mut Client, backup: &Backup) -> Result<Snapshot, CliE
     let asked = Kind::RehearseSnapshot(RehearseSnapshot { backup: backup.name.clone() });
     let rehearsal = ask(client, &backup.node, asked, answer!(Rehearsal)).await?;
     output::note(&format!(
-        "Verified the backup {} on {} and tested its restore with {}. The snapshot is at revision {} and contains {}.",
+        "Verified the backup {} on {} and tested its restore with {}. The snapshot is at revision {} and \
+         contains {}.",
         backup.name,
         backup.node,
         rehearsal.with,
@@ -232,7 +241,10 @@ async fn situation(client: &mut Client) -> Result<Situation, CliError> {
         }
         let etcd = ask(client, &node, Kind::DescribeEtcd(DescribeEtcd {}), answer!(Etcd)).await?;
         if !etcd.manifest_failure.is_empty() {
-            return Err(CliError::Agent(format!("cannot read the settings of the etcd member on {node}. Cause: {}", etcd.manifest_failure)));
+            return Err(CliError::Agent(format!(
+                "cannot read the settings of the etcd member on {node}. Cause: {}",
+                etcd.manifest_failure
+            )));
         }
         situation.add(node, etcd);
     }

@@ -70,21 +70,22 @@ impl Exit {
                  target version"
             }
             Self::Error | Self::Different => {
-                "the command failed, and no other exit code applies. Exception: `liftlock diff` exits with this code only if it finds differences"
+                "the command failed, and no other exit code applies. Exception: `liftlock diff` exits with \
+                 this code only if it finds differences"
             }
             Self::Usage => "the command line, the UpgradePlan or the configuration is invalid",
             Self::Refused => {
-                "the command was refused and changed nothing, for example because a pre-upgrade check failed. \
-                 `liftlock doctor` also exits with this code if it finds a problem other than an unreachable coordinator"
+                "the command was refused and changed nothing, for example because a pre-upgrade check \
+                 failed. `liftlock doctor` also exits with this code if it finds a problem other than an \
+                 unreachable coordinator"
             }
             Self::NotRaised => {
-                "the rollout halted, was aborted or was rolled back. `liftlock backups verify` and `liftlock protect verify` also exit with this code if they find changed files"
+                "the rollout halted, was aborted or was rolled back. `liftlock backups verify` and \
+                 `liftlock protect verify` also exit with this code if they find changed files"
             }
             Self::Unreachable => "the coordinator does not answer",
             Self::NotPermitted => "your certificate has expired or does not permit this command",
-            Self::NotCompared => {
-                "`liftlock diff` failed, and no other exit code applies"
-            }
+            Self::NotCompared => "`liftlock diff` failed, and no other exit code applies",
             Self::StoppedFollowing => "you pressed Ctrl-C while watching a rollout; the rollout continues",
         }
     }

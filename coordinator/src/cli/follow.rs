@@ -34,8 +34,8 @@ fn stopped(phase: RolloutPhase) -> String {
             "Stopped watching. The rollback continues. To watch it again, run `liftlock status --watch`."
                 .to_owned()
         }
-        _ => "Stopped watching. The rollout continues. To watch it again, run `liftlock status \
-            --watch`. To stop the rollout, run `liftlock pause` or `liftlock abort`."
+        _ => "Stopped watching. The rollout continues. To watch it again, run `liftlock status --watch`. To \
+              stop the rollout, run `liftlock pause` or `liftlock abort`."
             .to_owned(),
     }
 }

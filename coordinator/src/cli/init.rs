@@ -43,7 +43,8 @@ pub struct InitArgs {
 pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     if args.config.is_none() && !geteuid().is_root() {
         return Err(CliError::Failed(
-            "`liftlock init` must run as root, because it changes the configuration in /etc/liftlock and starts a service"
+            "`liftlock init` must run as root, because it changes the configuration in /etc/liftlock and \
+             starts a service"
                 .to_owned(),
         ));
     }

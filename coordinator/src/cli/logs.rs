@@ -223,7 +223,11 @@ impl Following<'_> {
         }
         if self.away_since.is_none() {
             self.away_since = Some(Instant::now());
-            output::note(&format!("cannot read the output from {}; trying again. Cause: {}", self.source.node, error.quotable()));
+            output::note(&format!(
+                "cannot read the output from {}; trying again. Cause: {}",
+                self.source.node,
+                error.quotable()
+            ));
         }
         // A failure to connect is ignored here, because the next request reports it.
         if let Ok(client) = self.desk.whereabouts.connect().await {

@@ -102,7 +102,9 @@ fn find<'a>(program: &'a Command, verb: &[String]) -> Result<&'a Command, CliErr
     reason = "manual pages are public and can be generated again at any time"
 )]
 fn write_all(program: &Command, dir: &Path) -> Result<(), CliError> {
-    let unwritable = |error: io::Error| CliError::Unwritable(format!("cannot create the manual pages in {}. Cause: {error}", dir.display()));
+    let unwritable = |error: io::Error| {
+        CliError::Unwritable(format!("cannot create the manual pages in {}. Cause: {error}", dir.display()))
+    };
     fs::create_dir_all(dir).map_err(unwritable)?;
     let commands = commands(program);
     for command in &commands {

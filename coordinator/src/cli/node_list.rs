@@ -45,7 +45,8 @@ pub(super) fn read(path: &Path) -> Result<NodeList, CliError> {
     let content = document::content(path, MAX_FILE_BYTES, "a list of nodes")?;
     let list = parse(&content).map_err(|why| {
         CliError::Usage(format!(
-            "{} is not a valid list of nodes. Cause: {why}. Hint: Write one name per line, as `kubectl get nodes -o name` prints them",
+            "{} is not a valid list of nodes. Cause: {why}. Hint: Write one name per line, as `kubectl get \
+             nodes -o name` prints them",
             document::name(path)
         ))
     })?;

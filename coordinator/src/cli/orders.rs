@@ -175,7 +175,8 @@ fn preview_text(
     let preview = match answer {
         Ok(rollout) => Preview::try_from(rollout.into_inner())?,
         Err(status) if status.code() == Code::Unimplemented => {
-            return Ok("The coordinator's version of Liftlock is too old to show a preview of this command.".to_owned());
+            return Ok("The coordinator's version of Liftlock is too old to show a preview of this command."
+                .to_owned());
         }
         Err(status) => return Err(status.into()),
     };

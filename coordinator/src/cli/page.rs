@@ -32,7 +32,8 @@ fn notes(page: &OpenPageResponse, reached: &str) -> String {
     let OpenPageResponse { url, code, certificate_sha256, host } = page;
     let host = if host.is_empty() { reached } else { host };
     let mut notes = format!(
-        "The link works once, within two minutes. To use another device instead, open {url} and enter the code {code}."
+        "The link works once, within two minutes. To use another device instead, open {url} and enter the \
+         code {code}."
     );
     let address = url.parse::<Uri>().ok().and_then(|url| Some((url.host()?.to_owned(), url.port_u16()?)));
     if let Some((page_host, port)) = address

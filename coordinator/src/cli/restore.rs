@@ -112,12 +112,13 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
     text.push_str(
         "\nEverything that the coordinator stored after that time is lost: history, join tokens and \
          revocations of certificates. If you revoked certificates after that time, revoke them again.\nThe \
-         agents connect again by themselves. If an agent is still changing its node, Liftlock waits for it before upgrading other nodes.",
+         agents connect again by themselves. If an agent is still changing its node, Liftlock waits for it \
+         before upgrading other nodes.",
     );
     if restored.dropped_ca {
         text.push_str(
-            "\nThe coordinator now uses the CA from the backup. Agents \
-             and users with a certificate from the previous CA must enrol again.",
+            "\nThe coordinator now uses the CA from the backup. Agents and users with a certificate from \
+             the previous CA must enrol again.",
         );
     }
     match restored.stopped {
@@ -132,7 +133,9 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
         Some(Stopped::Halted(version)) => {
             let _ = write!(
                 text,
-                "\nThe upgrade to {version} had halted before the backup was made. To continue it, first run the command that `liftlock status` suggests, then run `liftlock resume`. To end the upgrade instead, run `liftlock abort`."
+                "\nThe upgrade to {version} had halted before the backup was made. To continue it, first \
+                 run the command that `liftlock status` suggests, then run `liftlock resume`. To end the \
+                 upgrade instead, run `liftlock abort`."
             );
         }
         Some(Stopped::Ended(version)) => {
@@ -147,7 +150,8 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
     if let Some(command) = use_saved {
         let _ = write!(
             text,
-            "\nThe configuration in the backup differs from this machine's. To restore the configuration too, run {command}."
+            "\nThe configuration in the backup differs from this machine's. To restore the configuration \
+             too, run {command}."
         );
     }
     text.push_str("\nStart the coordinator: `systemctl start liftlock`");

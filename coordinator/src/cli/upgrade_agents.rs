@@ -149,7 +149,8 @@ async fn check_for_upgrade(mut client: Client, node: NodeName, wanted: String) -
         }
         Ok(package) => {
             let why = format!(
-                "cannot upgrade the agent from {} to {wanted}. Hint: Check that {wanted} is a newer version and is in the node's package repository",
+                "cannot upgrade the agent from {} to {wanted}. Hint: Check that {wanted} is a newer version \
+                 and is in the node's package repository",
                 package.installed
             );
             (package.installed, AgentState::Skipped(why))
@@ -218,8 +219,8 @@ async fn upgrade(
     let waited = timeout(limit, back).await;
     waited.map_err(|_elapsed| {
         CliError::Agent(format!(
-            "the agent did not report the new version {version} within {} s{seen}. Hint: To find out why, run \
-             `journalctl -u liftlock-agent` on {node}. Repair this agent before you upgrade the others",
+            "the agent did not report the new version {version} within {} s{seen}. Hint: To find out why, \
+             run `journalctl -u liftlock-agent` on {node}. Repair this agent before you upgrade the others",
             limit.as_secs()
         ))
     })

@@ -64,8 +64,8 @@ pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
         Phase::Paused | Phase::Halted { .. } => {
             let holder = rollout.leased().next().map(|(holder, lease)| {
                 format!(
-                    "the rollout of plan {plan} is still changing {} (lease {}). Hint: Wait until `liftlock status` shows that the work on this node has ended. \
-                     Then upgrade the agents",
+                    "the rollout of plan {plan} is still changing {} (lease {}). Hint: Wait until `liftlock \
+                     status` shows that the work on this node has ended. Then upgrade the agents",
                     holder.name, lease.token
                 )
             });

@@ -239,12 +239,14 @@ impl ClusterReport {
         };
         match self.nodes.iter().find_map(control_plane) {
             Some((name, cause)) => format!(
-                "{name}'s agent is connected, but cannot read the state of the cluster from the API server{cause}. Hint: Read the API server's log in /var/log/pods/kube-system_kube-apiserver-… on \
-                 {name}"
+                "{name}'s agent is connected, but cannot read the state of the cluster from the API \
+                 server{cause}. Hint: Read the API server's log in \
+                 /var/log/pods/kube-system_kube-apiserver-… on {name}"
             ),
             None => format!(
-                "no control plane has reported the state of the cluster yet. Hint: If the coordinator has just started, wait up to {MAX_RECONNECT_S} s for the agents to connect. Hint: Otherwise, start \
-                 liftlock-agent on the control planes and see `liftlock nodes`"
+                "no control plane has reported the state of the cluster yet. Hint: If the coordinator has \
+                 just started, wait up to {MAX_RECONNECT_S} s for the agents to connect. Hint: Otherwise, \
+                 start liftlock-agent on the control planes and see `liftlock nodes`"
             ),
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use liftlock_proto::message::with_note;
 use liftlock_proto::name::NodeName;
 
 /// A number with its noun: `1 node`, `3 nodes`.
@@ -42,11 +43,13 @@ pub(super) struct Joined<T> {
 }
 
 impl<T> Joined<T> {
-    /// Returns a suffix that lists the other nodes to which the message applies:
-    /// `. The same applies to w2, w3`. The suffix is empty if there are no other nodes.
-    pub(super) fn others(&self) -> String {
-        let others = listed_if_any(self.nodes.iter().skip(1));
-        others.map(|others| format!(". Note: The same applies to {others}")).unwrap_or_default()
+    /// Adds a note that names the other affected nodes, if there are any. `message` is about the
+    /// first node.
+    pub(super) fn with_others(&self, message: &str) -> String {
+        match listed_if_any(self.nodes.iter().skip(1)) {
+            Some(others) => with_note(message, &format!("The same applies to {others}")),
+            None => message.to_owned(),
+        }
     }
 }
 
@@ -92,8 +95,7 @@ mod tests {
             about("w2", "fire"),
             cluster(),
         ]);
-        let messages: Vec<String> =
-            merged.iter().map(|one| format!("{}{}", one.message, one.others())).collect();
+        let messages: Vec<String> = merged.iter().map(|one| one.with_others(&one.message)).collect();
         let expected = [
             "w1 is ill, see w1: no disk. The same applies to w10",
             "etcd is ill",

@@ -232,7 +232,8 @@ impl Situation {
         let everywhere = self.members.iter().map(|member| &member.node).chain(&self.workers);
         stages.extend(everywhere.map(|node| kubelet(title, node)));
         if !skip_revisions {
-            let what = "restart everything else that watches the API, such as ingress controllers and operators. Their caches no longer match the restored data";
+            let what = "restart everything else that watches the API, such as ingress controllers and \
+                        operators. Their caches no longer match the restored data";
             let instructions = vec![Instruction::Do(what.to_owned())];
             stages.push(by_the_operator("restart everything else that watches the API", instructions));
         }

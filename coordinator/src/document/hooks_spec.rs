@@ -135,8 +135,8 @@ impl TryFrom<Vec<HookSpec>> for HookList {
         match node.first() {
             None => Ok(Self(coordinator)),
             Some(NodeHook { name, .. }) => Err(ValueError(format!(
-                "the hook `{name}` has `on: node`, which is allowed only in the lists `beforeNode` and `afterNode`. \
-                 Hint: Move the hook to one of these lists, or use `on: coordinator`"
+                "the hook `{name}` has `on: node`, which is allowed only in the lists `beforeNode` and \
+                 `afterNode`. Hint: Move the hook to one of these lists, or use `on: coordinator`"
             ))),
         }
     }
@@ -238,8 +238,8 @@ fn checked_url(url: String) -> Result<String, ValueError> {
         return Ok(url);
     }
     Err(ValueError(
-        "the hook's URL is invalid. Hint: Use https://HOST/… without a user name (http://HOST/… also works, but is \
-         not encrypted)"
+        "the hook's URL is invalid. Hint: Use https://HOST/… without a user name (http://HOST/… also works, \
+         but is not encrypted)"
             .to_owned(),
     ))
 }

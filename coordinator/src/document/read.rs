@@ -122,7 +122,8 @@ fn describe_error(error: &Error, field: &str, value: Option<String>) -> String {
         // Liftlock's own validation has refused the value, and `msg` is its message.
         Error::Message { msg, .. } if !field.is_empty() => format!("{field}: {msg}"),
         Error::MultipleDocuments { .. } => {
-            "a second YAML document starts at this line. Hint: Put each UpgradePlan into a file of its own".to_owned()
+            "a second YAML document starts at this line. Hint: Put each UpgradePlan into a file of its own"
+                .to_owned()
         }
         Error::Eof { .. } => "found no UpgradePlan".to_owned(),
         Error::Budget { .. }

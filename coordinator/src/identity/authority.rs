@@ -48,7 +48,9 @@ pub enum IdentityError {
     File(#[from] FileError),
     /// The CA's key or certificate is missing or damaged.
     #[error(
-        "the CA in {} is damaged. Cause: {why}. Hint: Restore a backup with `liftlock restore FILE --replace`. Hint: To start with a new CA and an empty database instead, rename the coordinator's state folder. Every agent must then enrol again", path.display()
+        "the CA in {} is damaged. Cause: {why}. Hint: Restore a backup with `liftlock restore FILE \
+         --replace`. Hint: To start with a new CA and an empty database instead, rename the coordinator's \
+         state folder. Every agent must then enrol again", path.display()
     )]
     Damaged {
         /// The CA's folder.
@@ -58,7 +60,8 @@ pub enum IdentityError {
     },
     /// The certificate request is invalid, or is not signed with the key that it contains.
     #[error(
-        "the certificate request is not valid. Cause: {0}. Note: The request must be in PKCS#10 format and have a valid signature"
+        "the certificate request is not valid. Cause: {0}. Note: The request must be in PKCS#10 format and \
+         have a valid signature"
     )]
     Request(String),
     /// A name given for the coordinator is invalid: it must be a DNS name or an IP address.

@@ -40,8 +40,8 @@ pub struct Subject {
 /// The error for a client certificate that names no valid role or owner.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the client certificate does not contain a valid role or owner. Cause: {why}. Hint: Enrol again with a join \
-     token"
+    "the client certificate does not contain a valid role or owner. Cause: {why}. Hint: Enrol again with a \
+     join token"
 )]
 pub struct ForeignCertificate {
     /// A description of the error in the certificate.
@@ -162,8 +162,8 @@ impl Peer {
         }
         let noun = if missing.len() == 1 { "right" } else { "rights" };
         Err(format!(
-            "{} lacks the access {noun} \"{}\", which this action requires. Hint: Ask an operator for a token with \
-             the missing {noun}",
+            "{} lacks the access {noun} \"{}\", which this action requires. Hint: Ask an operator for a \
+             token with the missing {noun}",
             self.subject,
             Scope::Rights(missing)
         ))
@@ -190,8 +190,9 @@ impl Peer {
         let name = name.ok_or(foreign("it does not have exactly one common name"))?.to_owned();
         Ok(Self {
             subject: Subject { kind, name },
-            scope: Scope::parse(only_text(subject.iter_organizational_unit()).unwrap_or_default())
-                .map_err(|_| foreign("it grants an access right that this version of Liftlock does not know"))?,
+            scope: Scope::parse(only_text(subject.iter_organizational_unit()).unwrap_or_default()).map_err(
+                |_| foreign("it grants an access right that this version of Liftlock does not know"),
+            )?,
             key_sha256: certificate_sha256(certificate.public_key().raw),
             not_before_s: certificate.validity().not_before.timestamp(),
             not_after_s: certificate.validity().not_after.timestamp(),

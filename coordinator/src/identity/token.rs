@@ -81,7 +81,8 @@ pub enum TokenRefused {
     /// The token is for an agent, but an operator tried to log in with it.
     #[error(
         "join token {id} is for the agent of {wanted}, so you cannot log in with it. Hint: To log in, \
-         create a token with `liftlock token create --operator NAME`. Hint: Token {id} is still valid. To enrol the agent, write that token to /etc/liftlock/join-token on {wanted}"
+         create a token with `liftlock token create --operator NAME`. Hint: Token {id} is still valid. To \
+         enrol the agent, write that token to /etc/liftlock/join-token on {wanted}"
     )]
     Agents {
         /// The token's id.

@@ -35,8 +35,8 @@ impl Keeper {
             Ok(Some(Kind::Addons(preview))) => (preview.changes, String::new()),
             Ok(_) => {
                 let why = format!(
-                    "cannot preview the add-on manifests. Cause: the agent on {0} sent an unexpected response. \
-                     Hint: Install the same version of Liftlock on {0} and on the coordinator",
+                    "cannot preview the add-on manifests. Cause: the agent on {0} sent an unexpected \
+                     response. Hint: Install the same version of Liftlock on {0} and on the coordinator",
                     node.name
                 );
                 (Vec::new(), why)
@@ -63,8 +63,10 @@ pub fn refused(path: &Path, previews: &[v1::StopAddons]) -> Vec<Refusal> {
     let refusal = |stop: &v1::StopAddons, change: &v1::AddonChange| Refusal {
         rule: "addons-refused",
         message: format!(
-            "the API server refuses the {} in the add-on manifest for {} (file {} on {}). Cause: {}. Hint: Correct the manifest on every control plane. Hint: If another tool \
-             owns the changed fields, make that tool release them. To overwrite them instead, set `take-over = true` under [addons] in agent.toml",
+            "the API server refuses the {} in the add-on manifest for {} (file {} on {}). Cause: {}. \
+             Hint: Correct the manifest on every control plane. Hint: If another tool owns the changed \
+             fields, make that tool release them. To overwrite them instead, set `take-over = true` under \
+             [addons] in agent.toml",
             change.object, stop.to_version, change.file, stop.node, change.message
         ),
         acceptable: false,

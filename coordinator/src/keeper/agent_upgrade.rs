@@ -62,8 +62,10 @@ impl Keeper {
             return Ok(());
         }
         let Some(version) = state.next_agent(node) else { return Ok(()) };
-        let text =
-            format!("the agent on {node} could not be upgraded to version {version}. Cause: {}", clipped(why));
+        let text = format!(
+            "the agent on {node} could not be upgraded to version {version}. Cause: {}",
+            clipped(why)
+        );
         self.set_next_agent(state, node, None, None, text)
     }
 
@@ -123,9 +125,10 @@ impl State {
         let mut away = self.saved.enrolled.keys().filter(|node| !self.sessions.contains_key(*node));
         let (node, version) = away.find_map(|node| Some((node, self.next_agent(node)?)))?;
         Some(format!(
-            "no other agent can be upgraded until the agent on {node} reconnects with its new version {version}. Hint: To find the cause, run `journalctl -u liftlock-agent` on {node}. \
-             Repair the agent on {node}, then try again. Hint: If {node} is lost, revoke its join token \
-             (`liftlock token list`, `liftlock token revoke ID`)"
+            "no other agent can be upgraded until the agent on {node} reconnects with its new version \
+             {version}. Hint: To find the cause, run `journalctl -u liftlock-agent` on {node}. Repair the \
+             agent on {node}, then try again. Hint: If {node} is lost, revoke its join token (`liftlock \
+             token list`, `liftlock token revoke ID`)"
         ))
     }
 

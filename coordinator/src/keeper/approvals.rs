@@ -74,8 +74,8 @@ impl Keeper {
             // coordinator must check.
             if terms.is_from_the_future(self.clock.unix_ms()) {
                 return Err(KeeperError::NotNow(
-                    "the signature is dated in the future. Cause: your machine's clock is ahead of the coordinator's. \
-                     Hint: Correct whichever clock is wrong, and sign again"
+                    "the signature is dated in the future. Cause: your machine's clock is ahead of the \
+                     coordinator's. Hint: Correct whichever clock is wrong, and sign again"
                         .to_owned(),
                 ));
             }
@@ -83,8 +83,8 @@ impl Keeper {
         }
         let signed = signature.verify(&approved.root()).ok_or_else(|| {
             KeeperError::NotNow(
-                "the signature does not match the current rollout. Note: This can happen if two operators sign \
-                 the rollout at the same time. Hint: Run `liftlock approve` again"
+                "the signature does not match the current rollout. Note: This can happen if two operators \
+                 sign the rollout at the same time. Hint: Run `liftlock approve` again"
                     .to_owned(),
             )
         })?;

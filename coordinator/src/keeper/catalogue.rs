@@ -78,7 +78,8 @@ fn text_of(path: &Path) -> Result<String, String> {
     }
     if found.mode() & 0o002 != 0 {
         return Err(format!(
-            "Liftlock does not trust the file, because every user on this machine can write to it. Hint: Run `chmod o-w {}`",
+            "Liftlock does not trust the file, because every user on this machine can write to it. \
+             Hint: Run `chmod o-w {}`",
             path.display()
         ));
     }
@@ -103,7 +104,9 @@ impl Fetched {
 /// because the catalogue might list the target version as bad.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the catalogue of allowed Kubernetes versions ({source_name}) cannot be read. Cause: {why}. Note: Every plan is refused until the catalogue can be read. Hint: To plan without a catalogue, remove the setting `catalogue` from the coordinator's configuration"
+    "the catalogue of allowed Kubernetes versions ({source_name}) cannot be read. Cause: {why}. Note: Every \
+     plan is refused until the catalogue can be read. Hint: To plan without a catalogue, remove the setting \
+     `catalogue` from the coordinator's configuration"
 )]
 pub(super) struct CatalogueUnread {
     source_name: String,

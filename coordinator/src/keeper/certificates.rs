@@ -101,9 +101,9 @@ impl Keeper {
         // the exact reason.
         let refused = || {
             KeeperError::Denied(
-                "the agent's certificate cannot be replaced. Cause: it is too old, it was revoked, or its node has left \
-                 the cluster. Hint: Run `liftlock token create --nodes NAME` on the coordinator's machine, \
-                 then run the printed command on the node"
+                "the agent's certificate cannot be replaced. Cause: it is too old, it was revoked, or its \
+                 node has left the cluster. Hint: Run `liftlock token create --nodes NAME` on the \
+                 coordinator's machine, then run the printed command on the node"
                     .to_owned(),
             )
         };
@@ -199,8 +199,10 @@ impl Keeper {
             let revoked =
                 format_timestamp(from_unix_ms(after_revocation.unsigned_abs().saturating_mul(1000)));
             return Err(KeeperError::NotNow(format!(
-                "{subject} cannot get a new certificate yet. Cause: all certificates issued for this name up to {revoked} are revoked. The coordinator's clock has not passed that time yet. Hint: If the clock is wrong, \
-                 correct it. Otherwise wait until {revoked}, or create a token for a different name"
+                "{subject} cannot get a new certificate yet. Cause: all certificates issued for this name \
+                 up to {revoked} are revoked. The coordinator's clock has not passed that time yet. \
+                 Hint: If the clock is wrong, correct it. Otherwise wait until {revoked}, or create a token \
+                 for a different name"
             )));
         }
         let from_s = now_s.max(after_revocation);
@@ -298,8 +300,9 @@ impl Keeper {
     pub(super) fn require_lasting_ca(&self) -> Result<()> {
         let Some(installation) = &self.installation else { return Ok(()) };
         if rotation::is_finished(&installation.state_dir.join("ca")).map_err(IdentityError::from)? {
-            let why = "cannot create a join token now. Cause: the coordinator must restart after `liftlock ca finish`, and this restart revokes all unused tokens. Hint: First run `systemctl restart \
-                       liftlock` on the coordinator's machine";
+            let why = "cannot create a join token now. Cause: the coordinator must restart after `liftlock \
+                       ca finish`, and this restart revokes all unused tokens. Hint: First run `systemctl \
+                       restart liftlock` on the coordinator's machine";
             return Err(KeeperError::NotNow(why.to_owned()));
         }
         Ok(())

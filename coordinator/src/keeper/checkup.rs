@@ -78,12 +78,7 @@ impl Keeper {
             Some(why) => Check::failed(
                 "store",
                 format!("the coordinator can no longer store changes. Cause: {why}"),
-                // Some errors of the store already advise the restart.
-                if why.contains("`systemctl restart liftlock`") {
-                    ""
-                } else {
-                    "when the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine"
-                },
+                "when the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine",
             ),
         }
     }
@@ -160,7 +155,11 @@ fn check_ca(folder: &Path, running: Option<&v1::CaRotation>, clock: &dyn Clock) 
     } else {
         let next = rotation::next_folder(folder);
         let fix = format!("remove {}, and run `liftlock ca rotate` again", next.display());
-        Check::failed("ca", "the new CA that `liftlock ca rotate` created is damaged, so the coordinator cannot restart", fix)
+        Check::failed(
+            "ca",
+            "the new CA that `liftlock ca rotate` created is damaged, so the coordinator cannot restart",
+            fix,
+        )
     })
 }
 

@@ -62,7 +62,8 @@ impl State {
         let paused = "the rollout is paused, so a retry starts only after `liftlock resume`";
         let paused = rollout.is_also_paused().then(|| paused.to_owned());
         let too_late = "the pause cannot stop this upgrade, because the last node is already being \
-             upgraded. Note: When that node is done, the upgrade is complete and cannot be rolled back";
+                        upgraded. Note: When that node is done, the upgrade is complete and cannot be \
+                        rolled back";
         let too_late = rollout.finishes_despite_pause().then(|| too_late.to_owned());
         paused
             .into_iter()

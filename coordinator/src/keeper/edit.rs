@@ -60,7 +60,9 @@ impl Keeper {
                 })
                 .collect();
             return Err(KeeperError::NotNow(format!(
-                "these fields cannot change during a rollout: {}. Note: Only `{windows}`, `{alerts}` and the coordinator's hooks in `{hooks}` can change. Hint: To change other fields, run `liftlock abort` and apply the new UpgradePlan",
+                "these fields cannot change during a rollout: {}. Note: Only `{windows}`, `{alerts}` and \
+                 the coordinator's hooks in `{hooks}` can change. Hint: To change other fields, run \
+                 `liftlock abort` and apply the new UpgradePlan",
                 fields.join(", "),
             )));
         }
@@ -71,7 +73,9 @@ impl Keeper {
             if acted_on.is_none() {
                 return Ok(());
             }
-            let why = "the active rollout already has the settings of this UpgradePlan, so there is nothing to change. Note: The coordinator checks the UpgradePlan again when the rollout has ended";
+            let why = "the active rollout already has the settings of this UpgradePlan, so there is nothing \
+                       to change. Note: The coordinator checks the UpgradePlan again when the rollout has \
+                       ended";
             return Err(KeeperError::NotNow(why.to_owned()));
         }
         let conduct = document.conduct();

@@ -83,7 +83,8 @@ impl Keeper {
         let refusal = |node: &NodeName| Refusal {
             rule: "agent-silent",
             message: format!(
-                "{node}'s agent is connected but did not report the node's state within {} s. Hint: Check `journalctl -u liftlock-agent` on that node",
+                "{node}'s agent is connected but did not report the node's state within {} s. Hint: Check \
+                 `journalctl -u liftlock-agent` on that node",
                 LIMIT.as_secs()
             ),
             acceptable: false,

@@ -56,8 +56,8 @@ impl Keeper {
         match self.ask(node, asked, LIMIT).await?.kind {
             Some(Kind::Workloads(description)) => Ok(workloads(description)),
             _ => Err(KeeperError::Agent(format!(
-                "the agent on {node} sent an unexpected answer when asked for the cluster's workloads. Hint: Install \
-                 the same version of Liftlock on {node} and on the coordinator"
+                "the agent on {node} sent an unexpected answer when asked for the cluster's workloads. \
+                 Hint: Install the same version of Liftlock on {node} and on the coordinator"
             ))),
         }
     }

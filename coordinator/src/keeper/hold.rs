@@ -47,10 +47,11 @@ impl State {
         if !conduct.alerts.is_default() && self.alerts.is_none() {
             refusals.push(Refusal {
                 rule: "alerts-not-configured",
-                message:
-                    "the UpgradePlan sets `spec.alerts`, but no Prometheus is configured for this coordinator. Hint: Add \
-                     [alerts] with the `url` of your Prometheus to /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`. Hint: Or remove `spec.alerts`"
-                        .to_owned(),
+                message: "the UpgradePlan sets `spec.alerts`, but no Prometheus is configured for this \
+                          coordinator. Hint: Add [alerts] with the `url` of your Prometheus to \
+                          /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`. Hint: Or \
+                          remove `spec.alerts`"
+                    .to_owned(),
                 acceptable: false,
             });
         }

@@ -161,7 +161,9 @@ impl State {
                 refusals.push(of(
                     "hooks-without-pools",
                     format!(
-                        "the hooks in `spec.hooks.{field}` would never run, because this plan has no worker pools. Hint: Use `beforeNode` or `afterNode` instead. Hint: Or define pools in `spec.workers` (docs/workers.md)"
+                        "the hooks in `spec.hooks.{field}` would never run, because this plan has no worker \
+                         pools. Hint: Use `beforeNode` or `afterNode` instead. Hint: Or define pools in \
+                         `spec.workers` (docs/workers.md)"
                     ),
                 ));
             }
@@ -172,7 +174,9 @@ impl State {
                         let refused = |why| {
                             of(
                                 "hook-url",
-                                format!("the URL in `spec.hooks.{field}[{index}].url` is refused. Cause: {why}"),
+                                format!(
+                                    "the URL in `spec.hooks.{field}[{index}].url` is refused. Cause: {why}"
+                                ),
                             )
                         };
                         refusals.extend(self.hook_urls.check(url).err().map(refused));
@@ -190,8 +194,10 @@ impl State {
                     refusals.push(of(
                         "unknown-hook",
                         format!(
-                            "the hook `{name}` in `spec.hooks.{field}[{index}]` is not defined on the coordinator. Note: {allowed}. Hint: Add a section [hooks.{name}] with the \
-                             hook's command to /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`"
+                            "the hook `{name}` in `spec.hooks.{field}[{index}]` is not defined on the \
+                             coordinator. Note: {allowed}. Hint: Add a section [hooks.{name}] with the \
+                             hook's command to /etc/liftlock/coordinator.toml and run `systemctl restart \
+                             liftlock`"
                         ),
                     ));
                 }

@@ -46,8 +46,9 @@ impl State {
             format!("{node} is not allowed to join the cluster, because {why}. Hint: See `liftlock status`")
         })?;
         let host = self.choose_credential_issuer(node).ok_or(
-            "no control plane can create the credentials for `kubeadm join`. Note: Liftlock needs a control plane with a connected agent and a working API server. It does not use one that the plan removes. \
-             Hint: See `liftlock nodes`",
+            "no control plane can create the credentials for `kubeadm join`. Note: Liftlock needs a control \
+             plane with a connected agent and a working API server. It does not use one that the plan \
+             removes. Hint: See `liftlock nodes`",
         )?;
         let invite = v1::Invite {
             node: node.to_string(),
@@ -111,12 +112,13 @@ impl State {
                 Joined::Invitation(invitation)
             }
             Outcome::Reply(_) => Joined::Failure(format!(
-                "the agent on {host} sent an answer that the coordinator does not understand. \
-                 Hint: Install the same version of Liftlock on {host} and on the coordinator"
+                "the agent on {host} sent an answer that the coordinator does not understand. Hint: Install \
+                 the same version of Liftlock on {host} and on the coordinator"
             )),
-            Outcome::Refusal(why) | Outcome::Failure(why) => {
-                Joined::Failure(format!("{host} did not create the credentials for `kubeadm join`. Cause: {}", clipped(&why)))
-            }
+            Outcome::Refusal(why) | Outcome::Failure(why) => Joined::Failure(format!(
+                "{host} did not create the credentials for `kubeadm join`. Cause: {}",
+                clipped(&why)
+            )),
         };
         self.send_join_answer(node, token, answer);
     }

@@ -78,7 +78,8 @@ impl Keeper {
             return false;
         }
         tracing::warn!(
-            "the agent on {} did not update the taint {} in time. Note: This taint marks the nodes that are not upgraded yet. The rollout continues without the update",
+            "the agent on {} did not update the taint {} in time. Note: This taint marks the nodes that are \
+             not upgraded yet. The rollout continues without the update",
             order.node,
             not_raised::KEY
         );
@@ -153,7 +154,11 @@ impl State {
             let names = |names: &[String]| clipped(&names.join(", "));
             if !answer.added.is_empty() {
                 let nodes = names(&answer.added);
-                tracing::info!(nodes, "the agent on {node} added the taint {} to nodes that are not upgraded yet", not_raised::KEY);
+                tracing::info!(
+                    nodes,
+                    "the agent on {node} added the taint {} to nodes that are not upgraded yet",
+                    not_raised::KEY
+                );
             }
             if !answer.removed.is_empty() {
                 let nodes = names(&answer.removed);
@@ -182,7 +187,8 @@ impl State {
         let marks = self.marks.as_ref()?;
         if let Some((node, failure)) = &marks.trouble {
             return Some(format!(
-                "the agent on {node} could not update the taint {}, which marks the nodes that are not upgraded yet. Cause: {failure}. Note: Liftlock will try again",
+                "the agent on {node} could not update the taint {}, which marks the nodes that are not \
+                 upgraded yet. Cause: {failure}. Note: Liftlock will try again",
                 not_raised::KEY
             ));
         }
@@ -195,7 +201,9 @@ impl State {
         let left = rollout.is_final() && may_be_there && self.choose_taint_updater(now_ms).is_none();
         left.then(|| {
             format!(
-                "the rollout has ended, but some nodes may still have the taint {}. Note: The taint makes new pods prefer other nodes. Liftlock will remove it when an agent on a control plane connects",
+                "the rollout has ended, but some nodes may still have the taint {}. Note: The taint makes \
+                 new pods prefer other nodes. Liftlock will remove it when an agent on a control plane \
+                 connects",
                 not_raised::KEY
             )
         })

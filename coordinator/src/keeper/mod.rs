@@ -305,7 +305,8 @@ impl Keeper {
         if let Err(error) = &result
             && state.failure.is_none()
         {
-            tracing::error!(%error, "the coordinator cannot write to its database, so it has stopped upgrading nodes");
+            tracing::error!(%error, "the coordinator cannot write to its database, so it has stopped \
+                                     upgrading nodes");
             state.failure = Some(error.to_string());
         }
         if result.is_ok() {
@@ -341,7 +342,8 @@ impl Keeper {
             && let Some(failure) = &after.answered
         {
             let text = format!(
-                "a failure has triggered an automatic rollback (the setting `onFailure` is {}). Cause: {failure}",
+                "a failure has triggered an automatic rollback (the setting `onFailure` is {}). \
+                 Cause: {failure}",
                 after.plan.policy.on_failure
             );
             change.history.push(self.record(HistoryKind::RollbackOrdered, text));
@@ -349,14 +351,13 @@ impl Keeper {
         if after.paused_after != before.paused_after
             && let Some(pool) = &after.paused_after
         {
-            let text = format!(
-                "the rollout is paused as planned after the pool `{pool}`"
-            );
+            let text = format!("the rollout is paused as planned after the pool `{pool}`");
             change.history.push(self.record(HistoryKind::Paused, text));
         }
         for node in after.quarantined.keys().filter(|node| !before.quarantined.contains_key(*node)) {
             let text = format!(
-                "{node} could not be drained, so it is rolled back. The rollout continues without this node. Hint: When nothing blocks the drain any more, run `liftlock retry {node}`"
+                "{node} could not be drained, so it is rolled back. The rollout continues without this \
+                 node. Hint: When nothing blocks the drain any more, run `liftlock retry {node}`"
             );
             let record = self.record(HistoryKind::NodeQuarantined, text);
             change.history.push(HistoryRecord { node: Some(node.clone()), ..record });
@@ -414,7 +415,9 @@ impl Keeper {
         let token = FencingToken(state.saved.fence.0.saturating_add(1));
         if token == state.saved.fence {
             return Err(KeeperError::NotNow(
-                "internal error in Liftlock: no node can be changed, because the coordinator has run out of lease numbers. Hint: Report this error".to_owned(),
+                "internal error in Liftlock: no node can be changed, because the coordinator has run out of \
+                 lease numbers. Hint: Report this error"
+                    .to_owned(),
             ));
         }
         let soak_time_ms = state.soak_time_ms(self.clock.as_ref());

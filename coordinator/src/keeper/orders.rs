@@ -135,9 +135,7 @@ impl Keeper {
         let followed = document.is_some();
         let mut change = match document {
             Some((followed, document)) if state.acted_on(followed) == Some(&document) => {
-                return Err(KeeperError::NotNow(
-                    "this UpgradePlan was already applied".to_owned(),
-                ));
+                return Err(KeeperError::NotNow("this UpgradePlan was already applied".to_owned()));
             }
             Some((followed, document)) => followed.remember(document, Some(number)),
             None => Change::default(),
@@ -155,7 +153,8 @@ impl Keeper {
             }
             if let Some(emptied) = present.nodes_that_wait_emptied() {
                 return Err(KeeperError::NotNow(format!(
-                    "cannot apply another plan now, because the active rollout is about to remove drained nodes from the cluster ({emptied}). Hint: First undo the drain with `liftlock rollback \
+                    "cannot apply another plan now, because the active rollout is about to remove drained \
+                     nodes from the cluster ({emptied}). Hint: First undo the drain with `liftlock rollback \
                      --cluster`, or end the rollout with `liftlock abort`. Then apply the other plan"
                 )));
             }
@@ -173,14 +172,20 @@ impl Keeper {
                 Some(why) => format!("Note: Every minute, the coordinator retries {call}. Cause: {why}"),
             };
             return Err(KeeperError::NotNow(format!(
-                "cannot start a new rollout until the hooks of the previous rollout (plan {}) have finished. {hook}. Hint: To stop waiting for the hook, remove it from `spec.hooks` in the UpgradePlan and run `liftlock edit`",
+                "cannot start a new rollout until the hooks of the previous rollout (plan {}) have \
+                 finished. {hook}. Hint: To stop waiting for the hook, remove it from `spec.hooks` in the \
+                 UpgradePlan and run `liftlock edit`",
                 present.plan.id
             )));
         }
         let (plan, target) = (&path.first, path.last().to_version);
         let catalogue = self.catalogue()?;
         let refused = |refusals: Vec<Refusal>| {
-            KeeperError::NotNow(format!("plan {} cannot be started now. Cause: {}", plan.id, reasons(&refusals)))
+            KeeperError::NotNow(format!(
+                "plan {} cannot be started now. Cause: {}",
+                plan.id,
+                reasons(&refusals)
+            ))
         };
         let now = make_path(&state.report(), target, &plan.policy, &catalogue).map_err(refused)?;
         let refusals = state.conduct_refusals(path, conduct, self.clock.as_ref());
@@ -189,7 +194,8 @@ impl Keeper {
         }
         if !now.is(path) {
             return Err(KeeperError::NotNow(format!(
-                "plan {} is outdated, because the cluster has changed. Hint: Check the new plan {} with `liftlock plan {target}`, then apply it",
+                "plan {} is outdated, because the cluster has changed. Hint: Check the new plan {} with \
+                 `liftlock plan {target}`, then apply it",
                 plan.id, now.first.id
             )));
         }

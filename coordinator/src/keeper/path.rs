@@ -117,9 +117,7 @@ impl Keeper {
         let lost = joined.iter().find_map(|with| replacement::lost(&state.report(), with));
         let against = lost.or_else(|| match &now {
             Ok(plan) => next.difference(plan, &state.gone(&next)).map(|difference| {
-                format!(
-                    "the plan for the next stop has changed since the upgrade started ({difference})"
-                )
+                format!("the plan for the next stop has changed since the upgrade started ({difference})")
             }),
             Err(refusals) => Some(reasons(refusals)),
         });
@@ -174,7 +172,8 @@ impl Keeper {
         let target = reached.path.onward.last().unwrap_or(next).to_version;
         let why = format!(
             "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start. \
-             Cause: {against}. Hint: To try again, run `liftlock resume`. Hint: Or make a new plan for the rest of the upgrade with `liftlock plan {target}`, then start it with `liftlock apply \
+             Cause: {against}. Hint: To try again, run `liftlock resume`. Hint: Or make a new plan for the \
+             rest of the upgrade with `liftlock plan {target}`, then start it with `liftlock apply \
              {target}`",
             reached.path.stop,
             reached.path.stops(),

@@ -28,8 +28,8 @@ use crate::messages::{self, Live};
 
 /// A warning that a node's facts may be outdated. [`Keeper::nodes`] adds it if the agent has sent
 /// no facts since the node's last lease ended.
-const OUTDATED: &str =
-    "this node's details may be outdated, because its agent has sent no report since Liftlock last changed the node";
+const OUTDATED: &str = "this node's details may be outdated, because its agent has sent no report since \
+                        Liftlock last changed the node";
 
 impl Keeper {
     /// The newest rollout of `plan`. If `plan` is `None`, the newest rollout of any plan.
@@ -325,25 +325,30 @@ impl State {
                 let left = self.last_output.get(&node).filter(|line| line.contains(LEFT_RUNNING));
                 let left = left.map(|line| format!(". Also: on {node}, {line}")).unwrap_or_default();
                 format!(
-                    "the agent on {node} may be changing that node, but the coordinator has no record of this work. Cause: the coordinator's database was restored from an old backup. Note: No other node is upgraded until {node} reports that its work has ended. Hint: If the machine is lost, switch \
-                     it off and revoke its join token (`liftlock token list`, `liftlock token revoke ID \
-                     --fenced`){left}"
+                    "the agent on {node} may be changing that node, but the coordinator has no record of \
+                     this work. Cause: the coordinator's database was restored from an old backup. Note: No \
+                     other node is upgraded until {node} reports that its work has ended. Hint: If the \
+                     machine is lost, switch it off and revoke its join token (`liftlock token list`, \
+                     `liftlock token revoke ID --fenced`){left}"
                 )
             })
         };
         let expected = || {
             self.node_not_yet_connected().filter(|_| self.awaits_agents(now_ms)).map(|node| {
                 format!(
-                    "the coordinator has just started and is waiting for {node}'s agent to reconnect. Note: This should take less than {MAX_RECONNECT_S} s"
+                    "the coordinator has just started and is waiting for {node}'s agent to reconnect. \
+                     Note: This should take less than {MAX_RECONNECT_S} s"
                 )
             })
         };
         let away = || {
             self.node_not_yet_connected().map(|node| {
                 format!(
-                    "the coordinator started more than {MAX_RECONNECT_S} s ago, but {node}'s agent has not reconnected. Note: The agent may still be changing {node}, so no node is upgraded until the agent connects. Hint: Check `systemctl status liftlock-agent` on {node}. Hint: If the \
-                     machine is lost, switch it off and revoke its join token (`liftlock token list`, \
-                     `liftlock token revoke ID --fenced`)"
+                    "the coordinator started more than {MAX_RECONNECT_S} s ago, but {node}'s agent has not \
+                     reconnected. Note: The agent may still be changing {node}, so no node is upgraded \
+                     until the agent connects. Hint: Check `systemctl status liftlock-agent` on {node}. \
+                     Hint: If the machine is lost, switch it off and revoke its join token (`liftlock token \
+                     list`, `liftlock token revoke ID --fenced`)"
                 )
             })
         };

@@ -111,8 +111,8 @@ impl State {
             return Ok(());
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to remove backups, because {why}. Note: A rollback could still need the backups. Hint: See \
-             `liftlock status`"
+            "refusing to remove backups, because {why}. Note: A rollback could still need the backups. \
+             Hint: See `liftlock status`"
         )))
     }
 
@@ -155,7 +155,8 @@ impl State {
                 ))
             } else if known {
                 KeeperError::NotNow(format!(
-                    "{node}'s agent is not connected. Hint: Check `systemctl status liftlock-agent` on {node}"
+                    "{node}'s agent is not connected. Hint: Check `systemctl status liftlock-agent` on \
+                     {node}"
                 ))
             } else {
                 KeeperError::NotFound(format!(

@@ -82,7 +82,7 @@ impl State {
             } else if has_left(&node) && rollout.can_do_without(&node) {
                 let event = Event::NodeGone { node: node.clone(), at_ms };
                 let text = "has left the cluster (its Node object and its agent are gone), so the rollout \
-                    continues without it";
+                            continues without it";
                 Some((node, event, HistoryKind::NodeGone, text))
             } else {
                 None

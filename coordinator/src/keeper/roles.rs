@@ -61,8 +61,9 @@ impl State {
             "no other control plane has confirmed its role"
         };
         let mut errors = vec![format!(
-            "this node reports that it is a control plane, but {why}. Note: The coordinator ignores what {node} reports about the cluster. Hint: If {node} really is a control plane, enrol it again with \
-             `liftlock token create --nodes {node} --role control-plane`"
+            "this node reports that it is a control plane, but {why}. Note: The coordinator ignores what \
+             {node} reports about the cluster. Hint: If {node} really is a control plane, enrol it again \
+             with `liftlock token create --nodes {node} --role control-plane`"
         )];
         errors.extend(facts.errors);
         v1::NodeFacts {

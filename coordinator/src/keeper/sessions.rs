@@ -96,7 +96,8 @@ impl Keeper {
         if hello.step_list_version != STEP_LIST_VERSION {
             return Err(KeeperError::NotNow(format!(
                 "the agent on {node} and the coordinator are incompatible. Cause: the agent runs Liftlock \
-                 {} (protocol {}), and the coordinator runs Liftlock {} (protocol {STEP_LIST_VERSION}). Hint: Install the same version of Liftlock on both machines",
+                 {} (protocol {}), and the coordinator runs Liftlock {} (protocol {STEP_LIST_VERSION}). \
+                 Hint: Install the same version of Liftlock on both machines",
                 clipped(&hello.agent_version),
                 hello.step_list_version,
                 liftlock_proto::VERSION,
@@ -131,7 +132,8 @@ impl Keeper {
         };
         if let Some(earlier) = state.sessions.insert(node.clone(), session) {
             earlier.end(Status::aborted(format!(
-                "a newer connection from {node} has replaced this one. Hint: If this happens repeatedly, look for a second machine that uses the certificate of {node}, and stop its agent"
+                "a newer connection from {node} has replaced this one. Hint: If this happens repeatedly, \
+                 look for a second machine that uses the certificate of {node}, and stop its agent"
             )));
         }
         let (version, lease) = (clipped(&hello.agent_version), (held != 0).then_some(held));
@@ -164,7 +166,8 @@ impl Keeper {
         state.seen(node, self.clock.unix_ms());
         let heard = match message {
             FromAgent::Hello(_) => Err(KeeperError::Invalid(format!(
-                "the agent on {node} sent its opening message (Hello) twice. Hint: Report this internal error in Liftlock"
+                "the agent on {node} sent its opening message (Hello) twice. Hint: Report this internal \
+                 error in Liftlock"
             ))),
             FromAgent::Facts(facts) => {
                 state.report_facts(node, *facts, self.clock.unix_ms());
@@ -252,11 +255,14 @@ impl Keeper {
         }
         if reported.0.saturating_sub(known.0) > MAX_FENCING_TOKEN_GAP {
             return Err(KeeperError::Invalid(format!(
-                "the agent on {node} has a damaged state folder. Note: The agent reports lease {reported}, but the coordinator's latest lease is {known}. Hint: On {node}, move the agent's state folder away and enrol the agent again"
+                "the agent on {node} has a damaged state folder. Note: The agent reports lease {reported}, \
+                 but the coordinator's latest lease is {known}. Hint: On {node}, move the agent's state \
+                 folder away and enrol the agent again"
             )));
         }
         let text = format!(
-            "{node} reports lease {reported}, which is missing from the coordinator's database. Cause: the database was restored from an older copy. Note: New leases get numbers above {}",
+            "{node} reports lease {reported}, which is missing from the coordinator's database. Cause: the \
+             database was restored from an older copy. Note: New leases get numbers above {}",
             reported.max(known)
         );
         tracing::warn!("{text}");
@@ -685,7 +691,8 @@ impl State {
             .lease_of(node)
             .map_or_else(|| "no lease".to_owned(), |lease| format!("lease {}", lease.token));
         let reason = format!(
-            "the coordinator rejected a message from {node} about lease {token}, because this lease is not valid. Note: {node} holds {present}"
+            "the coordinator rejected a message from {node} about lease {token}, because this lease is not \
+             valid. Note: {node} holds {present}"
         );
         tracing::warn!("{reason}");
         self.ignore_steps_of(node, token);

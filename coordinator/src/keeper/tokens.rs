@@ -88,7 +88,8 @@ impl Keeper {
             }
             _ => {
                 return Err(KeeperError::Invalid(format!(
-                    "the token for {subject} cannot have the scope \"{scope}\". Note: Node roles (such as `worker`) are only for nodes. Rights (such as `rollouts`) are only for operators"
+                    "the token for {subject} cannot have the scope \"{scope}\". Note: Node roles (such as \
+                     `worker`) are only for nodes. Rights (such as `rollouts`) are only for operators"
                 )));
             }
         };
@@ -234,8 +235,8 @@ impl Keeper {
             .map(|ids| format!("These unused tokens are revoked too, because {user} created them: {ids}."));
         let valid = listed_if_any(valid).map(|ids| {
             format!(
-                "Other tokens may still give {user} access: {ids}. Check them with `liftlock token \
-                 list`, and revoke those that you do not trust."
+                "Other tokens may still give {user} access: {ids}. Check them with `liftlock token list`, \
+                 and revoke those that you do not trust."
             )
         });
         revoked.into_iter().chain(valid).reduce(|first, second| format!("{first} {second}"))
@@ -279,7 +280,9 @@ impl State {
         };
         if self.awaits_first_connection(node) && self.awaits_agents(now_ms) {
             return Err(KeeperError::NotNow(format!(
-                "cannot revoke the join token yet, because the agent on {node} {holds}. Note: Revoking the token would lock the agent out. Note: The coordinator has just started and is waiting for the agent to reconnect. Hint: Try again in {MAX_RECONNECT_S} s"
+                "cannot revoke the join token yet, because the agent on {node} {holds}. Note: Revoking the \
+                 token would lock the agent out. Note: The coordinator has just started and is waiting for \
+                 the agent to reconnect. Hint: Try again in {MAX_RECONNECT_S} s"
             )));
         }
         let heard = match self.last_seen_ms.get(node) {
@@ -290,8 +293,11 @@ impl State {
             None => "The agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token, because the agent on {node} {holds}. {heard}. Note: Revoking the token would lock the agent out, so Liftlock would not know when its work ends. The next node's upgrade could then start while kubeadm still runs on {node}. \
-             Hint: If the machine is healthy, run `liftlock pause` and wait until the work on {node} has ended. Hint: Otherwise switch the machine off or isolate it from the cluster, and confirm this with \
+            "refusing to revoke the join token, because the agent on {node} {holds}. {heard}. \
+             Note: Revoking the token would lock the agent out, so Liftlock would not know when its work \
+             ends. The next node's upgrade could then start while kubeadm still runs on {node}. Hint: If \
+             the machine is healthy, run `liftlock pause` and wait until the work on {node} has ended. \
+             Hint: Otherwise switch the machine off or isolate it from the cluster, and confirm this with \
              `liftlock token revoke {id} --fenced`. The node then counts as failed, and the rollout halts \
              until you decide how to continue"
         )))

@@ -77,9 +77,11 @@ impl Mail {
         };
         // Do not quote the value of `smtp` in this error, because it may contain a password.
         if smtp.contains('@') {
-            return Err("the URL in `smtp` must not contain a user name. Hint: Remove the user name, and set `user` and \
-                        `password-file` instead"
-                .to_owned());
+            return Err(
+                "the URL in `smtp` must not contain a user name. Hint: Remove the user name, and set `user` \
+                 and `password-file` instead"
+                    .to_owned(),
+            );
         }
         let url = smtp.parse::<Uri>().map_err(|_| refused())?;
         let host = url.host().ok_or_else(refused)?.trim_matches(['[', ']']).to_owned();

@@ -68,7 +68,8 @@ impl Notifier {
             && let Err(error) = files::make_folder(folder)
         {
             tracing::warn!(
-                "cannot record which notifications were sent. Cause: {error}. Note: If the coordinator restarts, some notifications may be repeated or lost"
+                "cannot record which notifications were sent. Cause: {error}. Note: If the coordinator \
+                 restarts, some notifications may be repeated or lost"
             );
         }
         Self { coordinator, posts: to.into_iter().map(|to| DestinationQueue::open(to, folder)).collect() }
@@ -147,7 +148,9 @@ impl DestinationQueue {
                 } else {
                     "The coordinator will not try again"
                 };
-                tracing::warn!("could not send the notification \"{title}\" to {name}. Cause: {why}. Note: {next}");
+                tracing::warn!(
+                    "could not send the notification \"{title}\" to {name}. Cause: {why}. Note: {next}"
+                );
             }
         }
     }
@@ -167,7 +170,8 @@ impl DestinationQueue {
             let stored = blocking(move || store(&file, &outbox)).await;
             if let Err(error) = stored {
                 tracing::warn!(
-                    "cannot record which notifications the destination {} has accepted. Cause: {error}. Note: If the coordinator restarts, some notifications may be repeated or lost",
+                    "cannot record which notifications the destination {} has accepted. Cause: {error}. \
+                     Note: If the coordinator restarts, some notifications may be repeated or lost",
                     self.to.name
                 );
             }

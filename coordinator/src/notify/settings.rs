@@ -106,8 +106,9 @@ impl Table {
         let via = match self.kind {
             Kind::Webhook => Via::Webhook(self.webhook(Format::Json)?),
             Kind::Slack if self.secret_file.is_some() => {
-                return Err("the setting `secret-file` works only with the type `webhook`, not `slack`"
-                    .to_owned());
+                return Err(
+                    "the setting `secret-file` works only with the type `webhook`, not `slack`".to_owned()
+                );
             }
             Kind::Slack => Via::Webhook(self.webhook(Format::Slack)?),
             Kind::Email => Via::Email(self.mail()?),
@@ -119,7 +120,8 @@ impl Table {
         let Self { url, url_file, secret_file, ca_file, smtp, from, to, user, password_file, .. } = self;
         if smtp.or(from).or(user).is_some() || to.is_some() || password_file.is_some() {
             return Err(
-                "the settings `smtp`, `from`, `to`, `user` and `password-file` work only with the type `email`"
+                "the settings `smtp`, `from`, `to`, `user` and `password-file` work only with the type \
+                 `email`"
                     .to_owned(),
             );
         }
@@ -137,9 +139,8 @@ impl Table {
     fn mail(self) -> Result<Mail, String> {
         let Self { url, url_file, secret_file, ca_file, smtp, from, to, user, password_file, .. } = self;
         if url.is_some() || url_file.or(secret_file).is_some() {
-            return Err(
-                "the settings `url`, `url-file` and `secret-file` do not work with the type `email`".to_owned()
-            );
+            return Err("the settings `url`, `url-file` and `secret-file` do not work with the type `email`"
+                .to_owned());
         }
         let (Some(smtp), Some(from), Some(to)) = (smtp, from, to) else {
             return Err("an email destination needs the settings `smtp`, `from` and `to`".to_owned());

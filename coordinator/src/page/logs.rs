@@ -50,8 +50,8 @@ async fn answer(keeper: &Keeper, node: &NodeName, kind: Asked) -> Result<Option<
 
 fn unexpected(node: &NodeName) -> KeeperError {
     KeeperError::Agent(format!(
-        "the agent on {node} sent an answer that this coordinator does not understand. Hint: Install the same \
-         version of Liftlock on both machines"
+        "the agent on {node} sent an answer that this coordinator does not understand. Hint: Install the \
+         same version of Liftlock on both machines"
     ))
 }
 

@@ -104,8 +104,8 @@ pub(super) struct Confirmed {
 fn order_of(visitor: &Visitor, name: &str, node: &str) -> Result<Order, Failure> {
     if !visitor.may_order() {
         let why = format!(
-            "You are signed in as {} and have read-only access. Hint: Ask an operator for a token with the role `operator`, and run \
-             `liftlock login`.",
+            "You are signed in as {} and have read-only access. Hint: Ask an operator for a token with the \
+             role `operator`, and run `liftlock login`.",
             visitor.peer.subject
         );
         return Err(Failure::new(StatusCode::FORBIDDEN, why));
@@ -167,7 +167,8 @@ pub(super) async fn give(
         let present = site.keeper.rollout(None)?.plan.unwrap_or_default().id;
         if present != plan {
             return Err(KeeperError::NotNow(format!(
-                "nothing was changed, because another rollout ({present}) has started since you opened this form"
+                "nothing was changed, because another rollout ({present}) has started since you opened this \
+                 form"
             )));
         }
         visitor.peer.require(site.keeper.rights_for_rollout()).map_err(KeeperError::Denied)?;

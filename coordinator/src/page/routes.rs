@@ -88,8 +88,8 @@ async fn guard(State(site): State<Arc<Site>>, mut request: Request, next: Next) 
             Failure::new(StatusCode::GATEWAY_TIMEOUT, why).into_response()
         }
     } else {
-        let why = "Nothing was changed, because the request did not come from Liftlock's own web page. Open the \
-            page with `liftlock page`, and try again.";
+        let why = "Nothing was changed, because the request did not come from Liftlock's own web page. Open \
+                   the page with `liftlock page`, and try again.";
         Failure::new(StatusCode::FORBIDDEN, why).into_response()
     };
     for (name, value) in HEADERS {

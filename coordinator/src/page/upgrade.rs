@@ -98,7 +98,7 @@ impl Upgrade {
                 let lasts = since.map(|since| format!(" for {}", elapsed(self.now.duration_since(since))));
                 (format!("STUCK{}", lasts.unwrap_or_default()), Tone::Bad)
             }
-            Some(_) => ("On hold".to_owned(), Tone::Notice),
+            Some(standstill) => (standstill.wait_label().to_owned(), Tone::Notice),
             None => (capitalized(&self.rollout.phase_name().replace('-', " ")), self.rollout.tone()),
         }
     }
@@ -147,7 +147,7 @@ impl Upgrade {
         let rollout = &self.rollout;
         let standstill = rollout.standstill(self.now);
         let (state, tone) = self.state_and_tone(standstill.as_ref(), medium);
-        let (count, total) = rollout.rollback_progress().unwrap_or_else(|| (rollout.raised(), rollout.total()));
+        let (count, total) = rollout.progress();
         html! {
             section class={ "state " (class(tone)) } aria-labelledby="state" {
                 h1 id="state" { (state) }
@@ -281,7 +281,8 @@ impl Upgrade {
                 p { (prose(node.failure.as_deref().unwrap_or_default())) }
                 @match self.outputs.get(&node.name) {
                     Some(Ok(output)) => { (logs::commands(output, medium)) }
-                    Some(Err(why)) => p { (prose(&format!("The output of the failed step is not available. Cause: {why}"))) }
+                    Some(Err(why)) => p { (prose(&format!("The output of the failed step is not available. \
+                        Cause: {why}"))) }
                     None if medium.is_page() => {
                         p { a id={ "output-" (node.name) } href={ "/nodes/" (node.name) } { "Output" } }
                     }

@@ -24,14 +24,15 @@ pub(super) enum FolderError {
     File(#[from] FileError),
     /// A symbolic link points to a file outside the folder. Such links are refused, so that users
     /// who can write to the folder cannot make the coordinator read other files.
-    #[error("{} is not read, because it links to a file outside of {}. Hint: Replace the link with the file itself", path.display(), folder.display())]
+    #[error("{} is not read, because it links to a file outside of {}. Hint: Replace the link with the file \
+             itself", path.display(), folder.display())]
     Elsewhere { path: PathBuf, folder: PathBuf },
     /// The file's name contains invisible characters or control characters. The field `name`
     /// contains the name with these characters escaped.
     #[error("the file name \"{name}\" in {} contains invisible characters. Hint: Rename the file", folder.display())]
     Unseen { name: String, folder: PathBuf },
-    #[error("{} is larger than the limit of {LARGEST} bytes. Hint: Keep only the UpgradePlan in this file, without its \
-             `status` field", path.display())]
+    #[error("{} is larger than the limit of {LARGEST} bytes. Hint: Keep only the UpgradePlan in this file, \
+             without its `status` field", path.display())]
     TooLarge { path: PathBuf },
 }
 

@@ -25,12 +25,12 @@ pub(super) fn only_one(folder: &Path, found: &[Found]) -> Result<Wanted, String>
     let [Found { name, content }] = found else {
         let names: Vec<&str> = found.iter().map(|found| found.name.as_str()).collect();
         return Err(match names.as_slice() {
-            [] => format!(
-                "the folder {} contains no UpgradePlan file, so no upgrade starts",
-                folder.display()
-            ),
+            [] => {
+                format!("the folder {} contains no UpgradePlan file, so no upgrade starts", folder.display())
+            }
             names => format!(
-                "the folder {} contains several UpgradePlan files ({}), so none is applied. Hint: Keep exactly one and remove the others",
+                "the folder {} contains several UpgradePlan files ({}), so none is applied. Hint: Keep \
+                 exactly one and remove the others",
                 folder.display(),
                 names.join(", ")
             ),

@@ -17,8 +17,8 @@ pub(crate) fn authenticated<T>(keeper: &Keeper, request: &Request<T>) -> Result<
     let certificates = request.peer_certs().unwrap_or_default();
     let Some(certificate) = certificates.first() else {
         return Err(Status::unauthenticated(
-            "this request needs a client certificate. Hint: An agent gets one with `liftlock-agent join`, and an \
-             operator gets one with `liftlock login`",
+            "this request needs a client certificate. Hint: An agent gets one with `liftlock-agent join`, \
+             and an operator gets one with `liftlock login`",
         ));
     };
     let peer =
@@ -36,8 +36,8 @@ pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -
     }
     let allowed: Vec<&str> = roles.iter().map(|role| role.name()).collect();
     Err(Status::permission_denied(format!(
-        "permission denied for {}: this action requires the {} role. Hint: Ask an operator for a token \
-         with that role",
+        "permission denied for {}: this action requires the {} role. Hint: Ask an operator for a token with \
+         that role",
         peer.subject,
         allowed.join(" or "),
     )))

@@ -152,8 +152,8 @@ impl Conversation {
         })?;
         let Some(FromAgent::Hello(hello)) = first? else {
             return Err(Status::invalid_argument(
-                "the agent did not start the connection with the expected message (Hello). Hint: Install the same version of Liftlock on \
-                 the node and on the coordinator",
+                "the agent did not start the connection with the expected message (Hello). Hint: Install \
+                 the same version of Liftlock on the node and on the coordinator",
             ));
         };
         let (peer, node, answers) = (self.peer.clone(), self.node.clone(), outbox.clone());
@@ -193,8 +193,8 @@ impl Conversation {
         }
         match message {
             None => Err(Status::invalid_argument(
-                "the agent sent a message that the coordinator does not understand. Hint: Install the \
-                 same version of Liftlock on both machines",
+                "the agent sent a message that the coordinator does not understand. Hint: Install the same \
+                 version of Liftlock on both machines",
             )),
             known => Ok(known),
         }

@@ -26,7 +26,8 @@ async fn with_keeper<T: Send + 'static>(
         tracing::error!(%error, "a request failed because of an internal error: please report this error, \
             and include the preceding log lines");
         Status::internal(format!(
-            "the request failed because of an internal error in the coordinator. Cause: {error}. Hint: Report this error with the output of `journalctl -u liftlock`"
+            "the request failed because of an internal error in the coordinator. Cause: {error}. \
+             Hint: Report this error with the output of `journalctl -u liftlock`"
         ))
     };
     done.map_err(inside)?.map_err(|error| status(&error))

@@ -509,8 +509,8 @@ impl OperatorService for Operators {
         let peer = caller(&self.keeper, &request, READERS)?;
         let page = self.page.as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "the coordinator's web page is not enabled. Hint: On the coordinator's machine, set `page-listen` in \
-                 /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`",
+                "the coordinator's web page is not enabled. Hint: On the coordinator's machine, set \
+                 `page-listen` in /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`",
             )
         })?;
         let opened = page.open(peer, &request.get_ref().host);
@@ -529,8 +529,8 @@ impl OperatorService for Operators {
 fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
     if !refreshed && refusal.rule == "version-not-offered" {
         refusal.message.push_str(
-            ". Note: The nodes' package lists may be outdated, and you do not have permission to update them. \
-             Hint: Ask an operator to run `liftlock versions`, which updates the lists",
+            ". Note: The nodes' package lists may be outdated, and you do not have permission to update \
+             them. Hint: Ask an operator to run `liftlock versions`, which updates the lists",
         );
     }
     refusal

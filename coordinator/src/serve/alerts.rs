@@ -39,7 +39,10 @@ pub(super) struct Prometheus {
 enum AskError {
     #[error(transparent)]
     Https(#[from] HttpsError),
-    #[error("the server answered {0} instead of 200. Hint: Check `url` and `bearer-token-file` in the section [alerts] of the coordinator's configuration")]
+    #[error(
+        "the server answered {0} instead of 200. Hint: Check `url` and `bearer-token-file` in the section \
+         [alerts] of the coordinator's configuration"
+    )]
     Status(StatusCode),
     #[error(transparent)]
     Answer(#[from] AnswerError),
@@ -51,16 +54,18 @@ impl Prometheus {
     pub(super) fn checked(self) -> Result<Self, String> {
         if self.url.contains('@') {
             return Err(
-                "the URL in [alerts] must not contain a user name. Hint: Remove the user name, and set `bearer-token-file`"
+                "the URL in [alerts] must not contain a user name. Hint: Remove the user name, and set \
+                 `bearer-token-file`"
                     .to_owned(),
             );
         }
-        let url =
-            self.address().map_err(|why| format!("[alerts] url = \"{}\" is invalid. Cause: {why}", self.url))?;
+        let url = self
+            .address()
+            .map_err(|why| format!("[alerts] url = \"{}\" is invalid. Cause: {why}", self.url))?;
         if self.bearer_token_file.is_some() && url.scheme() != Some(&Scheme::HTTPS) {
             return Err(format!(
-                "[alerts] url = \"{}\" would send the token from `bearer-token-file` unencrypted. Hint: Start the URL with https://, \
-                 or remove `bearer-token-file`",
+                "[alerts] url = \"{}\" would send the token from `bearer-token-file` unencrypted. \
+                 Hint: Start the URL with https://, or remove `bearer-token-file`",
                 self.url
             ));
         }
@@ -69,11 +74,10 @@ impl Prometheus {
 
     fn address(&self) -> Result<Uri, String> {
         let allowed = "Use a URL such as https://prometheus.example:9090";
-        let base = self.url.parse::<Uri>().map_err(|error| {
-            format!(
-                "the URL cannot be parsed ({error}). Hint: {allowed}"
-            )
-        })?;
+        let base = self
+            .url
+            .parse::<Uri>()
+            .map_err(|error| format!("the URL cannot be parsed ({error}). Hint: {allowed}"))?;
         let known = base.scheme().is_some_and(|scheme| *scheme == Scheme::HTTPS || *scheme == Scheme::HTTP);
         if !known || base.query().is_some() {
             return Err(format!(

@@ -26,12 +26,13 @@ enum FetchError {
     #[error(transparent)]
     Https(#[from] HttpsError),
     #[error(
-        "the server answered {0} instead of 200. Hint: Check that the setting `catalogue` is the URL of the file itself"
+        "the server answered {0} instead of 200. Hint: Check that the setting `catalogue` is the URL of the \
+         file itself"
     )]
     Status(StatusCode),
     #[error(
-        "the file's checksum does not match the setting `catalogue-sha256`. Note: The file's SHA-256 is {0}. Hint: Check the \
-         file, or correct the setting and run `systemctl restart liftlock`"
+        "the file's checksum does not match the setting `catalogue-sha256`. Note: The file's SHA-256 is \
+         {0}. Hint: Check the file, or correct the setting and run `systemctl restart liftlock`"
     )]
     OtherContent(Checksum),
     #[error(transparent)]
@@ -48,7 +49,8 @@ pub(super) async fn fetch_with_retries(source: Option<CatalogueSource>) {
         match obtain(&fetched).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::warn!(url = %fetched.url, %error, "could not fetch the catalogue of approved versions; trying again in a minute");
+                tracing::warn!(url = %fetched.url, %error, "could not fetch the catalogue of approved \
+                    versions; trying again in a minute");
             }
         }
         tokio::time::sleep(RETRY).await;

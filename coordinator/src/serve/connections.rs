@@ -96,7 +96,9 @@ impl Connections {
                 }
                 Err(error) => {
                     if !logged {
-                        tracing::error!(%error, "the coordinator cannot accept a new connection. Hint: Close other connections, or increase the limit of open files (LimitNOFILE in systemd)");
+                        tracing::error!(%error, "the coordinator cannot accept a new connection. \
+                            Hint: Close other connections, or increase the limit of open files (LimitNOFILE \
+                            in systemd)");
                         logged = true;
                     }
                     sleep(ACCEPT_RETRY_DELAY).await;
@@ -121,7 +123,8 @@ impl Connections {
             if !open.crowded {
                 tracing::warn!(
                     newest_client = %address,
-                    "more than {MAX_UNAUTHENTICATED_CONNECTIONS} connections are not authenticated, so the coordinator closes some of them"
+                    "more than {MAX_UNAUTHENTICATED_CONNECTIONS} connections are not authenticated, so the \
+                     coordinator closes some of them"
                 );
             }
             open.close_one_unauthenticated();

@@ -205,7 +205,8 @@ impl HookTarget {
                 let program = argv.first().map(String::as_str).unwrap_or_default();
                 if !Path::new(program).is_absolute() {
                     return Err(format!(
-                        "`command` must start with the absolute path of a program, not {program:?}. Note: The command is not run in a shell"
+                        "`command` must start with the absolute path of a program, not {program:?}. \
+                         Note: The command is not run in a shell"
                     ));
                 }
                 Ok(())
@@ -214,7 +215,8 @@ impl HookTarget {
                 let uri = address(url).map_err(|why| format!("`url` is invalid. Cause: {why}"))?;
                 if self.bearer_token_file.is_some() && uri.scheme() != Some(&Scheme::HTTPS) {
                     return Err(
-                        "the token from `bearer-token-file` would be sent unencrypted. Hint: Start the URL with https://, or remove `bearer-token-file`"
+                        "the token from `bearer-token-file` would be sent unencrypted. Hint: Start the URL \
+                         with https://, or remove `bearer-token-file`"
                             .to_owned(),
                     );
                 }

@@ -35,11 +35,13 @@ pub(super) enum LeftoverError {
     #[error("cannot check whether an earlier call of this hook has left processes running. Cause: {0}")]
     Unseen(#[from] FileError),
     #[error(
-        "cannot call this hook again, because process {pid} from an earlier call still runs and the coordinator cannot kill it. Cause: {why}. Hint: End this process on the coordinator's machine"
+        "cannot call this hook again, because process {pid} from an earlier call still runs and the \
+         coordinator cannot kill it. Cause: {why}. Hint: End this process on the coordinator's machine"
     )]
     Runs { pid: i32, why: io::Error },
     #[error(
-        "cannot call this hook again, because an earlier call keeps starting new processes. Hint: End these processes on the coordinator's machine"
+        "cannot call this hook again, because an earlier call keeps starting new processes. Hint: End these \
+         processes on the coordinator's machine"
     )]
     Multiplies,
 }

@@ -93,12 +93,14 @@ pub enum ServeError {
     },
     /// The setting `catalogue-sha256` is set, but `catalogue` is not.
     #[error(
-        "the setting `catalogue-sha256` needs the setting `catalogue`, which is missing. Hint: Set `catalogue` to the https URL of your list of allowed versions, or remove `catalogue-sha256`"
+        "the setting `catalogue-sha256` needs the setting `catalogue`, which is missing. Hint: Set \
+         `catalogue` to the https URL of your list of allowed versions, or remove `catalogue-sha256`"
     )]
     NoCatalogue,
     /// Both a folder and a cluster are set as the source of `UpgradePlan`s.
     #[error(
-        "the coordinator can read UpgradePlans from a folder or from a cluster, but both are configured. Hint: Remove the setting `plans` ({}) or `plans-kubeconfig` ({})",
+        "the coordinator can read UpgradePlans from a folder or from a cluster, but both are configured. \
+         Hint: Remove the setting `plans` ({}) or `plans-kubeconfig` ({})",
         folder.display(),
         kubeconfig.display()
     )]
@@ -140,9 +142,9 @@ pub enum ServeError {
     /// A background task of the coordinator has panicked. The coordinator stops, because a rollout
     /// might make no progress without this task.
     #[error(
-        "the coordinator is shutting down because of an internal error. Cause: {0}. Note: systemd will restart \
-         the coordinator, and the rollout will continue. Hint: Please report this message and the log lines \
-         before it"
+        "the coordinator is shutting down because of an internal error. Cause: {0}. Note: systemd will \
+         restart the coordinator, and the rollout will continue. Hint: Please report this message and the \
+         log lines before it"
     )]
     Broken(JoinError),
 }

@@ -64,12 +64,13 @@ pub(super) struct CertificateFiles {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PageError {
     #[error(
-        "cannot listen on {address} for the web page. Cause: {source}. Hint: Free this port. Hint: Or change the \
-         setting `page-listen` and run `systemctl restart liftlock`"
+        "cannot listen on {address} for the web page. Cause: {source}. Hint: Free this port. Hint: Or \
+         change the setting `page-listen` and run `systemctl restart liftlock`"
     )]
     Listen { address: SocketAddr, source: io::Error },
     #[error(
-        "cannot use the web page's certificate. Cause: {0}. Hint: Provide a valid PEM file at that path. Hint: Or set `page-certificate` to another file and run `systemctl restart liftlock`"
+        "cannot use the web page's certificate. Cause: {0}. Hint: Provide a valid PEM file at that path. \
+         Hint: Or set `page-certificate` to another file and run `systemctl restart liftlock`"
     )]
     Certificate(String),
 }
@@ -103,19 +104,27 @@ impl PageSettings {
             (None, None) => None,
             _ => {
                 return Err(
-                    "only one of the settings `page-certificate` and `page-key` is set. Hint: Set both or neither".to_owned()
+                    "only one of the settings `page-certificate` and `page-key` is set. Hint: Set both or \
+                     neither"
+                        .to_owned(),
                 );
             }
         };
         let Some(listen) = listen else {
             return match (url, certificate) {
                 (None, None) => Ok(None),
-                _ => Err("the web page's settings need `page-listen`, which is missing. Hint: Set `page-listen`, or remove the other `page-*` settings"
-                    .to_owned()),
+                _ => Err(
+                    "the web page's settings need `page-listen`, which is missing. Hint: Set `page-listen`, \
+                     or remove the other `page-*` settings"
+                        .to_owned(),
+                ),
             };
         };
         let invalid = |url: String| {
-            format!("the setting `page-url` has the invalid value \"{url}\". Hint: Write it as https://HOST:PORT, without a path")
+            format!(
+                "the setting `page-url` has the invalid value \"{url}\". Hint: Write it as \
+                 https://HOST:PORT, without a path"
+            )
         };
         let url = url.map(|url| origin(&url).ok_or_else(|| invalid(url))).transpose()?;
         Ok(Some(Self { listen, url, certificate }))

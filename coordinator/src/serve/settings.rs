@@ -318,10 +318,12 @@ fn catalogue_source(
     match sha256 {
         None if is_path => Ok(Some(CatalogueSource::File(named.into()))),
         Some(_) if is_path => refused(
-            "this is a file path, but the setting `catalogue-sha256` works only with an https URL. Hint: To use the file, remove `catalogue-sha256`",
+            "this is a file path, but the setting `catalogue-sha256` works only with an https URL. Hint: To \
+             use the file, remove `catalogue-sha256`",
         ),
         None => refused(
-            "a URL needs a checksum to verify the download. Hint: Set `catalogue-sha256` to the checksum that `sha256sum` prints for the file",
+            "a URL needs a checksum to verify the download. Hint: Set `catalogue-sha256` to the checksum \
+             that `sha256sum` prints for the file",
         ),
         Some(sha256) => match named.parse::<Uri>() {
             Ok(url) if url.scheme() == Some(&Scheme::HTTPS) => {

@@ -132,7 +132,9 @@ impl SledStore {
                 self.sled.db.get(pieces::staged_key(number)).map_err(|e| store_error(&self.folder, e))?;
             value.and_then(|value| pieces::decode_staged(&value)).ok_or_else(|| StoreError::Corrupt {
                 path: self.folder.clone(),
-                why: format!("an interrupted write cannot be completed, because part {number} of its data is missing"),
+                why: format!(
+                    "an interrupted write cannot be completed, because part {number} of its data is missing"
+                ),
             })
         });
         let mut portions = pieces::portions(writes.collect::<Result<_, _>>()?);
@@ -221,16 +223,23 @@ fn verify_commit_count(folder: &Path, db: &sled::Db, witness: &CommitCountFile) 
     let known = read_counter(folder, db, COMMITS)?.unwrap_or(0);
     let file = folder.join("witness");
     let file = file.display();
-    let unreadable = |error| corrupt(format!("the file {file}, which counts the database's writes, cannot be read. Cause: {error}"));
+    let unreadable = |error| {
+        corrupt(format!(
+            "the file {file}, which counts the database's writes, cannot be read. Cause: {error}"
+        ))
+    };
     match witness.read().map_err(unreadable)? {
         None if known == 0 => Ok(0),
-        None => Err(corrupt(format!("the file {file}, which counts the database's writes, is missing or empty"))),
+        None => {
+            Err(corrupt(format!("the file {file}, which counts the database's writes, is missing or empty")))
+        }
         Some(seen) if known == seen || known == seen + 1 => Ok(known),
         Some(seen) if known < seen => {
             Err(corrupt(format!("the database has lost the last {} of its {seen} writes", seen - known)))
         }
         Some(seen) => Err(corrupt(format!(
-            "the database does not match the file {file}, which counts its writes. The database has {known} writes, and the file says {seen}"
+            "the database does not match the file {file}, which counts its writes. The database has {known} \
+             writes, and the file says {seen}"
         ))),
     }
 }

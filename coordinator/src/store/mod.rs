@@ -73,8 +73,9 @@ impl Batch {
 pub enum StoreError {
     /// Another process has opened the store.
     #[error(
-        "the coordinator's database {} is open in another process. Note: Only one coordinator may use a state \
-         folder. Hint: Stop the other coordinator, or start this coordinator with a different --state-dir",
+        "the coordinator's database {} is open in another process. Note: Only one coordinator may use a \
+         state folder. Hint: Stop the other coordinator, or start this coordinator with a different \
+         --state-dir",
         path.display()
     )]
     Locked {
@@ -96,7 +97,9 @@ pub enum StoreError {
     #[error(
         "the coordinator's database {} is damaged. Cause: {why}. Hint: Restore a backup with `liftlock \
          restore FILE --replace`. Hint: If you have no backup, move the database's folder away and start \
-         the coordinator. The agents then reconnect, but the current upgrade and the history are lost. Note: Restoring or moving the database can make revoked certificates valid again. Check them afterwards, and revoke them if necessary", path.display()
+         the coordinator. The agents then reconnect, but the current upgrade and the history are lost. \
+         Note: Restoring or moving the database can make revoked certificates valid again. Check them \
+         afterwards, and revoke them if necessary", path.display()
     )]
     Corrupt {
         /// The store's folder.
@@ -107,8 +110,8 @@ pub enum StoreError {
     /// A record cannot be parsed.
     #[error(
         "the entry {key} in the coordinator's database cannot be read. Cause: {why}. Hint: Install the \
-         version of Liftlock that last used this database. Hint: Or restore a backup with `liftlock restore FILE \
-         --replace`"
+         version of Liftlock that last used this database. Hint: Or restore a backup with `liftlock restore \
+         FILE --replace`"
     )]
     Unreadable {
         /// The record's key.
@@ -129,7 +132,8 @@ pub enum StoreError {
     },
     /// An earlier write to the database failed.
     #[error(
-        "the coordinator's database accepts no more changes, because an earlier write failed. Cause: {why}. Hint: When the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine"
+        "the coordinator's database accepts no more changes, because an earlier write failed. Cause: {why}. \
+         Hint: When the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine"
     )]
     Failed {
         /// The error of the first batch that failed.

@@ -68,7 +68,10 @@ impl AddonsView {
     /// Renders the changes to the add-ons. The first line says how many objects are created,
     /// changed, pruned and so on. Below it, each object that changes has its own line.
     pub fn table(&self, paint: Paint) -> String {
-        let title = format!("Expected result of applying your add-on manifests for {} on {}:", self.to_version, self.node);
+        let title = format!(
+            "Expected result of applying your add-on manifests for {} on {}:",
+            self.to_version, self.node
+        );
         let title = paint.paint(Tone::Strong, &title);
         if let Some(unknown) = &self.unknown {
             return format!("{title} unknown. Cause: {unknown}\n");

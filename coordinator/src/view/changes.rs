@@ -4,10 +4,10 @@ use jiff::Timestamp;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 
 use crate::core::rollout::cause::Cause;
-use crate::view::{Named as _, counted};
 use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::{LeaseTime, RolloutNodeView, RolloutView};
 use crate::view::time::format_duration;
+use crate::view::{Named as _, counted};
 
 /// One human-readable line that describes a change of a rollout or of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -72,9 +72,9 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
         );
     }
     if !joins.is_empty() && edits.iter().any(|EditView { edit, .. }| edit.is_in_a_file()) {
-        let missing = "do not get your edits. kubeadm generates their files from kubeadm-config and kubelet-config";
-        let _ =
-            writeln!(text, "  New nodes ({}) {missing}", paint.paint(Tone::Notice, &named(joins)));
+        let missing =
+            "do not get your edits. kubeadm generates their files from kubeadm-config and kubelet-config";
+        let _ = writeln!(text, "  New nodes ({}) {missing}", paint.paint(Tone::Notice, &named(joins)));
     }
     text
 }

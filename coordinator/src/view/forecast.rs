@@ -221,7 +221,8 @@ impl ForecastView {
         if self.bound_otherwise > 0 {
             let _ = writeln!(
                 text,
-                "  The forecast may be wrong for {}, because it ignores affinities, spread constraints, host ports and devices",
+                "  The forecast may be wrong for {}, because it ignores affinities, spread constraints, \
+                 host ports and devices",
                 counted(self.bound_otherwise, "pod")
             );
         }

@@ -135,7 +135,8 @@ impl View for LogsView {
             // The agent runs a command even if it cannot store the output. So missing output does
             // not mean that no step has run.
             return format!(
-                "No command output is stored on {0}. `liftlock history {0}` shows whether steps have run there.\n",
+                "No command output is stored on {0}. `liftlock history {0}` shows whether steps have run \
+                 there.\n",
                 self.node
             );
         }
@@ -198,7 +199,8 @@ mod tests {
     fn logs_command_suggests_liftlock_history_if_no_output_is_stored() {
         assert_eq!(
             render(&view(Vec::new(), false), Format::Table, Paint::OFF).unwrap(),
-            "No command output is stored on cp1. `liftlock history cp1` shows whether steps have run there.\n"
+            "No command output is stored on cp1. `liftlock history cp1` shows whether steps have run \
+             there.\n"
         );
     }
 

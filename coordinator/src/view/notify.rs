@@ -67,8 +67,9 @@ impl DestinationView {
 impl View for NotifyView {
     fn table(&self, paint: Paint) -> String {
         if self.destinations.is_empty() {
-            return "No destination for notifications is configured. Hint: Add a section [[notify]] to the coordinator's configuration \
-                    /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`.\n"
+            return "No destination for notifications is configured. Hint: Add a section [[notify]] to the \
+                    coordinator's configuration /etc/liftlock/coordinator.toml and run `systemctl restart \
+                    liftlock`.\n"
                 .to_owned();
         }
         let mut table =

@@ -398,7 +398,8 @@ impl PlanAnswerView {
         way.dedup();
         let way = format!("Path: {}, {stops} stops, one after the other", way.join(" → "));
         let mut text = format!(
-            "{}\nEach stop has its own plan. Before a plan starts, the coordinator recomputes it from the current state of the nodes. If the plan has changed, the rollout halts.\n",
+            "{}\nEach stop has its own plan. Before a plan starts, the coordinator recomputes it from the \
+             current state of the nodes. If the plan has changed, the rollout halts.\n",
             paint.paint(Tone::Strong, &way)
         );
         for (number, plan) in (1..).zip(self.plans()) {
@@ -495,7 +496,8 @@ impl PlanView {
         if self.policy.redeploy {
             let _ = writeln!(
                 text,
-                "Each node's whole operating system is replaced (--redeploy). The command for this is set in the node's agent.toml"
+                "Each node's whole operating system is replaced (--redeploy). The command for this is set \
+                 in the node's agent.toml"
             );
         }
         if !self.policy.control_planes.is_empty() && self.membership.is_none() {
@@ -515,8 +517,8 @@ impl PlanView {
         if self.policy.workers_skip_stops {
             let _ = writeln!(
                 text,
-                "Workers skip some intermediate versions, because Kubernetes allows a kubelet to be older than the API \
-                    server"
+                "Workers skip some intermediate versions, because Kubernetes allows a kubelet to be older \
+                 than the API server"
             );
         }
         if !self.policy.accepted.is_empty() {
@@ -584,7 +586,8 @@ impl PlanView {
                 format!("{} {}.{until}", paint.paint(Tone::Notice, &line), end.why)
             }
             (PointOfNoReturn::Behind, _) => format!(
-                "{} The first control plane already runs {}. You can roll back single nodes with `liftlock rollback NODE` until the last node is upgraded.",
+                "{} The first control plane already runs {}. You can roll back single nodes with `liftlock \
+                 rollback NODE` until the last node is upgraded.",
                 paint.paint(Tone::Notice, "The cluster cannot be rolled back as a whole."),
                 self.to_version
             ),
@@ -608,7 +611,8 @@ impl PlanView {
 fn why_etcd(release: EtcdRelease) -> String {
     let why = EtcdMinor::after(release).map_or_else(String::new, |next| {
         format!(
-            "The next minor version of Kubernetes installs etcd {}. Before that upgrade, every etcd member must run {} or later. Otherwise, {}.\n",
+            "The next minor version of Kubernetes installs etcd {}. Before that upgrade, every etcd member \
+             must run {} or later. Otherwise, {}.\n",
             next.name(),
             next.wants,
             next.otherwise
@@ -628,14 +632,18 @@ fn point_of_no_return_text(cause: Cause, to: KubernetesVersion) -> String {
              new version writes. After this step, you must finish the upgrade to {minor}. The only way back \
              is to restore the etcd snapshot, which loses all later writes"
         ),
-        Cause::Membership => "From this step on, the old nodes are removed from the cluster, and `liftlock rollback --cluster` can no longer bring them back. If a node fails, retry it"
-            .to_owned(),
+        Cause::Membership => {
+            "From this step on, the old nodes are removed from the cluster, and `liftlock rollback \
+             --cluster` can no longer bring them back. If a node fails, retry it"
+                .to_owned()
+        }
         Cause::Replaced => "This step replaces the node's whole operating system, and no copy of the old \
              system remains. If a node fails, retry it"
             .to_owned(),
         Cause::ApiMinor => format!(
-            "After this step, API servers of {minor} may store objects in a format that older API \
-             servers cannot read. From then on, kubeadm does not support a rollback of the whole cluster. You can still retry or roll back a single failed node"
+            "After this step, API servers of {minor} may store objects in a format that older API servers \
+             cannot read. From then on, kubeadm does not support a rollback of the whole cluster. You can \
+             still retry or roll back a single failed node"
         ),
     }
 }
@@ -697,9 +705,7 @@ fn describe_local_packages(step: &Step, source: &PackageSource) -> Option<String
     match step {
         Step::RefreshPackages {} => Some(format!("reads SHA256SUMS in {directory}")),
         Step::FetchPackages { version } => Some(format!("finds the packages of {version} {listed}")),
-        Step::InstallKubeadm { version } => {
-            Some(format!("installs kubeadm {version} from a file {listed}"))
-        }
+        Step::InstallKubeadm { version } => Some(format!("installs kubeadm {version} from a file {listed}")),
         Step::InstallKubelet { version } => {
             Some(format!("installs kubelet and kubectl {version} from files {listed}"))
         }
@@ -752,20 +758,24 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             "copies kubeconfigs, kubelet files and package versions into the backup folder".to_owned()
         }
         Step::SealProtectedPaths {} => {
-            "records the state of the protected files, to detect changes later. It also backs up small files that the upgrade must not change".to_owned()
+            "records the state of the protected files, to detect changes later. It also backs up small \
+             files that the upgrade must not change".to_owned()
         }
         Step::VerifyControlPlane { version } => {
-            format!("checks that the control plane's containers, this node's API server and kubeadm-config are at {version}")
+            format!("checks that the control plane's containers, this node's API server and kubeadm-config \
+                     are at {version}")
         }
         Step::Drain { timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, allow_only_schedulable_node, on_blocked } => {
-            let mut text = format!("cordons the node and tries for up to {timeout_seconds} s to evict its pods. Evictions respect disruption budgets");
+            let mut text = format!("cordons the node and tries for up to {timeout_seconds} s to evict its \
+                                    pods. Evictions respect disruption budgets");
             let also = [
                 (*delete_unmanaged_pods, "The drain also deletes pods that no controller would recreate"),
                 (*delete_empty_dir_data, "The drain also deletes pods with emptyDir data"),
                 (*allow_only_schedulable_node, "The drain continues even if no other node accepts pods"),
-                (*on_blocked == OnBlocked::Skip, "If disruption budgets still block the drain after the time \
-                    limit, the node is rolled back and skipped"),
-                (*on_blocked == OnBlocked::Force, "After the time limit, pods that a budget still blocks are deleted instead"),
+                (*on_blocked == OnBlocked::Skip, "If disruption budgets still block the drain after the \
+                    time limit, the node is rolled back and skipped"),
+                (*on_blocked == OnBlocked::Force, "After the time limit, pods that a budget still blocks \
+                    are deleted instead"),
             ];
             for (_, what) in also.into_iter().filter(|(wanted, _)| *wanted) {
                 let _ = write!(text, ". {what}");
@@ -773,12 +783,15 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             text
         }
         Step::Redeploy { version, .. } => format!(
-            "stops the containers, saves the files that are listed as protected, and replaces the operating system. The step ends when the new system has these files, plus kubeadm and kubelet {version}"
+            "stops the containers, saves the files that are listed as protected, and replaces the operating \
+             system. The step ends when the new system has these files, plus kubeadm and kubelet {version}"
         ),
         Step::KubeadmJoin { role, .. } => {
             let also = if role.is_control_plane() { " and a key that decrypts the cluster's certificates" } else { "" };
             format!(
-                "joins the node to the cluster with a bootstrap token{also}. A control plane creates these credentials for this join. They are never shown. Their private file exists only while kubeadm runs"
+                "joins the node to the cluster with a bootstrap token{also}. A control plane creates these \
+                 credentials for this join. They are never shown. Their private file exists only while \
+                 kubeadm runs"
             )
         }
         Step::KubeadmReset { role: Role::Worker } => {
@@ -808,7 +821,8 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             digest.get(..12).unwrap_or(digest)
         ),
         Step::VerifyProtectedPaths {} => {
-            "checks whether the upgrade changed files that it must not change, and restores them. The step fails if a file cannot be restored".to_owned()
+            "checks whether the upgrade changed files that it must not change, and restores them. The step \
+             fails if a file cannot be restored".to_owned()
         }
     })
 }

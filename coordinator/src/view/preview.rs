@@ -160,7 +160,8 @@ impl Preview {
         let heading = self.heading("Rolls back", back.len(), from, to);
         let mut text = format!("{}\n{}", paint.paint(Tone::Strong, &heading), numbered(&back));
         text.push_str(if self.rollout.membership.is_some() {
-            "The nodes that this rollout added are removed from the cluster. Pods can be scheduled on the old nodes again.\n"
+            "The nodes that this rollout added are removed from the cluster. Pods can be scheduled on the \
+             old nodes again.\n"
         } else {
             "Each node gets back the packages and files that it had before the upgrade.\n\
              Settings that you have changed in these files since then are lost.\n"
@@ -204,7 +205,10 @@ impl Preview {
         for (fate, nodes) in [
             ("Nodes that finish their steps first", self.in_phase(|phase| phase == NodePhase::Leased)),
             ("Nodes that will not be upgraded", self.in_phase(is_old)),
-            ("Nodes that stay as they are", self.in_phase(|phase| phase != NodePhase::Leased && !is_old(phase))),
+            (
+                "Nodes that stay as they are",
+                self.in_phase(|phase| phase != NodePhase::Leased && !is_old(phase)),
+            ),
         ] {
             let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
             if !names.is_empty() {

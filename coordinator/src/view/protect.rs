@@ -208,7 +208,12 @@ impl View for ProtectionVerdictView {
             1 => "1 path has".to_owned(),
             count => format!("{count} paths have"),
         };
-        let _ = writeln!(text, "{}: {things} changed since {since}. Liftlock restores nothing now; it does that only at the end of a node's upgrade.", self.node);
+        let _ = writeln!(
+            text,
+            "{}: {things} changed since {since}. Liftlock restores nothing now; it does that only at the \
+             end of a node's upgrade.",
+            self.node
+        );
         text
     }
 }

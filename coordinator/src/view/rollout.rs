@@ -372,10 +372,8 @@ impl RolloutView {
             }
             (None, None) => (format!("{} → {}", self.from_version, self.to_version), "upgraded"),
         };
-        let (count, total, done) = match self.rollback_progress() {
-            Some((count, total)) => (count, total, "rolled back"),
-            None => (self.raised(), self.total(), done),
-        };
+        let done = if self.rollback_progress().is_some() { "rolled back" } else { done };
+        let (count, total) = self.progress();
         format!(
             "Rollout {}, {what}{}: {}, {count} of {total} nodes {done}",
             self.plan,
@@ -384,9 +382,14 @@ impl RolloutView {
         )
     }
 
+    /// How many nodes are finished, and of how many. A rollback counts only the nodes that it covers.
+    pub(crate) fn progress(&self) -> (usize, usize) {
+        self.rollback_progress().unwrap_or_else(|| (self.raised(), self.total()))
+    }
+
     /// How many nodes are rolled back, and how many nodes the rollback covers. `None` unless the
     /// rollout is rolling back or was rolled back.
-    pub(crate) fn rollback_progress(&self) -> Option<(usize, usize)> {
+    fn rollback_progress(&self) -> Option<(usize, usize)> {
         let is_covered = |node: &&RolloutNodeView| match node.phase {
             NodePhase::ToRollBack | NodePhase::RolledBack => true,
             NodePhase::Leased | NodePhase::Failed => node.rolls_back,

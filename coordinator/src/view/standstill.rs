@@ -103,7 +103,8 @@ impl RolloutView {
             node: None,
             cause: Cause::Store,
             why: self.reason.clone().unwrap_or_else(|| "the coordinator cannot store changes".to_owned()),
-            help: "When the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine.".to_owned(),
+            help: "When the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine."
+                .to_owned(),
         }
     }
 
@@ -228,7 +229,15 @@ impl RolloutNodeView {
     }
 
     fn stuck(&self, cause: Cause, since: Option<Timestamp>, why: String, help: String) -> Standstill {
-        Standstill { stuck: true, pause_pending: false, since, node: Some(self.name.clone()), cause, why, help }
+        Standstill {
+            stuck: true,
+            pause_pending: false,
+            since,
+            node: Some(self.name.clone()),
+            cause,
+            why,
+            help,
+        }
     }
 }
 

@@ -123,13 +123,15 @@ impl View for VersionsView {
             (None, _) => {
                 writeln!(
                     text,
-                    "\nNo catalogue (a list of allowed versions) is configured, so every version that all nodes can install is allowed."
+                    "\nNo catalogue (a list of allowed versions) is configured, so every version that all \
+                     nodes can install is allowed."
                 )
             }
             (Some(path), None) => writeln!(text, "\nThe catalogue of allowed versions is {path}."),
             (Some(path), Some(flaw)) => writeln!(
                 text,
-                "\n{} no upgrade can be planned, because the list of allowed versions {path} cannot be read. Cause: {flaw}",
+                "\n{} no upgrade can be planned, because the list of allowed versions {path} cannot be \
+                 read. Cause: {flaw}",
                 paint.paint(Tone::Bad, "catalogue-unread:")
             ),
         };

@@ -111,7 +111,8 @@ pub struct Signers {
 pub enum SignatureError {
     /// Too few operators have signed the upgrade.
     #[error(
-        "the plan has too few valid signatures{}. The node's agent.toml requires {required}, but the plan has {valid}. Hint: To sign the plan, run `liftlock approve --sign KEY`",
+        "the plan has too few valid signatures{}. The node's agent.toml requires {required}, but the plan \
+         has {valid}. Hint: To sign the plan, run `liftlock approve --sign KEY`",
         if *expired { ", because a signature has expired" } else { "" }
     )]
     Upgrade {

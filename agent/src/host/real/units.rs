@@ -242,7 +242,9 @@ impl Units {
                     End::Well => return Ok(()),
                     End::Killed(signal) => return Err(HostError::CommandKilled { argv, signal, output }),
                     End::Badly(status) => status,
-                    End::Forgotten => format!("its systemd unit {unit} was stopped, so the exit status is unknown"),
+                    End::Forgotten => {
+                        format!("its systemd unit {unit} was stopped, so the exit status is unknown")
+                    }
                 };
                 Err(HostError::Command { argv, status, output })
             }
@@ -464,7 +466,9 @@ impl std::fmt::Display for End {
         match self {
             Self::Well => f.write_str("exit status 0"),
             Self::Badly(how) | Self::Killed(how) => f.write_str(how),
-            Self::Forgotten => f.write_str("the result is unknown, because the command's systemd unit was stopped"),
+            Self::Forgotten => {
+                f.write_str("the result is unknown, because the command's systemd unit was stopped")
+            }
         }
     }
 }
@@ -517,9 +521,10 @@ impl UnitProperties {
         match (self.active.as_str(), self.code, self.status) {
             ("inactive", ..) => End::Forgotten,
             ("active", nix::libc::CLD_EXITED, 0) => End::Well,
-            (_, nix::libc::CLD_EXITED, 0) => {
-                End::Badly(format!("systemd reports a failure ({}), although the exit status was 0", self.result))
-            }
+            (_, nix::libc::CLD_EXITED, 0) => End::Badly(format!(
+                "systemd reports a failure ({}), although the exit status was 0",
+                self.result
+            )),
             (_, nix::libc::CLD_EXITED, status) => End::Badly(format!("exit status {status}")),
             (_, nix::libc::CLD_KILLED, signal) => End::Killed(signal_name(signal)),
             (_, nix::libc::CLD_DUMPED, signal) => {

@@ -35,7 +35,10 @@ pub(super) fn identity(whereabouts: &ConnectOptions) -> Check {
         Ok((end_ms, found)) => {
             let (folder, end) = (found.folder().display(), format_timestamp(from_unix_ms(end_ms)));
             if end_ms.saturating_sub(now_ms) > EXPIRY_WARNING_MS {
-                return Check::passed(NAME, format!("your client certificate in {folder} is valid until {end}"));
+                return Check::passed(
+                    NAME,
+                    format!("your client certificate in {folder} is valid until {end}"),
+                );
             }
             Check::warning(
                 NAME,

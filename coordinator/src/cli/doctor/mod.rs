@@ -135,7 +135,8 @@ fn of_coordinator(checkup: Option<&Checkup>) -> Vec<CheckView> {
     let fix = "install the same version of Liftlock on this machine and on the coordinator's machine";
     let (version, others) = match checkup {
         None => {
-            let finding = "the coordinator's version is too old for `liftlock doctor`, so some checks of the coordinator and the nodes were skipped";
+            let finding = "the coordinator's version is too old for `liftlock doctor`, so some checks of \
+                           the coordinator and the nodes were skipped";
             (Check::warning(NAME, finding, fix), Vec::new())
         }
         Some(Checkup { version, checks, .. }) if version == own => (

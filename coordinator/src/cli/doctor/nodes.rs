@@ -64,8 +64,8 @@ pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<
         Check::failed(
             AGENT,
             format!("the agent is connected, but the cluster has no Node {name}"),
-            "enrol the agent with the name that `kubectl get nodes` shows. Hint: If the node was removed from the \
-             cluster, run `liftlock token revoke ID` with the ID from `liftlock token list`",
+            "enrol the agent with the name that `kubectl get nodes` shows. Hint: If the node was removed \
+             from the cluster, run `liftlock token revoke ID` with the ID from `liftlock token list`",
         )
     };
     let found = facts.map_or("", |facts| facts.agent_version.as_str());

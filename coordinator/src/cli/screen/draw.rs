@@ -95,7 +95,7 @@ fn cut(lines: &mut Vec<Line<'static>>, most: usize, mark: &'static str) {
 /// Returns a progress bar that shows how many nodes are upgraded or, in a rollback, rolled back.
 /// The rollout's elapsed time and expected end time follow the bar.
 fn progress(rollout: &RolloutView, now: Timestamp, paint: Paint) -> String {
-    let (count, total) = rollout.rollback_progress().unwrap_or_else(|| (rollout.raised(), rollout.total()));
+    let (count, total) = rollout.progress();
     let filled = BAR * count / total.max(1);
     let bar = paint.paint(Tone::Good, &"━".repeat(filled));
     let bar = bar + &paint.paint(Tone::Faint, &"╌".repeat(BAR.saturating_sub(filled)));

@@ -52,7 +52,9 @@ pub(super) async fn invite(
     }
     if args.output == Format::Table && !nodes.is_empty() {
         output::note(&format!(
-            "Install the package liftlock-agent on each node. Then run the node's join command there as root. Each command works once, until {until}. `liftlock nodes` shows which agents are connected."
+            "Install the package liftlock-agent on each node. Then run the node's join command there as \
+             root. Each command works once, until {until}. `liftlock nodes` shows which agents are \
+             connected."
         ));
     }
     Ok(Exit::Done)
@@ -125,10 +127,13 @@ async fn revoke(client: &mut Client, created: &[CreateTokenResponse]) {
     let Some(id) = ids.pop() else { return };
     let count = counted(created.len(), "token");
     match client.revoke_token(RevokeTokenRequest { id, fenced: false, unused: ids }).await {
-        Ok(_) => output::note(&format!("Liftlock could not print all join commands, so it revoked the {count} that you did not receive.")),
+        Ok(_) => output::note(&format!(
+            "Liftlock could not print all join commands, so it revoked the {count} that you did not receive."
+        )),
         Err(status) => {
             output::note(&format!(
-                "Liftlock could not print all join commands, and then failed to revoke the {count} that you did not receive. Cause: {}. Note: An unused token stays valid until it expires",
+                "Liftlock could not print all join commands, and then failed to revoke the {count} that you \
+                 did not receive. Cause: {}. Note: An unused token stays valid until it expires",
                 status.message()
             ));
         }
@@ -139,15 +144,17 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
     if created.coordinator.is_empty() {
         return Err(CliError::Failed(
             "the coordinator runs an older version of Liftlock and does not report its own address. \
-             Hint: Install the same version on this machine and on the coordinator. Hint: Or create a token for a single node with \
-             --node"
+             Hint: Install the same version on this machine and on the coordinator. Hint: Or create a token \
+             for a single node with --node"
                 .to_owned(),
         ));
     }
     let token: JoinToken = created.token.parse()?;
     let coordinator = created.coordinator.parse::<CoordinatorUrl>().map_err(|_invalid| {
         CliError::Failed(format!(
-            "cannot print the join commands, because the coordinator's address \"{}\" is invalid. Hint: To set the coordinator's DNS name or IP address, run `liftlock init --name NAME` on the coordinator's machine",
+            "cannot print the join commands, because the coordinator's address \"{}\" is invalid. Hint: To \
+             set the coordinator's DNS name or IP address, run `liftlock init --name NAME` on the \
+             coordinator's machine",
             created.coordinator
         ))
     })?;
@@ -158,7 +165,8 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
 pub(super) async fn without_agent(desk: &CliContext, kubeconfig: &Path) -> Result<NodeList, CliError> {
     let nodes = resource::nodes(kubeconfig).await.map_err(|why| {
         CliError::Failed(format!(
-            "cannot list the Nodes of the cluster. Cause: {why}. Hint: Give another kubeconfig with --kubeconfig. Hint: Or run `kubectl get nodes -o name | liftlock token create --nodes-file -`"
+            "cannot list the Nodes of the cluster. Cause: {why}. Hint: Give another kubeconfig with \
+             --kubeconfig. Hint: Or run `kubectl get nodes -o name | liftlock token create --nodes-file -`"
         ))
     })?;
     let mut client = desk.whereabouts.connect().await?;
@@ -168,7 +176,10 @@ pub(super) async fn without_agent(desk: &CliContext, kubeconfig: &Path) -> Resul
     let (done, left): (Vec<NodeName>, Vec<NodeName>) =
         nodes.into_iter().partition(|node| enrolled.contains(node.as_str()));
     if !done.is_empty() {
-        output::note(&format!("Skipped {} whose agent already has a certificate from the coordinator.", counted(done.len(), "node")));
+        output::note(&format!(
+            "Skipped {} whose agent already has a certificate from the coordinator.",
+            counted(done.len(), "node")
+        ));
     }
     Ok(NodeList(left))
 }

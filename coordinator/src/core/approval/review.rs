@@ -17,7 +17,8 @@ use crate::core::plan::planning::is_sealed;
 use crate::core::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
 
 /// The advice for a plan that a coordinator of the same version never makes.
-const NOT_TRUSTED: &str = "Hint: Check that this machine and the coordinator run the same version of Liftlock. If they do, the coordinator is faulty or was tampered with";
+const NOT_TRUSTED: &str = "Hint: Check that this machine and the coordinator run the same version of \
+                           Liftlock. If they do, the coordinator is faulty or was tampered with";
 
 impl Proposal {
     /// Returns a reason not to sign this proposal, or `None` if the checks find no problem.
@@ -25,11 +26,15 @@ impl Proposal {
         let (first, last) = self.plans.first().zip(self.plans.last())?;
         for plan in &self.plans {
             if !is_sealed(plan) {
-                return Some(format!("the content of plan {} does not match its hash. {NOT_TRUSTED}", plan.id));
+                return Some(format!(
+                    "the content of plan {} does not match its hash. {NOT_TRUSTED}",
+                    plan.id
+                ));
             }
             if plan.policy != first.policy {
                 return Some(format!(
-                    "the plans {} and {} are parts of the same upgrade, but have different options. {NOT_TRUSTED}",
+                    "the plans {} and {} are parts of the same upgrade, but have different options. \
+                     {NOT_TRUSTED}",
                     first.id, plan.id
                 ));
             }
@@ -43,7 +48,8 @@ impl Proposal {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
                 if let Some(step) = steps.find(|step| !is_step_allowed(step, planned, plan)) {
                     return Some(format!(
-                        "the step {} on {} contradicts the target version or the options of plan {}. {NOT_TRUSTED}",
+                        "the step {} on {} contradicts the target version or the options of plan {}. \
+                         {NOT_TRUSTED}",
                         step.name(),
                         planned.name,
                         plan.id
@@ -53,7 +59,9 @@ impl Proposal {
         }
         if self.terms.cluster_ca.is_empty() {
             return Some(
-                "the signature needs the cluster's CA, but no agent on a control plane has reported the CA. Hint: Upgrade the agents first".to_owned(),
+                "the signature needs the cluster's CA, but no agent on a control plane has reported the CA. \
+                 Hint: Upgrade the agents first"
+                    .to_owned(),
             );
         }
         let has_key = |node: &&NodeName| {
@@ -61,7 +69,8 @@ impl Proposal {
         };
         let keyless = self.joining().find(|node| !has_key(node))?;
         Some(format!(
-            "the signature must include the public key of the new node {keyless}, but its agent has not reported one. Hint: Check that the agent on {keyless} is connected and up to date"
+            "the signature must include the public key of the new node {keyless}, but its agent has not \
+             reported one. Hint: Check that the agent on {keyless} is connected and up to date"
         ))
     }
 }

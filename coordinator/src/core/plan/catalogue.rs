@@ -183,7 +183,8 @@ impl Catalogue {
                 Some(minor) if minor.wants.has_same_minor(chosen) && chosen >= minor.wants => Ok(chosen),
                 Some(minor) => {
                     let message = format!(
-                        "etcd {chosen} is too old to be upgraded to etcd {}. Hint: Set the field `release` to {} or a later patch release",
+                        "etcd {chosen} is too old to be upgraded to etcd {}. Hint: Set the field `release` \
+                         to {} or a later patch release",
                         minor.name(),
                         minor.wants
                     );
@@ -192,7 +193,10 @@ impl Catalogue {
                 None => Err(error_at(
                     text,
                     release.span(),
-                    &format!("this [[etcd]] section has no effect, because Liftlock knows no upgrade from etcd {chosen} to a later minor version. Hint: Remove the section"),
+                    &format!(
+                        "this [[etcd]] section has no effect, because Liftlock knows no upgrade from etcd \
+                         {chosen} to a later minor version. Hint: Remove the section"
+                    ),
                 )),
             }
         });
@@ -204,8 +208,8 @@ impl Catalogue {
         let known_bad = file.known_bad.into_iter().map(|KnownBad { version, why }| {
             if why.get_ref().trim().is_empty() {
                 let message = format!(
-                    "the field `why` is empty. Hint: Write why {} is bad. Liftlock shows this text when it refuses a \
-                     plan",
+                    "the field `why` is empty. Hint: Write why {} is bad. Liftlock shows this text when it \
+                     refuses a plan",
                     version.get_ref().0
                 );
                 return Err(error_at(text, why.span(), &message));

@@ -81,7 +81,12 @@ impl fmt::Display for Membership {
             (0, true, _) => write!(f, "{leaves} leave{} the cluster", s(&self.leaves)),
             (_, true, _) => write!(f, "{joins} take the places of {leaves}"),
             (_, false, _) => {
-                write!(f, "{joins} join{} the cluster and take{} over the pods of {empties}", s(&self.joins), s(&self.joins))
+                write!(
+                    f,
+                    "{joins} join{} the cluster and take{} over the pods of {empties}",
+                    s(&self.joins),
+                    s(&self.joins)
+                )
             }
         }
     }

@@ -60,8 +60,9 @@ fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) 
             );
             Some(refusal!(
                 "unknown-hook",
-                "the hook `{name}` in `spec.hooks.{field}` is not defined on {}. Note: {allowed}. Hint: Add a section [hooks.{name}] with the hook's command to \
-                 /etc/liftlock/agent.toml on that node. Then restart liftlock-agent",
+                "the hook `{name}` in `spec.hooks.{field}` is not defined on {}. Note: {allowed}. Hint: Add \
+                 a section [hooks.{name}] with the hook's command to /etc/liftlock/agent.toml on that node. \
+                 Then restart liftlock-agent",
                 node.name
             ))
         }

@@ -478,7 +478,8 @@ impl StopVersion {
             let minor = minor.minor_name();
             refusal!(
                 rule,
-                "the upgrade to {target} must go through {minor}, but {minor} cannot be installed. Cause: {why}"
+                "the upgrade to {target} must go through {minor}, but {minor} cannot be installed. \
+                 Cause: {why}"
             )
         })
     }
@@ -514,7 +515,8 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     let without = offers.iter().filter(|(_, offered)| offered.is_empty());
     if let Some(without) = listed_if_any(without.map(|(name, _)| name)) {
         return format!(
-            "the package repositories of {without} do not offer {minor_name} of kubeadm, kubelet and kubectl. Hint: Add the repository of {minor_name} on {without}"
+            "the package repositories of {without} do not offer {minor_name} of kubeadm, kubelet and \
+             kubectl. Hint: Add the repository of {minor_name} on {without}"
         );
     }
     let each: Vec<String> =
@@ -535,18 +537,14 @@ fn not_approved(
 ) -> String {
     let what_to_do = match listed_if_any(catalogue.approved().filter(|version| version.minor == minor.minor))
     {
-        None => format!(
-            "Hint: Add one of these {} releases to the catalogue",
-            minor.minor_name()
-        ),
+        None => format!("Hint: Add one of these {} releases to the catalogue", minor.minor_name()),
         Some(approved) => {
-            format!(
-                "Hint: On every node, add a repository that offers an approved release ({approved})"
-            )
+            format!("Hint: On every node, add a repository that offers an approved release ({approved})")
         }
     };
     format!(
-        "the releases that all nodes can install ({}) are not in your catalogue of approved versions. {what_to_do}",
+        "the releases that all nodes can install ({}) are not in your catalogue of approved versions. \
+         {what_to_do}",
         listed(for_all)
     )
 }

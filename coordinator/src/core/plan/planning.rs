@@ -153,7 +153,9 @@ pub fn plan_for_etcd(
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",
-            "etcd must first be upgraded to {release}, but Liftlock cannot read etcd's version setting in the ConfigMap kubeadm-config. Cause: {why}. Hint: If the control planes' agents are older than the coordinator, upgrade these agents"
+            "etcd must first be upgraded to {release}, but Liftlock cannot read etcd's version setting in \
+             the ConfigMap kubeadm-config. Cause: {why}. Hint: If the control planes' agents are older than \
+             the coordinator, upgrade these agents"
         ));
     }
     if !refusals.is_empty() {
@@ -197,8 +199,8 @@ pub(in crate::core) fn seal(
     let unreadable = |error: String| {
         vec![refusal!(
             "unreadable-plan",
-            "internal error in Liftlock: cannot compute the plan's ID. Cause: {error}. \
-             Hint: Please report this error"
+            "internal error in Liftlock: cannot compute the plan's ID. Cause: {error}. Hint: Please report \
+             this error"
         )]
     };
     let content = Content { from_version, to_version, nodes: &nodes, policy, pools: &pools };
@@ -215,13 +217,15 @@ fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
     match node.agent().and_then(|agent| agent.redeploy.as_ref()) {
         None => Err(refusal!(
             "redeploy-not-configured",
-            "--redeploy cannot replace the operating system of {name}, because the node's agent is not configured for this. Hint: Add the section [redeploy] with the settings `command` and `store` to \
-             /etc/liftlock/agent.toml on {name}. Then restart liftlock-agent. Hint: Or plan \
-             without --redeploy"
+            "--redeploy cannot replace the operating system of {name}, because the node's agent is not \
+             configured for this. Hint: Add the section [redeploy] with the settings `command` and `store` \
+             to /etc/liftlock/agent.toml on {name}. Then restart liftlock-agent. Hint: Or plan without \
+             --redeploy"
         )),
-        Some(Redeploy { refusal: Some(why), .. }) => {
-            Err(refusal!("redeploy-refused", "--redeploy cannot replace the operating system of {name}. Cause: {why}"))
-        }
+        Some(Redeploy { refusal: Some(why), .. }) => Err(refusal!(
+            "redeploy-refused",
+            "--redeploy cannot replace the operating system of {name}. Cause: {why}"
+        )),
         Some(Redeploy { command, refusal: None }) => Ok(command),
     }
 }
@@ -234,7 +238,8 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         .map(|name| {
             refusal!(
                 "preflight-name",
-                "\"{name}\" is not the name of a kubeadm preflight check. Hint: Use a name that has only letters, digits and dashes, such as CoreDNSMigration"
+                "\"{name}\" is not the name of a kubeadm preflight check. Hint: Use a name that has only \
+                 letters, digits and dashes, such as CoreDNSMigration"
             )
         })
         .collect();
@@ -244,7 +249,8 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if policy.drain_timeout_seconds == 0 {
         refusals.push(Refusal::of(
             "drain-timeout",
-            "the drain timeout is 0 s, so every drain would time out. Hint: Set --drain-timeout to at least 1s",
+            "the drain timeout is 0 s, so every drain would time out. Hint: Set --drain-timeout to at least \
+             1s",
         ));
     }
     refusals
@@ -271,15 +277,15 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     if target < present {
         refusals.push(refusal!(
             gates::DOWNGRADE.name,
-            "{target} is older than {present}, the cluster's current version. Note: kubeadm does not support \
-             downgrades. Hint: Use {present} or later. Hint: To undo a rollout that has not ended, run \
-             `liftlock rollback`"
+            "{target} is older than {present}, the cluster's current version. Note: kubeadm does not \
+             support downgrades. Hint: Use {present} or later. Hint: To undo a rollout that has not ended, \
+             run `liftlock rollback`"
         ));
     } else if target.minor > present.minor + 1 {
         refusals.push(refusal!(
             "skipped-minor",
-            "the upgrade from {present} to {target} would skip a minor version, which kubeadm does not allow. Hint: Upgrade the \
-             cluster to {} first",
+            "the upgrade from {present} to {target} would skip a minor version, which kubeadm does not \
+             allow. Hint: Upgrade the cluster to {} first",
             KubernetesVersion::new(1, present.minor + 1, 0).minor_name()
         ));
     }

@@ -178,7 +178,8 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     for share in shares.flatten().filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
             "max-unavailable",
-            "the setting `maxUnavailable` cannot be {share}. Hint: Use a positive number, or a percentage from 1% to 100%"
+            "the setting `maxUnavailable` cannot be {share}. Hint: Use a positive number, or a percentage \
+             from 1% to 100%"
         ));
     }
     let mut names = BTreeSet::new();
@@ -200,8 +201,9 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if workers.failure_budget > 0 && policy.on_failure != OnFailure::Halt {
         refusals.push(refusal!(
             "failure-budget",
-            "the settings `failureBudget` and `onFailure` conflict. Cause: when a worker fails, `failureBudget: {}` continues the rollout, but `onFailure: {}` starts a rollback. Hint: Set only one of \
-             the two",
+            "the settings `failureBudget` and `onFailure` conflict. Cause: when a worker fails, \
+             `failureBudget: {}` continues the rollout, but `onFailure: {}` starts a rollback. Hint: Set \
+             only one of the two",
             workers.failure_budget,
             policy.on_failure
         ));
@@ -244,7 +246,9 @@ fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal
     all.then(|| {
         refusal!(
             "max-unavailable",
-            "the setting `maxUnavailable` is too high. Cause: Liftlock could drain {} at the same time, and no other node accepts pods. Hint: Set `maxUnavailable` to at most {}. Hint: To continue anyway, use --accept {DRAIN_ONLY_NODE}",
+            "the setting `maxUnavailable` is too high. Cause: Liftlock could drain {} at the same time, and \
+             no other node accepts pods. Hint: Set `maxUnavailable` to at most {}. Hint: To continue \
+             anyway, use --accept {DRAIN_ONLY_NODE}",
             listed(takers.iter().map(|node| node.name)),
             others.len()
         )
@@ -262,7 +266,9 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     if let Some(names) = listed_if_any(labels_unknown.map(|node| node.name)) {
         return vec![refusal!(
             "labels-unknown",
-            "cannot match the labels of {names} against the pools' selectors. Cause: the cluster's Nodes have more labels than an agent can report. Hint: Remove labels that you do not need, first from {names}, then from other Nodes. Hint: Or make the plan without pools"
+            "cannot match the labels of {names} against the pools' selectors. Cause: the cluster's Nodes \
+             have more labels than an agent can report. Hint: Remove labels that you do not need, first \
+             from {names}, then from other Nodes. Hint: Or make the plan without pools"
         )];
     }
     let selectors = Selectors::of(workers);
@@ -270,10 +276,11 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     let empty = workers.pools.iter().enumerate().filter(|(position, _)| !taken.contains(position));
     let refusal = |(position, Pool { name, selector, .. }): (usize, &Pool)| {
         let why = if candidates().any(|node| selectors.selects(position, node)) {
-            "matches only workers of other pools. Note: A worker belongs to the first pool that matches it. Hint: Move this pool up in the list, or remove it"
+            "matches only workers of other pools. Note: A worker belongs to the first pool that matches it. \
+             Hint: Move this pool up in the list, or remove it"
         } else {
-            "matches no worker. Hint: To see the labels, run `kubectl get nodes \
-             --show-labels`. Then fix the selector, or remove the pool"
+            "matches no worker. Hint: To see the labels, run `kubectl get nodes --show-labels`. Then fix \
+             the selector, or remove the pool"
         };
         refusal!("pool-empty", "the pool `{name}` is empty, because its selector \"{selector}\" {why}")
     };

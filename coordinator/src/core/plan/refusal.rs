@@ -44,7 +44,7 @@ impl Refusal {
             (Some(node.clone()), message, (rule, acceptable))
         });
         let refusal = |found: Joined<(&'static str, bool)>| {
-            let message = format!("{}{}", found.message, found.others());
+            let message = found.with_others(&found.message);
             let (rule, acceptable) = found.kind;
             Self { rule, message, acceptable }
         };

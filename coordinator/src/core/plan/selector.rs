@@ -37,8 +37,8 @@ enum Rule {
 /// The error for a text that is not a label selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{text}\" is not a label selector. Cause: {why}. Hint: Write a comma-separated list of \
-     requirements, such as `pool=gpu`, `tier!=db`, `zone in (a,b)`, `zone notin (a,b)`, `ssd` or `!ssd`"
+    "\"{text}\" is not a label selector. Cause: {why}. Hint: Write a comma-separated list of requirements, \
+     such as `pool=gpu`, `tier!=db`, `zone in (a,b)`, `zone notin (a,b)`, `ssd` or `!ssd`"
 )]
 pub struct SelectorError {
     text: String,

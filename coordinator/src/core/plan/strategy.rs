@@ -31,7 +31,8 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,
-        "the workers would skip {version}, but your catalogue of Kubernetes versions marks it as required. Cause: the strategy `{}` replaces the workers with machines that start at the target version. \
+        "the workers would skip {version}, but your catalogue of Kubernetes versions marks it as required. \
+         Cause: the strategy `{}` replaces the workers with machines that start at the target version. \
          Hint: Upgrade the cluster to {version} first",
         policy.workers.strategy
     )
@@ -45,7 +46,8 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let without = |field: &str, allowed: &str| {
         refusal!(
             RULE,
-            "the setting `workers.{field}` has no effect, because `workers.strategy` is `{strategy}`. Hint: Remove `workers.{field}`, or use the {allowed}"
+            "the setting `workers.{field}` has no effect, because `workers.strategy` is `{strategy}`. \
+             Hint: Remove `workers.{field}`, or use the {allowed}"
         )
     };
     let mut refusals = control_plane_rules(policy);
@@ -55,7 +57,8 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if let Some(share) = workers.max_surge.filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
             RULE,
-            "the setting `maxSurge` cannot be {share}. Hint: Use a positive number, or a percentage from 1% to 100%"
+            "the setting `maxSurge` cannot be {share}. Hint: Use a positive number, or a percentage from 1% \
+             to 100%"
         ));
     }
     if workers.soak_seconds.is_some() && strategy != Strategy::BlueGreen {
@@ -91,12 +94,17 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     refusals.extend([redeploys, skips].into_iter().flatten().map(|(setting, why)| {
         refusal!(
             RULE,
-            "the settings {setting} and `workers.strategy: {strategy}` conflict. Cause: {setting} {why}, but `{strategy}` removes the old workers. Hint: Remove {setting}, or use the strategy `in-place`"
+            "the settings {setting} and `workers.strategy: {strategy}` conflict. Cause: {setting} {why}, \
+             but `{strategy}` removes the old workers. Hint: Remove {setting}, or use the strategy \
+             `in-place`"
         )
     }));
     let mut named = BTreeSet::new();
     if let Some(twice) = workers.with.iter().find(|name| !named.insert(name.as_str())) {
-        refusals.push(refusal!(RULE, "the setting `workers.with` lists {twice} twice. Hint: List each machine once"));
+        refusals.push(refusal!(
+            RULE,
+            "the setting `workers.with` lists {twice} twice. Hint: List each machine once"
+        ));
     }
     refusals
 }
@@ -108,38 +116,46 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     match strategy {
         Strategy::InPlace if nodes.is_empty() => {}
         Strategy::InPlace => refuse(
-            "the setting `controlPlanes.nodes` has no effect, because `controlPlanes.strategy` is `in-place`. Hint: Remove `controlPlanes.nodes`, or use the strategy `surge`",
+            "the setting `controlPlanes.nodes` has no effect, because `controlPlanes.strategy` is \
+             `in-place`. Hint: Remove `controlPlanes.nodes`, or use the strategy `surge`",
         ),
         Strategy::BlueGreen => refuse(
-            "the setting `controlPlanes.strategy` cannot be `blue-green`. Cause: this strategy would need two sets of etcd \
-             members, and a cluster has only one set. Hint: Use `in-place`. Hint: Or use `surge`, which replaces one control plane at a time",
+            "the setting `controlPlanes.strategy` cannot be `blue-green`. Cause: this strategy would need \
+             two sets of etcd members, and a cluster has only one set. Hint: Use `in-place`. Hint: Or use \
+             `surge`, which replaces one control plane at a time",
         ),
         Strategy::Surge if nodes.is_empty() => refuse(
-            "the setting `controlPlanes.nodes` is required, because `controlPlanes.strategy` is `surge`. Hint: List all control planes that the cluster should have after the upgrade",
+            "the setting `controlPlanes.nodes` is required, because `controlPlanes.strategy` is `surge`. \
+             Hint: List all control planes that the cluster should have after the upgrade",
         ),
         Strategy::Surge => {}
     }
     let mut named = BTreeSet::new();
     if let Some(twice) = nodes.iter().find(|name| !named.insert(name.as_str())) {
-        refuse(&format!("the setting `controlPlanes.nodes` lists {twice} twice. Hint: List each control plane once"));
+        refuse(&format!(
+            "the setting `controlPlanes.nodes` lists {twice} twice. Hint: List each control plane once"
+        ));
     }
     let workers = &policy.workers;
     if let Some(both) = workers.with.iter().find(|name| named.contains(name.as_str())) {
         refuse(&format!(
-            "{both} is listed both as a control plane (`controlPlanes.nodes`) and as a new worker (`workers.with`). \
-             Hint: Remove {both} from one of the two lists"
+            "{both} is listed both as a control plane (`controlPlanes.nodes`) and as a new worker \
+             (`workers.with`). Hint: Remove {both} from one of the two lists"
         ));
     }
     // The operator must list the machines that will join as workers. Otherwise the machine of an
     // old control plane could rejoin the cluster as a worker.
     if strategy == Strategy::Surge && replaces_workers(policy) && workers.with.is_empty() {
         refuse(
-            "you must name the new workers when you replace both control planes and workers. Hint: List the new workers in the option --with or the setting `workers.with`",
+            "you must name the new workers when you replace both control planes and workers. Hint: List the \
+             new workers in the option --with or the setting `workers.with`",
         );
     }
     if strategy == Strategy::Surge && policy.redeploy {
         refuse(
-            "the settings `redeploy` and `controlPlanes.strategy: surge` conflict. Cause: `redeploy` keeps a control plane in the cluster and replaces its operating system, but `surge` replaces the whole machine. Hint: Remove `redeploy`, or use the strategy `in-place`",
+            "the settings `redeploy` and `controlPlanes.strategy: surge` conflict. Cause: `redeploy` keeps \
+             a control plane in the cluster and replaces its operating system, but `surge` replaces the \
+             whole machine. Hint: Remove `redeploy`, or use the strategy `in-place`",
         );
     }
     refusals

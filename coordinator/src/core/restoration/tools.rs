@@ -124,8 +124,8 @@ impl Tools {
         };
         vec![
             Instruction::Do(format!(
-                "the next commands use the image {newer}, because this node's etcd image lacks etcdutl. If the node cannot pull the image, \
-                 import it with `ctr --namespace k8s.io images import`"
+                "the next commands use the image {newer}, because this node's etcd image lacks etcdutl. If \
+                 the node cannot pull the image, import it with `ctr --namespace k8s.io images import`"
             )),
             run(&["crictl", "pull", &newer]),
         ]

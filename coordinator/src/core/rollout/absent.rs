@@ -32,10 +32,11 @@ impl Rollout {
         let absent = |planned: &PlannedNode| !connected.contains(&planned.name);
         if let Some((holder, lease)) = self.leased().find(|(holder, _)| absent(holder)) {
             return Some(format!(
-                "{} holds lease {} and its agent is not connected. Note: The agent may still be changing the node. Hint: See `systemctl status liftlock-agent` on the node. \
-                 Hint: If the node is lost permanently, first switch the machine off. Then find the ID of \
-                 its join token with `liftlock token list`, and run `liftlock token revoke ID --fenced`. \
-                 The upgrade of this node then counts as failed, and the rollout halts",
+                "{} holds lease {} and its agent is not connected. Note: The agent may still be changing \
+                 the node. Hint: See `systemctl status liftlock-agent` on the node. Hint: If the node is \
+                 lost permanently, first switch the machine off. Then find the ID of its join token with \
+                 `liftlock token list`, and run `liftlock token revoke ID --fenced`. The upgrade of this \
+                 node then counts as failed, and the rollout halts",
                 holder.name, lease.token
             ));
         }
@@ -120,7 +121,10 @@ fn not_connected_message<'a>(
     let nodes: Vec<&PlannedNode> = nodes.collect();
     let names: Vec<&NodeName> = nodes.iter().map(|planned| &planned.name).collect();
     let mut message = if let Some(node) = names.iter().find(|node| is_revoked(node)) {
-        format!("{node} {one}, but its agent's certificate was revoked. Hint: To enrol the agent again, {}", enrol_again(node.as_str()))
+        format!(
+            "{node} {one}, but its agent's certificate was revoked. Hint: To enrol the agent again, {}",
+            enrol_again(node.as_str())
+        )
     } else {
         let (need, place) = if names.len() > 1 { (several, "these nodes") } else { (one, "that node") };
         format!(

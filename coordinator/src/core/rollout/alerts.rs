@@ -63,9 +63,7 @@ pub enum Alarm {
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
     /// The answer does not have the format of `/api/v1/alerts`.
-    #[error(
-        "the response from /api/v1/alerts is not a list of Prometheus alerts. Cause: {0}"
-    )]
+    #[error("the response from /api/v1/alerts is not a list of Prometheus alerts. Cause: {0}")]
     Form(#[from] serde_json::Error),
     /// Prometheus reports an error.
     #[error("Prometheus answered with the status {0:?} instead of \"success\"")]
@@ -156,14 +154,16 @@ impl fmt::Display for Alarm {
                 let verb = if alerts.len() == 1 { "an alert fires" } else { "alerts fire" };
                 write!(
                     f,
-                    "no node upgrade starts while {verb}: {}{more}. Hint: To ignore some alerts, add their names to `spec.alerts.ignore` in the UpgradePlan, then run `liftlock edit -f FILE`. Note: A rollout ignores all alerts if you start it with --accept {ALERTS_GATE}",
+                    "no node upgrade starts while {verb}: {}{more}. Hint: To ignore some alerts, add their \
+                     names to `spec.alerts.ignore` in the UpgradePlan, then run `liftlock edit -f FILE`. \
+                     Note: A rollout ignores all alerts if you start it with --accept {ALERTS_GATE}",
                     listed(alerts)
                 )
             }
             Self::Unknown(why) => write!(
                 f,
-                "no node upgrade starts until the coordinator can check for alerts. Cause: {why}. Hint: Fix Prometheus, or correct the section [alerts] in the \
-                 coordinator's configuration"
+                "no node upgrade starts until the coordinator can check for alerts. Cause: {why}. Hint: Fix \
+                 Prometheus, or correct the section [alerts] in the coordinator's configuration"
             ),
         }
     }

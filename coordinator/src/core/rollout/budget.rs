@@ -40,7 +40,8 @@ pub enum Wait {
     /// The new machines have joined, and all pods now run on them. The old nodes leave only after
     /// the soak time.
     #[error(
-        "the new nodes must run for another {} (the soak time) before the old nodes leave the cluster. Note: Until then, you can go back to the old nodes with `liftlock rollback --cluster`",
+        "the new nodes must run for another {} (the soak time) before the old nodes leave the cluster. \
+         Note: Until then, you can go back to the old nodes with `liftlock rollback --cluster`",
         span(*.left_ms)
     )]
     LookingAtNewNodes {
@@ -349,7 +350,7 @@ impl Rollout {
         failures.extend(self.passed_over());
         let waits = self.nodes.iter().any(NodeState::waits_to_be_raised);
         let why = self.within_budget().err()?;
-        failures.extend(waits.then(|| why.to_string()));
+        failures.extend(waits.then_some(why));
         Some(message::joined(&failures))
     }
 
@@ -406,7 +407,11 @@ impl Rollout {
         let with_it = away.len() + usize::from(!away.contains(&planned.name));
         (with_it > limit).then(|| {
             away.remove(&planned.name);
-            format!("{} must wait for its upgrade. Cause: {}", planned.name, max_unavailable_message(&away, limit))
+            format!(
+                "{} must wait for its upgrade. Cause: {}",
+                planned.name,
+                max_unavailable_message(&away, limit)
+            )
         })
     }
 }

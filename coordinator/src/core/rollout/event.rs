@@ -208,8 +208,8 @@ pub enum TransitionError {
     },
     /// A Node that the rollout needs no longer exists.
     #[error(
-        "the rollout cannot continue, because the Node {node} was deleted. Note: The node's state in the rollout was \
-         \"{state}\". Hint: See `liftlock status`"
+        "the rollout cannot continue, because the Node {node} was deleted. Note: The node's state in the \
+         rollout was \"{state}\". Hint: See `liftlock status`"
     )]
     Needed {
         /// The node's name.
@@ -219,8 +219,8 @@ pub enum TransitionError {
     },
     /// Only a node that failed or was rolled back can be retried.
     #[error(
-        "node {node} cannot be retried, because its state is \"{state}\". Note: Only a node that failed or was rolled \
-         back can be retried. Hint: `liftlock status` shows the state of each node"
+        "node {node} cannot be retried, because its state is \"{state}\". Note: Only a node that failed or \
+         was rolled back can be retried. Hint: `liftlock status` shows the state of each node"
     )]
     NotFailed {
         /// The node's name.

@@ -131,13 +131,15 @@ impl Hold {
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
-                "{node} {what}, because its agent cannot read files that kubeadm would overwrite. Cause: {}. Hint: Repair these files on {node}. The rollout then continues by itself",
+                "{node} {what}, because its agent cannot read files that kubeadm would overwrite. \
+                 Cause: {}. Hint: Repair these files on {node}. The rollout then continues by itself",
                 message::joined(errors)
             )),
             Self::LateEdits { node, lost } => Some(format!(
-                "{node} {what}. Cause: kubeadm would overwrite settings that were edited during the rollout: {}. Hint: To keep these settings, add them to the ConfigMap \
-                 kubeadm-config or kubelet-config. The rollout then continues by itself. Hint: To let \
-                 kubeadm overwrite the settings instead, run `liftlock retry {node}`",
+                "{node} {what}. Cause: kubeadm would overwrite settings that were edited during the \
+                 rollout: {}. Hint: To keep these settings, add them to the ConfigMap kubeadm-config or \
+                 kubelet-config. The rollout then continues by itself. Hint: To let kubeadm overwrite the \
+                 settings instead, run `liftlock retry {node}`",
                 listed(lost)
             )),
             _ => None,
@@ -170,7 +172,8 @@ impl fmt::Display for Hold {
             ),
             Self::AgentUpgrade(name) => write!(
                 f,
-                "liftlock-agent on {name} is being upgraded. Note: The rollout continues when the agent reconnects"
+                "liftlock-agent on {name} is being upgraded. Note: The rollout continues when the agent \
+                 reconnects"
             ),
             Self::UnreadableFiles { .. } | Self::LateEdits { .. } => {
                 f.write_str(&self.in_files("must wait for its upgrade").unwrap_or_default())
@@ -184,8 +187,8 @@ impl fmt::Display for Hold {
             Self::Silent(names) => write!(
                 f,
                 "no node upgrade starts until every connected control plane reports the state of the \
-                 cluster. Cause: no report has come from {} for more than a minute. Hint: Run `journalctl -u \
-                 liftlock-agent` there to see why. Hint: To make the agent report again, run `systemctl \
+                 cluster. Cause: no report has come from {} for more than a minute. Hint: Run `journalctl \
+                 -u liftlock-agent` there to see why. Hint: To make the agent report again, run `systemctl \
                  restart liftlock-agent`",
                 listed(names)
             ),
@@ -217,14 +220,14 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         };
         let longest = longest.as_ref().map_or_else(
             || {
-                "No window in the field `spec.windows` opens in the next two weeks. Hint: Set a window that opens \
-                 sooner and is long enough"
+                "No window in the field `spec.windows` opens in the next two weeks. Hint: Set a window that \
+                 opens sooner and is long enough"
                     .to_owned()
             },
             |opening| {
                 format!(
-                    "The longest window in the field `spec.windows` opens {} and lasts {}. \
-                     Hint: Set a longer window",
+                    "The longest window in the field `spec.windows` opens {} and lasts {}. Hint: Set a \
+                     longer window",
                     opening.zone.format_time(opening.opens),
                     minutes(opening.lasts())
                 )
@@ -232,7 +235,8 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         );
         refusal!(
             "window-too-short",
-            "no maintenance window is long enough to upgrade a {name} node (about {}). Note: {known}. Note: {longest}",
+            "no maintenance window is long enough to upgrade a {name} node (about {}). Note: {known}. \
+             Note: {longest}",
             minutes(duration(expected.lease_ms(role)))
         )
     };
@@ -272,10 +276,7 @@ pub fn estimate_schedule(
     } else {
         format!("takes {} maintenance windows", used.len())
     };
-    Some(format!(
-        "{begins}. It {windows} and would end around {}",
-        zone.format_time(at)
-    ))
+    Some(format!("{begins}. It {windows} and would end around {}", zone.format_time(at)))
 }
 
 /// [`estimate_schedule`] gives no end time if the upgrade needs more than this number of

@@ -51,8 +51,8 @@ impl HookUrls {
             return Ok(());
         }
         Err(format!(
-            "the URL {} is not allowed by the coordinator's configuration. Hint: Add the \
-             URL, or a prefix of it, to `hook-urls` in /etc/liftlock/coordinator.toml. Then run `systemctl restart liftlock`",
+            "the URL {} is not allowed by the coordinator's configuration. Hint: Add the URL, or a prefix \
+             of it, to `hook-urls` in /etc/liftlock/coordinator.toml. Then run `systemctl restart liftlock`",
             origin(url)
         ))
     }

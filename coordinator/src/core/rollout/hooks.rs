@@ -289,7 +289,9 @@ impl Call {
         match self.failure() {
             None => format!("the rollout waits for {self}"),
             Some(why) => format!(
-                "{self} {}. Cause: {why}. Note: The coordinator retries the hook every minute. No node upgrade starts until the hook succeeds. Hint: Fix the hook. Hint: Or remove it from `spec.hooks` in the UpgradePlan, then run `liftlock edit -f FILE`",
+                "{self} {}. Cause: {why}. Note: The coordinator retries the hook every minute. No node \
+                 upgrade starts until the hook succeeds. Hint: Fix the hook. Hint: Or remove it from \
+                 `spec.hooks` in the UpgradePlan, then run `liftlock edit -f FILE`",
                 match self.last.as_ref().map_or(1, |last| last.failures) {
                     0 | 1 => "has failed".to_owned(),
                     failures => format!("has failed {failures} times"),

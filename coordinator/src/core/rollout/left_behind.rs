@@ -67,7 +67,9 @@ impl Rollout {
                 String::new()
             } else {
                 format!(
-                    " and may already run some components of {target}. Hint: To finish the upgrade, run `liftlock apply {target}`. Add --accept drift if a control plane has the new kubeadm but the old API server"
+                    " and may already run some components of {target}. Hint: To finish the upgrade, run \
+                     `liftlock apply {target}`. Add --accept drift if a control plane has the new kubeadm \
+                     but the old API server"
                 )
             };
             let listed = listed_if_any(&names)?;
@@ -108,17 +110,22 @@ impl Rollout {
         }
         let of_etcd = role.is_control_plane();
         let replaces = self.nodes().any(|(other, state)| other.part() == Part::Leave && !state.is_raised());
-        let leave = format!("Hint: To remove {name} from the cluster, first run {}", self.leave(name, *role, certificates));
+        let leave = format!(
+            "Hint: To remove {name} from the cluster, first run {}",
+            self.leave(name, *role, certificates)
+        );
         match (joined, of_etcd) {
             // A worker that has joined completely needs no repair, because an additional worker
             // does no harm.
             (true, false) => None,
             (true, true) if !replaces => None,
             (true, true) => Some(format!(
-                "{name} has joined the cluster, but the node that it replaces has not been removed. Note: The extra etcd member may increase the quorum size. {leave}"
+                "{name} has joined the cluster, but the node that it replaces has not been removed. \
+                 Note: The extra etcd member may increase the quorum size. {leave}"
             )),
             (false, true) => Some(format!(
-                "{name} may have joined the cluster only partly. Note: It may have left an unhealthy etcd member, which puts the quorum at risk. {leave}"
+                "{name} may have joined the cluster only partly. Note: It may have left an unhealthy etcd \
+                 member, which puts the quorum at risk. {leave}"
             )),
             (false, false) => Some(format!("{name} may have joined the cluster only partly. {leave}")),
         }
@@ -130,8 +137,9 @@ impl Rollout {
         let PlannedNode { name, .. } = planned;
         (state.is_started() && !state.is_raised() && !state.is_rolled_back()).then(|| {
             format!(
-                "the upgrade of etcd on {name} did not finish. Note: The field `etcd.local.imageTag` in the ConfigMap kubeadm-config may still pin the etcd release. Hint: To complete the upgrade, run `liftlock \
-                 apply {}`",
+                "the upgrade of etcd on {name} did not finish. Note: The field `etcd.local.imageTag` in the \
+                 ConfigMap kubeadm-config may still pin the etcd release. Hint: To complete the upgrade, \
+                 run `liftlock apply {}`",
                 self.plan.to_version
             )
         })
@@ -150,7 +158,10 @@ impl Rollout {
                 self.leave(name, *role, certificates)
             ));
         }
-        Some(format!("{name} was not removed from the cluster, but may be cordoned. {}", uncordon(name.as_str())))
+        Some(format!(
+            "{name} was not removed from the cluster, but may be cordoned. {}",
+            uncordon(name.as_str())
+        ))
     }
 
     /// Describes the machines that have left the cluster but whose Node objects and etcd members
@@ -169,8 +180,8 @@ impl Rollout {
         let names = || left.iter().map(|planned| &planned.name);
         let control_planes = left.iter().filter(|planned| planned.role.is_control_plane());
         let members: Vec<&NodeName> = control_planes.map(|planned| &planned.name).collect();
-        let member =
-            (!members.is_empty()).then(|| format!("{}. Then run ", self.remove_members(&members, certificates)));
+        let member = (!members.is_empty())
+            .then(|| format!("{}. Then run ", self.remove_members(&members, certificates)));
         let its = if left.len() == 1 { "its Node" } else { "their Nodes" };
         let of_etcd = match members.as_slice() {
             [] => String::new(),
@@ -199,7 +210,8 @@ impl Rollout {
     /// The commands that remove the etcd members of the nodes `names`. An etcd member has the same
     /// name as its node.
     fn remove_members(&self, names: &[&NodeName], certificates: &str) -> String {
-        let another = |planned: &&PlannedNode| planned.role.is_control_plane() && !names.contains(&&planned.name);
+        let another =
+            |planned: &&PlannedNode| planned.role.is_control_plane() && !names.contains(&&planned.name);
         let on = self.cleanup_control_plane().or_else(|| self.plan.nodes.iter().find(another));
         let on = on.map_or("CONTROL-PLANE", |planned| planned.name.as_str());
         let condition = match names {
@@ -207,7 +219,8 @@ impl Rollout {
             several => format!("For each removed node ({}) in the list", listed(several)),
         };
         format!(
-            "`{} member list`. {condition}, remove it with etcdctl's `member remove ID`, using the same options",
+            "`{} member list`. {condition}, remove it with etcdctl's `member remove ID`, using the same \
+             options",
             etcdctl(on, certificates)
         )
     }

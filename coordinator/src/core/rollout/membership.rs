@@ -124,8 +124,9 @@ impl Rollout {
                 _ => &planned.name,
             };
             return refused(format!(
-                "the removal of {about} from the cluster has already started (step {} on {}), and cannot be undone. Hint: Let the rollout continue{}. Hint: Or run `liftlock abort`. After \
-                 an abort, you can add the machine to the cluster again with `liftlock replace`",
+                "the removal of {about} from the cluster has already started (step {} on {}), and cannot be \
+                 undone. Hint: Let the rollout continue{}. Hint: Or run `liftlock abort`. After an abort, \
+                 you can add the machine to the cluster again with `liftlock replace`",
                 step.name(),
                 planned.name,
                 self.with_command()
@@ -136,8 +137,8 @@ impl Rollout {
             match part {
                 None => return Err(self.unknown(node)),
                 Some(Part::Join | Part::End) => {
-                    let why = "a newly added node cannot be rolled back alone. Hint: Run \
-                               `liftlock rollback --cluster` to roll back the whole plan";
+                    let why = "a newly added node cannot be rolled back alone. Hint: Run `liftlock rollback \
+                               --cluster` to roll back the whole plan";
                     return refused(why.to_owned());
                 }
                 Some(Part::Raise | Part::Empty | Part::Leave | Part::UpgradeEtcd) => {}

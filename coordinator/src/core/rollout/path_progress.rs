@@ -161,15 +161,16 @@ impl Stop {
         }
         let then: BTreeSet<&NodeName> = self.nodes.iter().map(|node| &node.name).collect();
         let there: BTreeSet<&NodeName> = now.nodes.iter().map(|node| &node.name).collect();
-        let added = listed_if_any(there.difference(&then)).map(|names| format!("the new plan also includes {names}"));
-        let removed =
-            listed_if_any(then.difference(&there)).map(|names| format!("the new plan no longer includes {names}"));
-        let from = (self.from_version != now.from_version)
-            .then(|| format!("the new plan starts from {} instead of {}", now.from_version, self.from_version));
+        let added =
+            listed_if_any(there.difference(&then)).map(|names| format!("the new plan also includes {names}"));
+        let removed = listed_if_any(then.difference(&there))
+            .map(|names| format!("the new plan no longer includes {names}"));
+        let from = (self.from_version != now.from_version).then(|| {
+            format!("the new plan starts from {} instead of {}", now.from_version, self.from_version)
+        });
         let differences: Vec<String> = [added, removed, from].into_iter().flatten().collect();
         Some(if differences.is_empty() {
-            "the node order, the steps or the add-ons differ"
-                .to_owned()
+            "the node order, the steps or the add-ons differ".to_owned()
         } else {
             differences.join("; ")
         })

@@ -40,10 +40,12 @@ impl Rollout {
                 let earlier_data = if is_for_external_etcd(&self.plan) {
                     ""
                 } else {
-                    ". Hint: `liftlock etcd restore --cluster` shows how to restore the etcd data from before the rollout"
+                    ". Hint: `liftlock etcd restore --cluster` shows how to restore the etcd data from \
+                     before the rollout"
                 };
                 return refused(format!(
-                    "the rollout to {to} is complete, and only an active rollout can be rolled back. Note: The nodes stay at {to}{earlier_data}"
+                    "the rollout to {to} is complete, and only an active rollout can be rolled back. \
+                     Note: The nodes stay at {to}{earlier_data}"
                 ));
             }
             Phase::Aborted => {
@@ -79,7 +81,10 @@ impl Rollout {
                 }
                 _ => "Run `liftlock pause` and wait until the lease ends",
             };
-            return refused(format!("{} holds lease {}, so its agent may still be changing the node. Hint: {wait}", holder.name, lease.token));
+            return refused(format!(
+                "{} holds lease {}, so its agent may still be changing the node. Hint: {wait}",
+                holder.name, lease.token
+            ));
         }
         if let Some((_, NodeState::ToRollBack { .. })) = node.and_then(|node| self.node(node)) {
             return refused(ORDERED.to_owned());
@@ -99,7 +104,8 @@ impl Rollout {
                     ""
                 };
                 return refused(format!(
-                    "nodes are rolled back in reverse order, so {0} must be rolled back first. Hint: Run `liftlock rollback {0}`{or_all}",
+                    "nodes are rolled back in reverse order, so {0} must be rolled back first. Hint: Run \
+                     `liftlock rollback {0}`{or_all}",
                     last.name
                 ));
             }
@@ -112,15 +118,16 @@ impl Rollout {
         {
             return refused(format!(
                 "{} already runs another minor version of etcd, and the previous etcd version cannot read \
-                 the new data. Hint: Continue the upgrade{}. Hint: Or restore the etcd snapshot. A restore loses \
-                 all changes made since the snapshot",
+                 the new data. Hint: Continue the upgrade{}. Hint: Or restore the etcd snapshot. A restore \
+                 loses all changes made since the snapshot",
                 planned.name,
                 self.with_command()
             ));
         }
         if let Some((planned, _)) = started.iter().find(|(planned, at)| is_replaced(planned, *at)) {
             return refused(format!(
-                "the operating system of {} was replaced, and the earlier system no longer exists. Hint: Continue the upgrade{}. Hint: Or reinstall the earlier system by hand",
+                "the operating system of {} was replaced, and the earlier system no longer exists. \
+                 Hint: Continue the upgrade{}. Hint: Or reinstall the earlier system by hand",
                 planned.name,
                 self.with_command()
             ));

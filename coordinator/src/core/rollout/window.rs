@@ -291,14 +291,20 @@ impl fmt::Display for WindowWait {
         match (&self.ending, &self.next) {
             (_, None) => write!(
                 f,
-                "no maintenance window is long enough to upgrade the next node (about {takes}). Hint: Set a longer window in the UpgradePlan (`spec.windows`), then run `liftlock edit -f FILE`"
+                "no maintenance window is long enough to upgrade the next node (about {takes}). Hint: Set a \
+                 longer window in the UpgradePlan (`spec.windows`), then run `liftlock edit -f FILE`"
             ),
             (None, Some(next)) => {
-                write!(f, "the rollout waits for the maintenance window that opens {}", next.zone.format_time(next.opens))
+                write!(
+                    f,
+                    "the rollout waits for the maintenance window that opens {}",
+                    next.zone.format_time(next.opens)
+                )
             }
             (Some(ending), Some(next)) => write!(
                 f,
-                "the rollout waits for the next maintenance window. Cause: the next node needs about {takes}, but the current window closes on {}. Note: The next window opens {}",
+                "the rollout waits for the next maintenance window. Cause: the next node needs about \
+                 {takes}, but the current window closes on {}. Note: The next window opens {}",
                 ending.zone.format_time(ending.closes),
                 next.zone.format_time(next.opens)
             ),

@@ -124,7 +124,9 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
         serde_saphyr::from_str_with_options(text, options).map_err(|error| redacted_parse_error(&error))?;
     let File { current_context: current, clusters, contexts, users } = file;
     let Some(NamedContext { context, .. }) = contexts.into_iter().find(|named| named.name == current) else {
-        return Err(format!("the current context is `{current}`, but `contexts` has no entry with this name"));
+        return Err(format!(
+            "the current context is `{current}`, but `contexts` has no entry with this name"
+        ));
     };
     let Some(NamedCluster { cluster, .. }) = clusters.into_iter().find(|named| named.name == context.cluster)
     else {
@@ -153,7 +155,8 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
         },
         _ => {
             return Err(format!(
-                "the user `{}` must have either a token, or both `client-certificate-data` and `client-key-data`",
+                "the user `{}` must have either a token, or both `client-certificate-data` and \
+                 `client-key-data`",
                 context.user
             ));
         }
@@ -171,7 +174,10 @@ fn redacted_parse_error(error: &Error) -> String {
     let error = error.without_snippet();
     match error {
         Error::SerdeUnknownField { field, expected, .. } => {
-            format!("the field `{field}` is not supported. Note: The allowed fields are {}", expected.join(", "))
+            format!(
+                "the field `{field}` is not supported. Note: The allowed fields are {}",
+                expected.join(", ")
+            )
         }
         Error::SerdeMissingField { field, .. } => format!("the field `{field}` is missing"),
         error => match error.location() {

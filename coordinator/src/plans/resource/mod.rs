@@ -265,7 +265,8 @@ impl ResourceFollower {
             return Some(format!(
                 "another program keeps changing the status of upgradeplan {}. Hint: Make sure that only one \
                  coordinator watches the UpgradePlans of this cluster. Hint: Make sure that the \
-                 CustomResourceDefinition matches the coordinator's version. `liftlock schema --crd` prints the definition",
+                 CustomResourceDefinition matches the coordinator's version. `liftlock schema --crd` prints \
+                 the definition",
                 object.name
             ));
         }
@@ -285,8 +286,8 @@ impl ResourceFollower {
             }
             Err(error) => {
                 let message = format!(
-                    "the status of upgradeplan {} cannot be written. Cause: {error}. Note: The upgrade continues \
-                     anyway",
+                    "the status of upgradeplan {} cannot be written. Cause: {error}. Note: The upgrade \
+                     continues anyway",
                     object.name
                 );
                 self.unwritten = Some((Instant::now(), message));

@@ -37,12 +37,21 @@ impl Object {
     pub(super) fn read(listed: Value) -> Result<Self, String> {
         let text = |name: &str| {
             let text = listed.pointer(&format!("/metadata/{name}")).and_then(Value::as_str);
-            text.map(str::to_owned).ok_or_else(|| format!("an UpgradePlan is ignored, because the API server returned it without `metadata.{name}`. Hint: Kubernetes always returns this field, so check the server address in the coordinator's kubeconfig"))
+            text.map(str::to_owned).ok_or_else(|| {
+                format!(
+                    "an UpgradePlan is ignored, because the API server returned it without \
+                     `metadata.{name}`. Hint: Kubernetes always returns this field, so check the server \
+                     address in the coordinator's kubeconfig"
+                )
+            })
         };
         let name = ObjectName::try_from(text("name")?).map_err(|error| error.to_string())?;
         let uid = text("uid")?;
         if uid.len() > LONGEST_UID || !uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-            return Err(format!("an UpgradePlan is ignored, because its `metadata.uid` \"{uid}\" is invalid. Note: Liftlock accepts up to {LONGEST_UID} letters, digits and dashes"));
+            return Err(format!(
+                "an UpgradePlan is ignored, because its `metadata.uid` \"{uid}\" is invalid. Note: Liftlock \
+                 accepts up to {LONGEST_UID} letters, digits and dashes"
+            ));
         }
         let generation = listed.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or_default();
         Ok(Self {

@@ -347,8 +347,9 @@ fn accepted(acceptance: &Acceptance, plan: Option<&v1::Plan>) -> Verdict {
         Acceptance::StartedElsewhere => (
             Is::True,
             "BegunElsewhere".to_owned(),
-            "this upgrade was started, but the coordinator has no record of it. Cause: another coordinator started it, or the database was lost. Note: The upgrade starts again only if you change the spec, or delete the UpgradePlan and create it \
-             again"
+            "this upgrade was started, but the coordinator has no record of it. Cause: another coordinator \
+             started it, or the database was lost. Note: The upgrade starts again only if you change the \
+             spec, or delete the UpgradePlan and create it again"
                 .to_owned(),
         ),
         Acceptance::Waiting(why) => (Is::Unknown, "Waiting".to_owned(), why.clone()),
@@ -381,7 +382,11 @@ fn progress(rollout: &v1::Rollout) -> String {
     });
     let details = [rollout.reason.as_str(), rollout.taint.as_str()];
     let details: Vec<&str> = details.into_iter().filter(|detail| !detail.is_empty()).collect();
-    let details = if details.is_empty() { String::new() } else { format!("; {}", liftlock_proto::message::joined(&details)) };
+    let details = if details.is_empty() {
+        String::new()
+    } else {
+        format!("; {}", liftlock_proto::message::joined(&details))
+    };
     format!(
         "{}{}{raised} of {total} nodes are upgraded{details}",
         path.unwrap_or_default(),
@@ -416,8 +421,8 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
                      abort`"
                 ),
                 Some(v1::RolloutNode { name: node, .. }) => format!(
-                    "Fix the cause and run `liftlock retry {node}`. Hint: Or roll back this node with `liftlock \
-                     rollback --node {node}`. Hint: Or end the upgrade with `liftlock abort`"
+                    "Fix the cause and run `liftlock retry {node}`. Hint: Or roll back this node with \
+                     `liftlock rollback --node {node}`. Hint: Or end the upgrade with `liftlock abort`"
                 ),
                 None => "See `liftlock status`".to_owned(),
             };
@@ -475,7 +480,9 @@ fn stalled(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>)
         return (Is::True, reason, message);
     }
     match (acceptance, phase) {
-        (Acceptance::Waiting(_), _) => (Is::False, "Waiting".to_owned(), "the upgrade is waiting to start".to_owned()),
+        (Acceptance::Waiting(_), _) => {
+            (Is::False, "Waiting".to_owned(), "the upgrade is waiting to start".to_owned())
+        }
         (_, Phase::Halted) => degraded(phase, rollout),
         (_, Phase::Aborted | Phase::RolledBack) => {
             let (_, reason, message) = succeeded(acceptance, phase);

@@ -19,18 +19,21 @@ impl Display for Finding {
                     }
                     OnBlocked::Skip => write!(
                         f,
-                        "{node} will be rolled back and skipped (--on-blocked skip), because its drain cannot evict {of_them} of {workload}"
+                        "{node} will be rolled back and skipped (--on-blocked skip), because its drain \
+                         cannot evict {of_them} of {workload}"
                     ),
                     OnBlocked::Force => write!(
                         f,
-                        "the drain of {node} will time out, and Liftlock will then delete {of_them} of {workload} (--on-blocked force)"
+                        "the drain of {node} will time out, and Liftlock will then delete {of_them} of \
+                         {workload} (--on-blocked force)"
                     ),
                 }?;
                 let remedy = if let [budget] = budgets.as_slice() {
                     let Budget { healthy, needed, allowed, .. } = budget;
                     write!(
                         f,
-                        ". Cause: the PodDisruptionBudget {budget} allows {}. It requires {} and has {healthy}",
+                        ". Cause: the PodDisruptionBudget {budget} allows {}. It requires {} and has \
+                         {healthy}",
                         counted(allowed, "eviction"),
                         counted(needed, "healthy pod")
                     )?;
@@ -39,28 +42,35 @@ impl Display for Finding {
                     let names: Vec<&str> = budgets.iter().map(|budget| budget.name.as_str()).collect();
                     write!(
                         f,
-                        ". Cause: the PodDisruptionBudgets {} select the same pods, and the API server never evicts a pod that has more than one budget",
+                        ". Cause: the PodDisruptionBudgets {} select the same pods, and the API server \
+                         never evicts a pod that has more than one budget",
                         names.join(" and ")
                     )?;
                     "remove all of these budgets except one"
                 };
                 if *on_blocked == OnBlocked::Skip {
-                    write!(f, ". Note: The rollout upgrades the other nodes, and then halts because {node} was skipped")?;
+                    write!(
+                        f,
+                        ". Note: The rollout upgrades the other nodes, and then halts because {node} was \
+                         skipped"
+                    )?;
                 }
                 write!(f, ". Hint: Before {node} is drained, {remedy}")
             }
             FindingKind::Refused(Forbidden::Unmanaged) => write!(
                 f,
-                "the agent will refuse to drain {node}. Cause: {workload} has no controller that would recreate it. Hint: Move the pod. Hint: Or allow its deletion with --delete-unmanaged-pods"
+                "the agent will refuse to drain {node}. Cause: {workload} has no controller that would \
+                 recreate it. Hint: Move the pod. Hint: Or allow its deletion with --delete-unmanaged-pods"
             ),
             FindingKind::Refused(Forbidden::EmptyDir) => write!(
                 f,
-                "the agent will refuse to drain {node}. Cause: {of_them} of {workload} would lose the data in an \
-                 emptyDir. Hint: To allow this loss, use --delete-empty-dir-data"
+                "the agent will refuse to drain {node}. Cause: {of_them} of {workload} would lose the data \
+                 in an emptyDir. Hint: To allow this loss, use --delete-empty-dir-data"
             ),
             FindingKind::Downtime(Cause::Interrupted) => write!(
                 f,
-                "{of_them} of {workload} will be interrupted. This first happens when {node} is drained. Note: The Job starts new pods until it reaches its backoffLimit"
+                "{of_them} of {workload} will be interrupted. This first happens when {node} is drained. \
+                 Note: The Job starts new pods until it reaches its backoffLimit"
             ),
             FindingKind::Downtime(Cause::OneReplica) => write!(
                 f,
@@ -69,7 +79,9 @@ impl Display for Finding {
             ),
             FindingKind::Downtime(Cause::AllOnOneNode) => write!(
                 f,
-                "{workload} will be down when {node} is drained. Cause: all its ready pods ({pods}) will be on {node} at that time. Hint: Spread the pods over several nodes. Hint: Or create a PodDisruptionBudget"
+                "{workload} will be down when {node} is drained. Cause: all its ready pods ({pods}) will be \
+                 on {node} at that time. Hint: Spread the pods over several nodes. Hint: Or create a \
+                 PodDisruptionBudget"
             ),
             FindingKind::Downtime(Cause::NoController) => {
                 write!(f, "{workload} will end when {node} is drained, and no controller will start it again")
@@ -78,7 +90,8 @@ impl Display for Finding {
                 let when = if *comes_back { "while" } else { "once" };
                 write!(
                     f,
-                    "{of_them} of {workload} will have no other node to run on {when} {node} is drained. Cause: "
+                    "{of_them} of {workload} will have no other node to run on {when} {node} is drained. \
+                     Cause: "
                 )?;
                 match lack {
                     UnschedulableReason::Node => f.write_str(
@@ -86,7 +99,7 @@ impl Display for Finding {
                          that the pods do not tolerate",
                     ),
                     UnschedulableReason::Bound => f.write_str(
-                        "a local volume or a scheduling rule keeps the pods off all other available nodes"
+                        "a local volume or a scheduling rule keeps the pods off all other available nodes",
                     ),
                     UnschedulableReason::Apart => f.write_str(
                         "the pods of this workload must not share a node, and every other suitable node \
@@ -102,8 +115,8 @@ impl Display for Finding {
                 f.write_str(if *comes_back {
                     ". Note: The pods stay pending until the drained node accepts pods again"
                 } else {
-                    ". Note: The plan removes the drained node from the cluster, so the pods stay pending until another node has \
-                     room"
+                    ". Note: The plan removes the drained node from the cluster, so the pods stay pending \
+                     until another node has room"
                 })
             }
         }

@@ -40,7 +40,8 @@ pub(super) static DIFFER: Gate = Gate {
 
 fn unreadable(node: &Candidate<'_>, name: Option<&str>) -> Option<Finding> {
     let unread = node.agent()?.findings.addons.as_ref().err();
-    let unread = unread.map(|why| format!("the add-on manifests on {} cannot be read. Cause: {why}", node.name));
+    let unread =
+        unread.map(|why| format!("the add-on manifests on {} cannot be read. Cause: {why}", node.name));
     let refused = || match addons(node, name?)? {
         Addons::Refused { why } => {
             Some(format!("the add-on manifests on {} cannot be applied. Cause: {why}", node.name))
@@ -70,7 +71,9 @@ fn differ(situation: &Situation<'_>) -> Vec<Finding> {
         format!("{} on {}", digest.as_deref().unwrap_or("none"), listed(nodes))
     });
     vec![Finding::closed(format!(
-        "the add-on manifests for {name} differ between the control planes. Note: Their SHA-256 checksums are {}. Hint: Make these files and the section [addons] of agent.toml the same on every control plane",
+        "the add-on manifests for {name} differ between the control planes. Note: Their SHA-256 checksums \
+         are {}. Hint: Make these files and the section [addons] of agent.toml the same on every control \
+         plane",
         descriptions.collect::<Vec<_>>().join("; ")
     ))]
 }

@@ -28,13 +28,15 @@ pub(super) static JOB: Gate = Gate {
                 if !job_refused.is_empty() {
                     return Some(format!(
                         "kubeadm runs a Job to check the cluster before an upgrade, but the API server \
-                         refuses this Job. Cause: {job_refused}. Hint: Allow the Job in kube-system. Hint: {instead}"
+                         refuses this Job. Cause: {job_refused}. Hint: Allow the Job in kube-system. \
+                         Hint: {instead}"
                     ));
                 }
                 job_without_node.then(|| {
                     format!(
                         "kubeadm runs a Job to check the cluster before an upgrade, but no node can run \
-                         this Job. Cause: every node is cordoned, has a taint or is not Ready. Hint: Make one node schedulable. `kubectl describe nodes` shows the taints. Hint: {instead}"
+                         this Job. Cause: every node is cordoned, has a taint or is not Ready. Hint: Make \
+                         one node schedulable. `kubectl describe nodes` shows the taints. Hint: {instead}"
                     )
                 })
             })
@@ -64,8 +66,10 @@ pub(super) static LONE_WEBHOOK: Gate = Gate {
             .filter(|webhook| situation.to_raise().any(|node| node.name.as_str() == webhook.node));
         let found = drained.map(|LoneWebhook { name, service, node }| {
             Finding::closed(format!(
-                "no pod can be created after {node} is drained. Cause: all pods of the webhook {name} (Service {service}) run on {node}. This webhook must approve every new pod, so its own pods cannot be recreated. Hint: Run one of the webhook's pods on another node. Hint: Or exclude the webhook's own \
-                 namespace with its namespaceSelector"
+                "no pod can be created after {node} is drained. Cause: all pods of the webhook {name} \
+                 (Service {service}) run on {node}. This webhook must approve every new pod, so its own \
+                 pods cannot be recreated. Hint: Run one of the webhook's pods on another node. Hint: Or \
+                 exclude the webhook's own namespace with its namespaceSelector"
             ))
         });
         found.collect()

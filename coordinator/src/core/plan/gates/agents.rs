@@ -17,7 +17,9 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
     check: GateCheck::Nodes(|_, node| {
         node.object().is_none().then(|| {
             Finding::closed(format!(
-                "{0} has an agent, but the cluster has no Node named {0}. Hint: If the machine's Node has another name, enrol the agent under that name. Start with `liftlock token create --nodes NODE`",
+                "{0} has an agent, but the cluster has no Node named {0}. Hint: If the machine's Node has \
+                 another name, enrol the agent under that name. Start with `liftlock token create --nodes \
+                 NODE`",
                 node.name
             ))
         })
@@ -36,9 +38,9 @@ pub(super) static MISSING: Gate = Gate {
         is_missing.then(|| {
             Finding::closed(if situation.is_enrolled(node) {
                 format!(
-                    "{}'s agent has not connected since the coordinator started. Note: Agents normally reconnect \
-                     within {MAX_RECONNECT_S} s. Hint: If this agent takes longer, see `systemctl status \
-                     liftlock-agent` on that node",
+                    "{}'s agent has not connected since the coordinator started. Note: Agents normally \
+                     reconnect within {MAX_RECONNECT_S} s. Hint: If this agent takes longer, see `systemctl \
+                     status liftlock-agent` on that node",
                     node.name
                 )
             } else {
@@ -89,8 +91,9 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
             format!(". Also: the node's agent reports a problem. Cause: {}", message::joined(&agent.errors))
         };
         Some(Finding::closed(format!(
-            "{}'s package repositories do not offer {target} of kubeadm, kubelet and kubectl. Note: The repositories offer {offered}. Hint: Add {} on that node. Hint: Or choose a version that `liftlock versions` \
-             shows{errors}",
+            "{}'s package repositories do not offer {target} of kubeadm, kubelet and kubectl. Note: The \
+             repositories offer {offered}. Hint: Add {} on that node. Hint: Or choose a version that \
+             `liftlock versions` shows{errors}",
             node.name,
             agent.missing_repository(target)
         )))

@@ -14,7 +14,10 @@ pub(super) static KNOWN_BAD: Gate = Gate {
         let found = match situation.catalogue().entry(target) {
             Some(Entry::KnownBad { why }) if needs_upgrade(situation) => {
                 let why = why.trim().trim_end_matches('.');
-                Some(format!("your catalogue of Kubernetes versions lists {target} as bad. Cause: {why}. {}", allowed(situation)))
+                Some(format!(
+                    "your catalogue of Kubernetes versions lists {target} as bad. Cause: {why}. {}",
+                    allowed(situation)
+                ))
             }
             _ => None,
         };
@@ -31,7 +34,9 @@ pub(super) static OFF_CATALOGUE: Gate = Gate {
     check: GateCheck::Machines(|situation| {
         let (target, catalogue) = (situation.target, situation.catalogue());
         let off = !catalogue.is_open() && catalogue.entry(target).is_none() && needs_upgrade(situation);
-        let found = off.then(|| format!("{target} is not in your catalogue of approved versions. {}", allowed(situation)));
+        let found = off.then(|| {
+            format!("{target} is not in your catalogue of approved versions. {}", allowed(situation))
+        });
         found.map(Finding::closed).into_iter().collect()
     }),
 };
@@ -48,8 +53,8 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
         let passed = situation.catalogue().required_between(present, target);
         let found = passed.map(|stop| {
             Finding::closed(format!(
-                "the upgrade from {present} to {target} must not skip {stop}. Cause: your catalogue of Kubernetes versions marks {stop} as required. \
-                 Hint: Upgrade every node to {stop} first"
+                "the upgrade from {present} to {target} must not skip {stop}. Cause: your catalogue of \
+                 Kubernetes versions marks {stop} as required. Hint: Upgrade every node to {stop} first"
             ))
         });
         found.collect()
@@ -68,7 +73,9 @@ fn needs_upgrade(situation: &Situation<'_>) -> bool {
 fn allowed(situation: &Situation<'_>) -> String {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     match (situation.catalogue().nearest(situation.target, present).as_slice(), present) {
-        ([before, after], _) => format!("Hint: Use an approved version. The nearest are {before} and {after}"),
+        ([before, after], _) => {
+            format!("Hint: Use an approved version. The nearest are {before} and {after}")
+        }
         ([one], _) => format!("Hint: Use an approved version. The nearest is {one}"),
         (_, Some(present)) => format!("Note: The catalogue approves no version newer than {present}"),
         (_, None) => "Note: The catalogue approves no version at all".to_owned(),

@@ -28,7 +28,8 @@ pub(super) static EXTERNAL: Gate = Gate {
     check: GateCheck::Once(|_, cluster| {
         has_external_etcd(cluster).then(|| {
             Finding::closed(
-                "Liftlock cannot back up etcd or check its members, because etcd does not run on the control planes. Hint: Take an etcd snapshot yourself, and check that the new Kubernetes \
+                "Liftlock cannot back up etcd or check its members, because etcd does not run on the \
+                 control planes. Hint: Take an etcd snapshot yourself, and check that the new Kubernetes \
                  version supports your version of etcd",
             )
         })
@@ -52,8 +53,9 @@ pub(super) static QUORUM: Gate = Gate {
             let silent = known.filter(|member| member.version.is_empty()).map(|member| &member.name);
             let silent = listed_if_any(silent).map(|silent| format!(" (no answer from {silent})"));
             Finding::closed(format!(
-                "only {healthy} of {members} etcd members are healthy{}. Note: All members must be healthy, because \
-                 the upgrade restarts each of them. Hint: See etcd's log in /var/log/pods/kube-system_etcd-… on each control plane",
+                "only {healthy} of {members} etcd members are healthy{}. Note: All members must be healthy, \
+                 because the upgrade restarts each of them. Hint: See etcd's log in \
+                 /var/log/pods/kube-system_etcd-… on each control plane",
                 silent.unwrap_or_default()
             ))
         })
@@ -73,7 +75,9 @@ pub(super) static LEARNER: Gate = Gate {
             let learners = etcd.members.iter().filter(|member| member.learner);
             let learners = listed_if_any(learners.map(|member| &member.name))?;
             Some(format!(
-                "the etcd member {learners} is still a learner, so it has no vote. Hint: Promote the member with `etcdctl member promote ID`. Hint: Or remove it with `etcdctl member remove ID`. Note: `etcdctl member list` shows the ID. Note: To run etcdctl, use `{}`",
+                "the etcd member {learners} is still a learner, so it has no vote. Hint: Promote the member \
+                 with `etcdctl member promote ID`. Hint: Or remove it with `etcdctl member remove ID`. \
+                 Note: `etcdctl member list` shows the ID. Note: To run etcdctl, use `{}`",
                 etcd.etcdctl()
             ))
         })
@@ -96,11 +100,16 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     let is_raised = |kind: &str| etcd.alarms.iter().any(|alarm| alarm.starts_with(kind));
     let mut parts = vec![format!("etcd has raised an alarm ({alarms})")];
     if is_raised("CORRUPT") {
-        parts.push("Hint: Replace the corrupt member. `liftlock etcd restore --node NODE` prints the instructions".to_owned());
+        parts.push(
+            "Hint: Replace the corrupt member. `liftlock etcd restore --node NODE` prints the instructions"
+                .to_owned(),
+        );
     }
     if is_raised("NOSPACE") {
         parts.push(format!(
-            "Hint: To free space, first get the current revision with `etcdctl endpoint status --cluster --write-out=fields`. Then run `etcdctl compact REVISION`, `etcdctl {DEFRAGMENT}` and `etcdctl alarm disarm`, in this order. Note: To run etcdctl, use `{}`",
+            "Hint: To free space, first get the current revision with `etcdctl endpoint status --cluster \
+             --write-out=fields`. Then run `etcdctl compact REVISION`, `etcdctl {DEFRAGMENT}` and `etcdctl \
+             alarm disarm`, in this order. Note: To run etcdctl, use `{}`",
             etcd.etcdctl()
         ));
     }
@@ -130,7 +139,10 @@ pub(super) static VERSION: Gate = Gate {
                 let too_old =
                     too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
                 Finding::closed(format!(
-                    "the upgrade to Kubernetes {} installs etcd {}, but these members are too old to be upgraded directly: {}. Note: Every member must first run etcd {} or later. Otherwise, {}. Hint: Make a new plan with `liftlock plan {target}`. The new plan upgrades etcd to {} first",
+                    "the upgrade to Kubernetes {} installs etcd {}, but these members are too old to be \
+                     upgraded directly: {}. Note: Every member must first run etcd {} or later. Otherwise, \
+                     {}. Hint: Make a new plan with `liftlock plan {target}`. The new plan upgrades etcd to \
+                     {} first",
                     target.minor_name(),
                     minor.name(),
                     listed(too_old),
@@ -158,7 +170,8 @@ pub(super) static SPACE: Gate = Gate {
             let full = full.map(|member| format!("{} ({} MiB)", member.name, member.db_bytes >> 20));
             Some(format!(
                 "etcd's database uses more than {FULL_PERCENT} % of its quota ({} MiB) on these members: \
-                 {}. Note: When the database is full, etcd accepts no more writes. Hint: Defragment the database with `{} {DEFRAGMENT}`. Note: Defragmentation may slow down the Kubernetes API",
+                 {}. Note: When the database is full, etcd accepts no more writes. Hint: Defragment the \
+                 database with `{} {DEFRAGMENT}`. Note: Defragmentation may slow down the Kubernetes API",
                 etcd.quota_bytes >> 20,
                 listed_if_any(full)?,
                 etcd.etcdctl()
@@ -183,14 +196,18 @@ pub(super) static API_OUTAGE: Gate = Gate {
         match cluster.etcd_members {
             0 if has_external_etcd(cluster) && situation.control_planes().count() == 1 => {
                 Some(Finding::closed(
-                    "the cluster has 1 control plane, so the Kubernetes API will be unavailable while the upgrade restarts the API server",
+                    "the cluster has 1 control plane, so the Kubernetes API will be unavailable while the \
+                     upgrade restarts the API server",
                 ))
             }
             1 => Some(Finding::closed(
-                "etcd has 1 member, so the Kubernetes API will be unavailable while the upgrade restarts this member",
+                "etcd has 1 member, so the Kubernetes API will be unavailable while the upgrade restarts \
+                 this member",
             )),
             2 => Some(Finding::closed(
-                "the Kubernetes API will be unavailable while the upgrade restarts an etcd member. Cause: etcd has only 2 members, so it loses its quorum whenever one stops. Hint: Add a third control plane",
+                "the Kubernetes API will be unavailable while the upgrade restarts an etcd member. \
+                 Cause: etcd has only 2 members, so it loses its quorum whenever one stops. Hint: Add a \
+                 third control plane",
             )),
             _ => None,
         }
@@ -233,7 +250,8 @@ fn too_many_versions(etcd: &Etcd) -> Option<String> {
     };
     (versions.len() > 2 || apart).then(|| {
         format!(
-            "the versions of etcd's members differ too much ({}). Note: {}. Hint: Upgrade all members to the same version first",
+            "the versions of etcd's members differ too much ({}). Note: {}. Hint: Upgrade all members to \
+             the same version first",
             listed(versions),
             if apart {
                 "The members must be at most one minor version apart"

@@ -24,7 +24,8 @@ pub(super) static UNKNOWN: Gate = Gate {
         let is_unknown = node.object().is_some() && node.kubelet_version().is_none();
         is_unknown.then(|| {
             Finding::closed(format!(
-                "{} reports a kubelet version that is not a Kubernetes release. Hint: First install an official kubelet release on that node",
+                "{} reports a kubelet version that is not a Kubernetes release. Hint: First install an \
+                 official kubelet release on that node",
                 node.name
             ))
         })
@@ -41,14 +42,16 @@ pub(super) static SKEW: Gate = Gate {
         let (name, target, kubelet) = (node.name, situation.target, node.kubelet_version()?);
         if kubelet > target {
             return Some(Finding::closed(format!(
-                "{name}'s kubelet runs {kubelet}, which is newer than the target version. Note: A kubelet must not be newer than the API server. \
-                 Hint: Upgrade the cluster to {kubelet} or later instead of {target}"
+                "{name}'s kubelet runs {kubelet}, which is newer than the target version. Note: A kubelet \
+                 must not be newer than the API server. Hint: Upgrade the cluster to {kubelet} or later \
+                 instead of {target}"
             )));
         }
         let allowed = kubernetes_allows(kubelet);
         (target.minor - kubelet.minor > allowed).then(|| {
             Finding::closed(format!(
-                "{name}'s kubelet runs {kubelet}, which is too old for {target}. Note: This kubelet may be at most {allowed} minor versions behind the API server. Hint: Upgrade that kubelet first"
+                "{name}'s kubelet runs {kubelet}, which is too old for {target}. Note: This kubelet may be \
+                 at most {allowed} minor versions behind the API server. Hint: Upgrade that kubelet first"
             ))
         })
     }),
@@ -76,7 +79,9 @@ pub(super) static KUBEADM_SKEW: Gate = Gate {
             let behind = target.minor.saturating_sub(kubelet.minor);
             (behind > kubeadm_allows(target) && behind <= kubernetes_allows(kubelet)).then(|| {
                 Finding::closed(format!(
-                    "{}'s kubelet runs {kubelet}, which is too old for kubeadm {}. Note: kubeadm refuses the upgrade if a kubelet is more than {} behind the target version. Hint: Upgrade that kubelet to {} first",
+                    "{}'s kubelet runs {kubelet}, which is too old for kubeadm {}. Note: kubeadm refuses \
+                     the upgrade if a kubelet is more than {} behind the target version. Hint: Upgrade that \
+                     kubelet to {} first",
                     node.name,
                     target.minor_name(),
                     if kubeadm_allows(target) == 1 { "one minor version" } else { "three minor versions" },
@@ -140,9 +145,12 @@ pub(super) static AHEAD: Gate = Gate {
             node.check("whether the kubelet connects to its own API server", &both, |(server, own)| {
                 (own != server).then(|| {
                     format!(
-                        "{name}'s kubelet may be unable to start pods during the upgrade. Cause: kubelet 1.{minor} does not work with older API servers (kubernetes/kubernetes issue 127316). Note: The kubelet connects to {server}, so it may reach an API server that is not upgraded yet. Hint: On {name}, set `server` in \
-                         /etc/kubernetes/kubelet.conf to {own} (the node's own API server). Then restart the \
-                         kubelet"
+                        "{name}'s kubelet may be unable to start pods during the upgrade. Cause: kubelet \
+                         1.{minor} does not work with older API servers (kubernetes/kubernetes issue \
+                         127316). Note: The kubelet connects to {server}, so it may reach an API server \
+                         that is not upgraded yet. Hint: On {name}, set `server` in \
+                         /etc/kubernetes/kubelet.conf to {own} (the node's own API server). Then restart \
+                         the kubelet"
                     )
                 })
             })

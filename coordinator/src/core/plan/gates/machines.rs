@@ -44,9 +44,8 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
              support. Hint: Switch the node to containerd first"
         ))),
         Requirement::Containerd { at_least, lacks, announced, .. } if runtime == "containerd" => {
-            let why = format!(
-                "kubelets 1.{minor} and later need at least containerd {at_least} (for {lacks})"
-            );
+            let why =
+                format!("kubelets 1.{minor} and later need at least containerd {at_least} (for {lacks})");
             match older(version, at_least) {
                 Some(false) => None,
                 Some(true) if *announced => Some(Finding::unknown(
@@ -89,8 +88,8 @@ pub(super) static DISK_SPACE: Gate = Gate {
     check: GateCheck::Machines(|situation| {
         let finding = |(name, found): (&NodeName, &str)| {
             let message = format!(
-                "{name} does not have enough disk space. Cause: {found}. Hint: Free some space, for example with \
-                 `liftlock backups prune {name} --keep 1`"
+                "{name} does not have enough disk space. Cause: {found}. Hint: Free some space, for example \
+                 with `liftlock backups prune {name} --keep 1`"
             );
             Finding::closed(message).on(name)
         };
@@ -144,9 +143,7 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
             }
             if checked {
                 causes.push(format!("kubeadm 1.{target} would fail its {SYSTEM_VERIFICATION} check"));
-                ways.push(format!(
-                    "plan the upgrade with --ignore-preflight-errors {SYSTEM_VERIFICATION}"
-                ));
+                ways.push(format!("plan the upgrade with --ignore-preflight-errors {SYSTEM_VERIFICATION}"));
             }
             (!v2 && !causes.is_empty()).then(|| {
                 format!(
@@ -176,7 +173,9 @@ pub(crate) fn cannot_join_on_cgroup_v1(
     (refuses && agent.findings.cgroup_v2 == Ok(false)).then(|| {
         format!(
             "{name} has cgroup v1, so kubeadm {} would fail its {SYSTEM_VERIFICATION} check. Hint: Boot the \
-             machine with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Hint: To keep cgroup v1 instead, set `failCgroupV1: false` in the ConfigMap kubelet-config. Then try again with --ignore-preflight-errors {SYSTEM_VERIFICATION}",
+             machine with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Hint: To keep cgroup v1 instead, \
+             set `failCgroupV1: false` in the ConfigMap kubelet-config. Then try again with \
+             --ignore-preflight-errors {SYSTEM_VERIFICATION}",
             version.minor_name()
         )
     })

@@ -66,7 +66,9 @@ pub(super) static DRIFT: Gate = Gate {
             (_, Some(Ok(edits))) => {
                 let lost = lost(edits.iter().filter(|edit| edit.is_in_a_file()))?;
                 let found = Finding::closed(format!(
-                    "the upgrade would undo some of your edits of the manifests on {name}. {lost}. Hint: To keep the edits, add them to the ConfigMap kubeadm-config (in `extraArgs` or `imageRepository`)"
+                    "the upgrade would undo some of your edits of the manifests on {name}. {lost}. Hint: To \
+                     keep the edits, add them to the ConfigMap kubeadm-config (in `extraArgs` or \
+                     `imageRepository`)"
                 ));
                 Some(found.on(name))
             }
@@ -74,7 +76,9 @@ pub(super) static DRIFT: Gate = Gate {
                 let edited = edited.iter().map(shortened).collect::<Vec<_>>().join("; ");
                 (!edited.is_empty()).then(|| {
                     Finding::closed(format!(
-                        "the upgrade would undo edits of the manifests on {name}. Note: These lines differ from what kubeadm generates: {edited}. Hint: To keep the edits, add them to the ConfigMap kubeadm-config (in `extraArgs` or `extraVolumes`)"
+                        "the upgrade would undo edits of the manifests on {name}. Note: These lines differ \
+                         from what kubeadm generates: {edited}. Hint: To keep the edits, add them to the \
+                         ConfigMap kubeadm-config (in `extraArgs` or `extraVolumes`)"
                     ))
                     .on(name)
                 })
@@ -82,7 +86,10 @@ pub(super) static DRIFT: Gate = Gate {
         });
         let objects = lost(objects).map(|lost| {
             Finding::closed(format!(
-                "the upgrade would undo some of your edits of Kubernetes objects. {lost}. Hint: Save your edits as a manifest on every control plane, in Liftlock's add-on folder (by default /etc/liftlock/addons/{}/). Liftlock applies this manifest after it upgrades the control planes",
+                "the upgrade would undo some of your edits of Kubernetes objects. {lost}. Hint: Save your \
+                 edits as a manifest on every control plane, in Liftlock's add-on folder (by default \
+                 /etc/liftlock/addons/{}/). Liftlock applies this manifest after it upgrades the control \
+                 planes",
                 situation.target.minor_name()
             ))
         });

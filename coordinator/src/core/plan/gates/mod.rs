@@ -321,7 +321,7 @@ impl Gate {
         let findings =
             joined(findings.map(|Finding { node, message, unread, fatal }| (node, message, (unread, fatal))));
         let refusal = |found: Joined<(Option<String>, bool)>| {
-            let mut message = self.describe(&found, causes) + &found.others();
+            let mut message = found.with_others(&self.describe(&found, causes));
             let (unread, fatal) = found.kind;
             let allowed = match self.acceptable {
                 Acceptable::Never => false,
@@ -353,15 +353,12 @@ impl Gate {
 
     fn describe(&self, found: &Joined<(Option<String>, bool)>, causes: &Causes) -> String {
         let Some(cause) = &found.kind.0 else { return found.message.clone() };
-        match causes.get(cause).filter(|gate| **gate != self.name) {
-            Some(gate) => {
-                let on = found.nodes.first().map(|node| format!(" on {node}")).unwrap_or_default();
-                format!("Liftlock cannot run this check{on}. Hint: See the cause under `{gate}`")
-            }
-            None => {
-                let (summary, advice) = split_summary(&found.message);
-                format!("{summary}. Cause: {cause}{advice}")
-            }
+        if let Some(gate) = causes.get(cause).filter(|gate| **gate != self.name) {
+            let on = found.nodes.first().map(|node| format!(" on {node}")).unwrap_or_default();
+            format!("Liftlock cannot run this check{on}. Hint: See the cause under `{gate}`")
+        } else {
+            let (summary, advice) = split_summary(&found.message);
+            format!("{summary}. Cause: {cause}{advice}")
         }
     }
 

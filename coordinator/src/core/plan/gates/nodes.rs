@@ -23,8 +23,8 @@ pub(super) static NOT_READY: Gate = Gate {
 /// The message about a node that is not Ready.
 pub(in crate::core::plan) fn not_ready(name: &NodeName) -> String {
     format!(
-        "{name} is not Ready. Hint: Repair the node first. To see what is wrong, run `kubectl \
-         describe node {name}`"
+        "{name} is not Ready. Hint: Repair the node first. To see what is wrong, run `kubectl describe node \
+         {name}`"
     )
 }
 
@@ -71,7 +71,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     )
                 };
                 Some(Finding::closed(format!(
-                    "{} is the only node that accepts pods, so evicted pods would stay Pending while this node is upgraded{instead}",
+                    "{} is the only node that accepts pods, so evicted pods would stay Pending while this \
+                     node is upgraded{instead}",
                     only.name
                 )))
             }
@@ -82,8 +83,9 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;
                 Some(Finding::closed(format!(
-                    "no node accepts pods, because every node is tainted, cordoned or not Ready. Note: Pods that are evicted from {emptied} would stay Pending. Hint: To let a cordoned node accept \
-                     pods, run `kubectl uncordon NODE`"
+                    "no node accepts pods, because every node is tainted, cordoned or not Ready. Note: Pods \
+                     that are evicted from {emptied} would stay Pending. Hint: To let a cordoned node \
+                     accept pods, run `kubectl uncordon NODE`"
                 )))
             }
             _ => None,

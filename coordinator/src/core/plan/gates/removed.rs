@@ -28,19 +28,24 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
         let why = match minors().of(target).map(|row| &row.unread) {
             Some(None) => return None,
             Some(Some(Incomplete { after, announced, .. })) => format!(
-                "this version of Liftlock knows the changes in Kubernetes only up to {after}. Note: Kubernetes has announced that in v1.{target}, {announced}. Hint: Check Kubernetes' CHANGELOG-1.{target}.md for later changes"
+                "this version of Liftlock knows the changes in Kubernetes only up to {after}. \
+                 Note: Kubernetes has announced that in v1.{target}, {announced}. Hint: Check Kubernetes' \
+                 CHANGELOG-1.{target}.md for later changes"
             ),
             None => {
                 if let Some(newest) = minors().newest_complete().filter(|newest| target > *newest) {
                     format!(
                         "this version of Liftlock supports Kubernetes versions up to v1.{newest}. \
-                         Hint: Choose v1.{newest} or an earlier version, or install a newer version of Liftlock. Hint: Or check Kubernetes' CHANGELOG-1.{target}.md for removed features yourself"
+                         Hint: Choose v1.{newest} or an earlier version, or install a newer version of \
+                         Liftlock. Hint: Or check Kubernetes' CHANGELOG-1.{target}.md for removed features \
+                         yourself"
                     )
                 } else {
                     let (first, last) = minors().span().unwrap_or_default();
                     format!(
                         "this version of Liftlock knows only the Kubernetes releases from 1.{first} to \
-                         1.{last}. Hint: Check Kubernetes' CHANGELOG-1.{target}.md for removed features yourself"
+                         1.{last}. Hint: Check Kubernetes' CHANGELOG-1.{target}.md for removed features \
+                         yourself"
                     )
                 }
             }
@@ -71,7 +76,8 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
                 stays.then(|| format!("{} in {} (removed in 1.{minor})", flag.name, flag.file))
             });
             Some(format!(
-                "the kubelet of {} would not start, because the target version no longer has these flags: {}. Hint: First remove these flags from the listed files",
+                "the kubelet of {} would not start, because the target version no longer has these flags: \
+                 {}. Hint: First remove these flags from the listed files",
                 node.name,
                 joined(gone)?
             ))
@@ -96,7 +102,9 @@ pub(super) static FEATURE_GATE: Gate = Gate {
                     Some(format!("{} in {} (removed in 1.{minor})", gate.name, gate.file))
                 });
                 Some(format!(
-                    "the kubelet of {} would not start, because the target version no longer has these feature gates: {}. Hint: First remove them from the kubelet's settings on that node and from the ConfigMap kubelet-config",
+                    "the kubelet of {} would not start, because the target version no longer has these \
+                     feature gates: {}. Hint: First remove them from the kubelet's settings on that node \
+                     and from the ConfigMap kubelet-config",
                     node.name,
                     joined(gone)?
                 ))
@@ -107,7 +115,8 @@ pub(super) static FEATURE_GATE: Gate = Gate {
             let gone = named_in(situation, arguments, Removed::FeatureGate, &["--feature-gates"]);
             Some(format!(
                 "the control plane would not start, because the target version no longer has these feature \
-                 gates: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static pod manifests",
+                 gates: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static \
+                 pod manifests",
                 joined(gone)?
             ))
         });
@@ -139,7 +148,8 @@ pub(super) static ARGUMENT: Gate = Gate {
             let values = refused_values(situation, cluster, arguments);
             Some(format!(
                 "the control plane components would not start, because the target version does not accept \
-                 these arguments: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static pod manifests",
+                 these arguments: {}. Hint: First remove them from the ConfigMap kubeadm-config and from \
+                 the static pod manifests",
                 joined(gone.chain(groups).chain(values))?
             ))
         })
@@ -160,7 +170,8 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
             let gone = named_in(situation, arguments, Removed::AdmissionPlugin, &flags);
             Some(format!(
                 "the API server would not start, because the target version no longer has these admission \
-                 plugins: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static pod manifests",
+                 plugins: {}. Hint: First remove them from the ConfigMap kubeadm-config and from the static \
+                 pod manifests",
                 joined(gone)?
             ))
         })
@@ -185,8 +196,9 @@ pub(super) static API: Gate = Gate {
                 (from < minor && minor <= to).then(|| format!("{api} (removed in 1.{minor})"))
             });
             Some(format!(
-                "clients have requested API versions that the target version does not serve: {1}. Note: The API server on {0} has received these requests since its last start. Hint: Find the clients in \
-                 the audit log (annotation k8s.io/deprecated). Then switch them to a later API version \
+                "clients have requested API versions that the target version does not serve: {1}. Note: The \
+                 API server on {0} has received these requests since its last start. Hint: Find the clients \
+                 in the audit log (annotation k8s.io/deprecated). Then switch them to a later API version \
                  before the upgrade",
                 node.name,
                 joined(gone)?
@@ -210,9 +222,10 @@ pub(super) static STORED: Gate = Gate {
                 Some(format!("at least {objects} of the kind {kind} (removed in 1.{minor})"))
             });
             Some(format!(
-                "the cluster stores objects that the target version cannot read: {}. Note: After the upgrade, \
-                 these objects would have no effect, and you could no longer access them. Hint: Before you \
-                 upgrade, migrate to the feature that replaces these objects. Then delete the objects",
+                "the cluster stores objects that the target version cannot read: {}. Note: After the \
+                 upgrade, these objects would have no effect, and you could no longer access them. \
+                 Hint: Before you upgrade, migrate to the feature that replaces these objects. Then delete \
+                 the objects",
                 joined(gone)?
             ))
         })

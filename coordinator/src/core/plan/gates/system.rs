@@ -24,7 +24,8 @@ pub(super) static COREDNS_UNREADY: Gate = Gate {
         let consequence = if waits {
             "`kubeadm upgrade apply` would hang silently until a CoreDNS pod is ready"
         } else {
-            "pods cannot find Services by name. Note: Pods that a drain moves to another node may fail to start"
+            "pods cannot find Services by name. Note: Pods that a drain moves to another node may fail to \
+             start"
         };
         let found = Finding::of("whether a CoreDNS pod is ready", &cluster.dns, |dns| {
             dns.filter(|dns| dns.ready == 0).map(|dns| missing(dns, consequence))
@@ -45,7 +46,9 @@ pub(super) static COREDNS_DEGRADED: Gate = Gate {
         // already does.
         let dns = cluster.dns.as_ref().ok().copied().flatten()?;
         let some_ready = dns.ready > 0 && dns.ready < dns.wanted;
-        some_ready.then(|| Finding::closed(missing(dns, "a drain may evict the last ready one and briefly interrupt DNS")))
+        some_ready.then(|| {
+            Finding::closed(missing(dns, "a drain may evict the last ready one and briefly interrupt DNS"))
+        })
     }),
 };
 
@@ -71,8 +74,8 @@ pub(super) static PODS: Gate = Gate {
             };
             let unready = listed_if_any(unready.iter().map(describe))?;
             Some(format!(
-                "pods of kube-system are not ready: {unready}. Hint: Repair these pods first. To list \
-                 them, run `kubectl -n kube-system get pods -o wide`"
+                "pods of kube-system are not ready: {unready}. Hint: Repair these pods first. To list them, \
+                 run `kubectl -n kube-system get pods -o wide`"
             ))
         })
     }),
@@ -101,8 +104,10 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
             let away = u32::try_from(away).unwrap_or(u32::MAX);
             (wanted <= MAX_NODES_TO_WAIT_FOR && wanted.saturating_sub(ready) > away).then(|| {
                 format!(
-                    "kube-proxy is ready and up to date on only {ready} of {wanted} nodes. Note: On the other nodes, Services may \
-                     still point to pods that a drain has evicted. Hint: To wait for the remaining kube-proxy pods, run `kubectl -n kube-system rollout status daemonset kube-proxy`"
+                    "kube-proxy is ready and up to date on only {ready} of {wanted} nodes. Note: On the \
+                     other nodes, Services may still point to pods that a drain has evicted. Hint: To wait \
+                     for the remaining kube-proxy pods, run `kubectl -n kube-system rollout status \
+                     daemonset kube-proxy`"
                 )
             })
         })

@@ -73,7 +73,9 @@ pub fn plan(
     if actor.is_none() {
         refusals.push(refusal!(
             "no-other-control-plane",
-            "no remaining control plane has both a connected agent and a working API server. Note: Liftlock needs such a control plane to add {with} to the cluster and to remove {old}. Hint: See `liftlock nodes`"
+            "no remaining control plane has both a connected agent and a working API server. Note: Liftlock \
+             needs such a control plane to add {with} to the cluster and to remove {old}. Hint: See \
+             `liftlock nodes`"
         ));
     }
     refusals.retain(|refusal| !refusal.is_accepted(policy));
@@ -128,8 +130,8 @@ pub(super) fn new_node(
         let others = listed_or_none(unjoined_machines(report).map(|(name, _)| name));
         let why = match report.agent(with) {
             None => format!(
-                "{with} has no agent. Hint: Install kubeadm, kubelet, kubectl and liftlock-agent on {with}. Then run `liftlock token create --nodes {with}`, and run the \
-                 printed command on {with}"
+                "{with} has no agent. Hint: Install kubeadm, kubelet, kubectl and liftlock-agent on {with}. \
+                 Then run `liftlock token create --nodes {with}`, and run the printed command on {with}"
             ),
             Some(agent) if !agent.connected => format!(
                 "{with}'s agent is not connected. Hint: To see why, run `journalctl -u liftlock-agent` on \
@@ -145,13 +147,16 @@ pub(super) fn new_node(
     if report.object(with).is_some() && old != Some(with) {
         return Some(refusal!(
             "node-name-taken",
-            "the new machine {with} cannot join the cluster, because an old Node still has the name {with}. Hint: Choose a machine with another name. Hint: Or let the new machine replace the old Node of the same name: `liftlock replace {with} --with {with}`"
+            "the new machine {with} cannot join the cluster, because an old Node still has the name {with}. \
+             Hint: Choose a machine with another name. Hint: Or let the new machine replace the old Node of \
+             the same name: `liftlock replace {with} --with {with}`"
         ));
     }
     if !agent.offered.contains(&version) {
         return Some(refusal!(
             "version-not-offered",
-            "{with}'s package repositories do not offer {version} of kubeadm, kubelet and kubectl. Note: A new node must run the same version as the cluster. Hint: Add {} on that machine",
+            "{with}'s package repositories do not offer {version} of kubeadm, kubelet and kubectl. Note: A \
+             new node must run the same version as the cluster. Hint: Add {} on that machine",
             agent.missing_repository(version)
         ));
     }
@@ -163,15 +168,16 @@ fn disconnected_refusal(old: &NodeName, node: &NodeReport) -> Refusal {
     if node.object.as_ref().is_some_and(|object| object.ready) {
         return refusal!(
             "agent-not-connected",
-            "{old} cannot be drained and reset, because its agent is not connected. Note: The Node is Ready, so the machine is still running. \
-             Hint: See `systemctl status liftlock-agent` on {old}"
+            "{old} cannot be drained and reset, because its agent is not connected. Note: The Node is \
+             Ready, so the machine is still running. Hint: See `systemctl status liftlock-agent` on {old}"
         );
     }
     Refusal {
         rule: NODE_IS_GONE,
         message: format!(
-            "Liftlock cannot tell whether {old} is powered off or only unreachable. Cause: {old} is not Ready and its agent is not connected. Note: The node's pods may still be running. Hint: If \
-             the machine is permanently powered off, confirm this with --accept {NODE_IS_GONE}"
+            "Liftlock cannot tell whether {old} is powered off or only unreachable. Cause: {old} is not \
+             Ready and its agent is not connected. Note: The node's pods may still be running. Hint: If the \
+             machine is permanently powered off, confirm this with --accept {NODE_IS_GONE}"
         ),
         acceptable: true,
     }
@@ -190,8 +196,7 @@ pub(super) fn remaining_node_refusals(
     if present != target {
         refusals.push(refusal!(
             "version",
-            "a new node must run the same version as the cluster. Hint: Use {present} instead of \
-             {target}"
+            "a new node must run the same version as the cluster. Hint: Use {present} instead of {target}"
         ));
     }
     let address = |old: &NodeName| {
@@ -207,7 +212,9 @@ pub(super) fn remaining_node_refusals(
         if let Some(version) = agent.control_plane_version.filter(|version| *version != present) {
             refusals.push(refusal!(
                 "control-plane-behind",
-                "an earlier upgrade is incomplete. Cause: the API server of {name} runs {version}, but the ConfigMap kubeadm-config says {present}. Hint: First complete the upgrade with `liftlock apply {}`",
+                "an earlier upgrade is incomplete. Cause: the API server of {name} runs {version}, but the \
+                 ConfigMap kubeadm-config says {present}. Hint: First complete the upgrade with `liftlock \
+                 apply {}`",
                 version.max(present)
             ));
         }
@@ -215,8 +222,10 @@ pub(super) fn remaining_node_refusals(
         if let Some(old) = leaving.iter().find(|old| address(old).as_ref() == Some(server)) {
             refusals.push(refusal!(
                 "way-in",
-                "the kubelet of {name} would lose its API connection when {old} leaves the cluster. Cause: the kubelet connects to {server}, the API server of {old}. Hint: First set `server` in \
-                 /etc/kubernetes/kubelet.conf on {name} to the address of a load balancer. Then set `controlPlaneEndpoint` in the ConfigMap kubeadm-config to the same address"
+                "the kubelet of {name} would lose its API connection when {old} leaves the cluster. \
+                 Cause: the kubelet connects to {server}, the API server of {old}. Hint: First set `server` \
+                 in /etc/kubernetes/kubelet.conf on {name} to the address of a load balancer. Then set \
+                 `controlPlaneEndpoint` in the ConfigMap kubeadm-config to the same address"
             ));
         }
     }
@@ -239,7 +248,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     if has_external_etcd(cluster) {
         return vec![Refusal::of(
             "external-etcd",
-            "Liftlock cannot replace a control plane in a cluster with an external etcd. Hint: Replace the control plane by hand with kubeadm",
+            "Liftlock cannot replace a control plane in a cluster with an external etcd. Hint: Replace the \
+             control plane by hand with kubeadm",
         )];
     }
     let known = match &cluster.findings.etcd {
@@ -247,7 +257,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         Err(why) => {
             return vec![refusal!(
                 "quorum",
-                "the state of the etcd members is unknown. Cause: {why}. Hint: See etcd's log in /var/log/pods/kube-system_etcd-… on each control plane"
+                "the state of the etcd members is unknown. Cause: {why}. Hint: See etcd's log in \
+                 /var/log/pods/kube-system_etcd-… on each control plane"
             )];
         }
     };
@@ -255,8 +266,9 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     for member in unhealthy_members(known).filter(|member| answers || *member != old.as_str()) {
         refusals.push(refusal!(
             "quorum",
-            "etcd's member {member} is not healthy. Note: With an unhealthy member, etcd could lose its quorum when Liftlock adds or removes a member. Hint: To see the problem, run `{} \
-             endpoint health --cluster`",
+            "etcd's member {member} is not healthy. Note: With an unhealthy member, etcd could lose its \
+             quorum when Liftlock adds or removes a member. Hint: To see the problem, run `{} endpoint \
+             health --cluster`",
             known.etcdctl()
         ));
     }
@@ -265,8 +277,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         refusals.push(refusal!(
             "quorum",
             "only {healthy} of {members} etcd members are healthy, but {quorum} must be healthy before a \
-             member can be removed. Hint: Repair the unhealthy members. Hint: Or restore etcd with the commands that \
-             `liftlock etcd restore --cluster` prints"
+             member can be removed. Hint: Repair the unhealthy members. Hint: Or restore etcd with the \
+             commands that `liftlock etcd restore --cluster` prints"
         ));
     }
     refusals.extend(etcd_alarm(known).map(|why| Refusal::of("etcd-alarm", why)));
@@ -316,7 +328,8 @@ pub fn closed_before(
     let back = membership.leaves.iter().find(back).filter(|_| planned.part() == Part::End);
     back.map(|old| {
         format!(
-            "{old} is still running (its agent is connected). Note: The plan assumes that {old} is permanently powered off. Hint: Power off {old}"
+            "{old} is still running (its agent is connected). Note: The plan assumes that {old} is \
+             permanently powered off. Hint: Power off {old}"
         )
     })
 }
@@ -396,8 +409,8 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     }
     if new.unschedulable {
         return Some(format!(
-            "{with} has joined the cluster but is cordoned, so it cannot take over the pods of {old}. Hint: Run \
-             `kubectl uncordon {with}`"
+            "{with} has joined the cluster but is cordoned, so it cannot take over the pods of {old}. \
+             Hint: Run `kubectl uncordon {with}`"
         ));
     }
     // For a few seconds after a new Node becomes Ready, it still has the not-ready taint. Evicted
@@ -405,7 +418,9 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     let keeps_away = new.tainted && report.object(old).is_some_and(|old| !old.tainted);
     keeps_away.then(|| {
         format!(
-            "{with} cannot take over the pods of {old}, because {with} has a taint. Hint: Find the taint with `kubectl describe node {with}`. If it is the not-ready taint, wait. Otherwise, remove it with `kubectl taint`"
+            "{with} cannot take over the pods of {old}, because {with} has a taint. Hint: Find the taint \
+             with `kubectl describe node {with}`. If it is the not-ready taint, wait. Otherwise, remove it \
+             with `kubectl taint`"
         )
     })
 }
@@ -416,7 +431,9 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
 pub fn lost(report: &ClusterReport, with: &NodeName) -> Option<String> {
     report.object(with).is_none().then(|| {
         format!(
-            "the Node object of {with} was deleted after {with} joined the cluster. Note: The old nodes stay in the cluster until {with} can run pods. Hint: To create the Node again, run `systemctl restart kubelet` on {with}"
+            "the Node object of {with} was deleted after {with} joined the cluster. Note: The old nodes \
+             stay in the cluster until {with} can run pods. Hint: To create the Node again, run `systemctl \
+             restart kubelet` on {with}"
         )
     })
 }

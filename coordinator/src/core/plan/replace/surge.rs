@@ -127,7 +127,9 @@ fn machines(
     let refusal = |name| {
         refusal!(
             "no-fresh-node",
-            "the new worker {name} cannot join the cluster. Cause: {name} has no connected agent, or is already in a cluster. Hint: Check the names in the option --with or the setting `workers.with`. Note: Spare machines that can join the cluster: {listed_there}"
+            "the new worker {name} cannot join the cluster. Cause: {name} has no connected agent, or is \
+             already in a cluster. Hint: Check the names in the option --with or the setting \
+             `workers.with`. Note: Spare machines that can join the cluster: {listed_there}"
         )
     };
     let refusals: Vec<Refusal> = unknown.map(refusal).collect();
@@ -151,12 +153,15 @@ fn machines(
         1 => ("one spare machine".to_owned(), ""),
         _ => (
             format!("{needed} spare machines"),
-            ". Hint: If all pods fit on fewer machines, list these machines in the option --with or the setting `workers.with`",
+            ". Hint: If all pods fit on fewer machines, list these machines in the option --with or the \
+             setting `workers.with`",
         ),
     };
     Err(vec![refusal!(
         "no-fresh-node",
-        "to replace {}, Liftlock needs {machines} (available: {listed_there}). Hint: To add a spare machine, install kubeadm, kubelet, kubectl and liftlock-agent on a machine outside the cluster. Then run `liftlock token create --nodes NAME`, and run the printed command on that machine{fewer}",
+        "to replace {}, Liftlock needs {machines} (available: {listed_there}). Hint: To add a spare \
+         machine, install kubeadm, kubelet, kubectl and liftlock-agent on a machine outside the cluster. \
+         Then run `liftlock token create --nodes NAME`, and run the printed command on that machine{fewer}",
         listed(old)
     )])
 }
@@ -215,7 +220,8 @@ pub fn plan(
     let Some(actor) = actor(report, &coming_and_going) else {
         refusals.push(Refusal::of(
             "no-other-control-plane",
-            "no remaining control plane has both a connected agent and a working API server. Note: Liftlock needs such a control plane to add and remove nodes. Hint: See `liftlock nodes`",
+            "no remaining control plane has both a connected agent and a working API server. Note: Liftlock \
+             needs such a control plane to add and remove nodes. Hint: See `liftlock nodes`",
         ));
         return Err(refusals);
     };
@@ -281,10 +287,14 @@ fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     }
     let message = match report.agent(name).filter(|agent| agent.connected) {
         None => format!(
-            "{name} cannot be drained and removed from the cluster, because its agent is not connected. Hint: See `systemctl status liftlock-agent` on {name}. Hint: If the machine is permanently lost, use `liftlock replace {name} --with MACHINE`"
+            "{name} cannot be drained and removed from the cluster, because its agent is not connected. \
+             Hint: See `systemctl status liftlock-agent` on {name}. Hint: If the machine is permanently \
+             lost, use `liftlock replace {name} --with MACHINE`"
         ),
         Some(agent) if agent.not_joined => format!(
-            "the Node {name} cannot be drained, because its machine is no longer in the cluster. Note: The machine has no kubelet.conf, so it was probably reset or reinstalled. Hint: First replace this Node with `liftlock replace {name} --with MACHINE`"
+            "the Node {name} cannot be drained, because its machine is no longer in the cluster. Note: The \
+             machine has no kubelet.conf, so it was probably reset or reinstalled. Hint: First replace this \
+             Node with `liftlock replace {name} --with MACHINE`"
         ),
         Some(_) => return None,
     };

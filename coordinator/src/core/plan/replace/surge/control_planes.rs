@@ -54,7 +54,9 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
     let refusal = |name| {
         refusal!(
             "no-fresh-node",
-            "the setting `controlPlanes.nodes` lists {name}, which cannot join the cluster. Cause: {name} has no connected agent, or is already in a cluster. Hint: List only current control planes ({listed}) and spare machines (available: {})",
+            "the setting `controlPlanes.nodes` lists {name}, which cannot join the cluster. Cause: {name} \
+             has no connected agent, or is already in a cluster. Hint: List only current control planes \
+             ({listed}) and spare machines (available: {})",
             listed_or_none(&machines)
         )
     };
@@ -62,8 +64,8 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
     if wanted.len() != there.len() {
         refusals.push(refusal!(
             RULE,
-            "the setting `controlPlanes.nodes` lists {}, but the cluster has {} ({listed}). Hint: List exactly {}, \
-             because a rollout cannot change the number of control planes",
+            "the setting `controlPlanes.nodes` lists {}, but the cluster has {} ({listed}). Hint: List \
+             exactly {}, because a rollout cannot change the number of control planes",
             counted(wanted.len(), "name"),
             counted(there.len(), "control plane"),
             there.len()
