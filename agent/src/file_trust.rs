@@ -24,9 +24,9 @@ pub async fn untrusted_reason(
         let Some(entry) = look(path).await? else { continue };
         if matches!(entry.kind, Kind::Link(_)) {
             return Ok(Some(format!(
-                "{path} is a symbolic link, which the agent does not follow for security reasons. \
-                 Hint: Replace the link with the file or folder that it points to. Hint: Or, if you set \
-                 this path with a flag or in a file in /etc/liftlock, change it to the link's target"
+                "{path} is a symbolic link, which the agent does not follow for security reasons. Hint: If \
+                 you set this path with a flag or in a file in /etc/liftlock, change it to the link's \
+                 target. Hint: Otherwise, replace the link with a copy of its target"
             )));
         }
         let others = if entry.gid == gid { 0o002 } else { 0o022 };

@@ -276,7 +276,9 @@ async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
         )
     })?;
     listener.set_nonblocking(true)?;
-    half::serve(listener.try_into()?).await.context("the agent's network service cannot accept connections")
+    half::serve(listener.try_into()?)
+        .await
+        .context("the service liftlock-agent-network cannot accept connections")
 }
 
 async fn enroll(args: NodeArgs) -> Result<()> {

@@ -9,9 +9,9 @@ pub const LEFT_RUNNING: &str = "still runs, although its lease was revoked";
 /// Returns a message saying that the command in the systemd unit `unit` is still running.
 pub fn left_running(unit: &str) -> String {
     format!(
-        "{unit} {LEFT_RUNNING}. Note: This unit runs a command that Liftlock started. Liftlock does not \
-         change the node until the command has ended. Hint: To see what the command is doing, run \
-         `systemctl status {unit}` on the node. Hint: If the command hangs, run `systemctl stop {unit}` \
-         there"
+        "the systemd unit {unit} {LEFT_RUNNING}. Note: This unit runs a command that Liftlock started. \
+         Liftlock does not change the node until the command has ended. Hint: To see what the command is \
+         doing, run `systemctl status {unit}` on the node. Hint: If the command hangs, run `systemctl stop \
+         {unit}` there"
     )
 }

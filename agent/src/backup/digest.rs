@@ -106,8 +106,7 @@ impl SnapshotVerifier {
         let Self { size, body, tail } = self;
         if size <= TRAILER as u64 || size % SECTOR != TRAILER as u64 {
             return Err(format!(
-                "the snapshot has an invalid size of {size} bytes. A complete snapshot consists of \
-                 {SECTOR}-byte blocks and a final 32-byte checksum"
+                "the snapshot is probably truncated: a complete snapshot cannot have {size} bytes"
             ));
         }
         let found = hex(&body.finalize());

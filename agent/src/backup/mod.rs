@@ -217,9 +217,9 @@ impl Backup {
         Self::find(cx).await?.ok_or_else(|| {
             StepFailure::Refused(format!(
                 "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. \
-                 Hint: Restore the backup's folder, then run `liftlock retry {0}`. Hint: If the backup is \
-                 lost, retry anyway. The agent then makes a new backup, except during a rollback. The new \
-                 backup cannot undo what the upgrade has already changed",
+                 Hint: If you have a copy of the backup, put it back and run `liftlock retry {0}`. \
+                 Hint: Without a copy, you can only finish the upgrade, not roll it back. If no rollback \
+                 has started, `liftlock retry {0}` makes a new backup and continues",
                 cx.node,
                 cx.plan,
                 cx.host.layout.backups()

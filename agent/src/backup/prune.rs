@@ -37,7 +37,7 @@ pub async fn prune(
         pruned.extend(inventory.leftovers.into_iter().map(|leftover| PrunedBackup {
             name: leftover.name,
             bytes: leftover.bytes,
-            reason: "left over from a kubeadm upgrade".to_owned(),
+            reason: "kubeadm left it".to_owned(),
         }));
     }
     if !wish.dry_run {
@@ -64,14 +64,13 @@ fn surplus(backups: &[Stored], retention: Retention, now_ms: u64) -> Vec<PrunedB
         let reason = if at == newest_whole {
             None
         } else if let Some(keep) = retention.keep.filter(|keep| whole >= *keep) {
-            Some(format!("only the newest {keep} backups are kept"))
+            Some(format!("{keep} newer backups are kept"))
         } else if let Some(age) = retention.age.filter(|age| age_ms > age.0.as_millis()) {
             Some(format!("older than {age}"))
         } else {
-            retention
-                .size
-                .filter(|Size(most)| with_it > *most)
-                .map(|size| format!("keeping it would exceed the total size limit of {size}"))
+            retention.size.filter(|Size(most)| with_it > *most).map(|size| {
+                format!("this backup and the newer ones together exceed the size limit of {size}")
+            })
         };
         if let Some(reason) = reason {
             surplus.push(PrunedBackup { name: backup.name.to_string(), bytes: backup.bytes, reason });

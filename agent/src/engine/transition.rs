@@ -204,7 +204,9 @@ impl State {
                     _ => return Err(self.refuse(*index, "started, but the step was already done")),
                 };
                 if runs.started.checked_add(1) != Some(*attempt) {
-                    return Err(self.refuse(*index, "started, but the attempt number is out of sequence"));
+                    return Err(
+                        self.refuse(*index, "started, but with a wrong count of its earlier attempts")
+                    );
                 }
                 let captured = next.captured.entry(self.step(*index)?.name.clone());
                 if captured.or_insert_with(|| pre.clone()) != pre {

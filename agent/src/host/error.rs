@@ -61,7 +61,7 @@ pub enum HostError {
         output: String,
     },
     /// An API did not answer, or refused the request.
-    #[error("{what}. Cause: {}", with_note(why, &format!("The agent sent the request to {endpoint}")))]
+    #[error("{what}. Cause: {}", with_note(why, &format!("The agent tried to use {endpoint}")))]
     Api {
         /// Says which request failed, such as `cannot read the Node`.
         what: String,

@@ -217,7 +217,10 @@ impl Kube for RealKube {
 
     async fn pods_of_kubelet(&self) -> HostResult<Vec<PodState>> {
         let path = format!("/api/v1/nodes/{}/proxy/pods", self.node);
-        let list: List<Pod> = self.admin.json("cannot ask the kubelet for its pods", &get(&path)?).await?;
+        let list: List<Pod> = self
+            .admin
+            .json("cannot get the kubelet's list of pods through the API server", &get(&path)?)
+            .await?;
         Ok(list.items.into_iter().map(PodState::from).collect())
     }
 

@@ -29,8 +29,9 @@ use crate::identity::Issuer;
 use crate::session::{IncomingMessages, Transport, TransportError, jitter};
 
 /// The error message if a connection ends and the network half reports no reason.
-const NO_REASON_ERROR: &str =
-    "the agent's network service has stopped answering. Hint: See `systemctl status liftlock-agent-network`";
+const NO_REASON_ERROR: &str = "the service liftlock-agent-network, which connects this agent to the \
+                               coordinator, has stopped answering. Hint: See `systemctl status \
+                               liftlock-agent-network`";
 
 /// How long the agent's root half waits before it asks the network half again to serve metrics. The
 /// root half must ask again if, for example, the network half has restarted.
@@ -50,8 +51,8 @@ impl Relay {
     ) -> Result<BoxStream<'static, Answer>, String> {
         let socket = UnixStream::connect(&self.0).await.map_err(|error| {
             format!(
-                "cannot connect to the agent's network service at {}. Cause: {error}. Hint: See `systemctl \
-                 status liftlock-agent-network.socket`",
+                "cannot connect to the service liftlock-agent-network at {}. Cause: {error}. Hint: See \
+                 `systemctl status liftlock-agent-network.socket`",
                 self.0
             )
         })?;

@@ -36,8 +36,8 @@ fn admit(version: &str) -> HostResult<()> {
         what: "cannot use this node's dnf".to_owned(),
         why: format!(
             "`dnf --version` prints {first_line:?}, but Liftlock supports only dnf 4 and 5. Hint: Create a \
-             link named `dnf` that points to dnf 4 or 5. Then list its folder first in the setting `path` \
-             in /etc/liftlock/agent.toml"
+             link named `dnf` that points to dnf 4 or 5. Then put the link's folder at the start of the \
+             setting `path` in /etc/liftlock/agent.toml"
         ),
     })
 }

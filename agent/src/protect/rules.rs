@@ -125,7 +125,7 @@ impl Rules {
         let mut configured: Vec<Rule> = Vec::new();
         for (file, content) in files {
             for rule in parse(file, content)? {
-                let refuse = |why: String| Err(format!("{why}. Note: The line is at {}", rule.source));
+                let refuse = |why: String| Err(format!("{why}. Note: The invalid line is {}", rule.source));
                 if rule.class != Class::Except
                     && [state_dir, &tmp].into_iter().any(|ours| rule.path.starts_with(ours))
                 {
@@ -206,7 +206,7 @@ fn parse(file: &str, content: &[u8]) -> Result<Vec<Rule>, String> {
     let mut rules = Vec::new();
     for (number, line) in content.split(|&byte| byte == b'\n').enumerate() {
         let source = format!("{file}:{}", number + 1);
-        let refuse = |why: String| format!("{why}. Note: The line is at {source}");
+        let refuse = |why: String| format!("{why}. Note: The invalid line is {source}");
         let line = std::str::from_utf8(line).map_err(|_| refuse("the line is not UTF-8".to_owned()))?.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;

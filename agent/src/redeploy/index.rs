@@ -101,18 +101,18 @@ impl Index {
         let malformed = |why: String| HostError::Malformed {
             what: format!(
                 "cannot read the files saved from this node's previous operating system. Cause: cannot use \
-                 their index {path}"
+                 {path}, the index that lists these files"
             ),
             why,
         };
         let missing = match key {
             Some(_) => {
                 "the index is missing. Note: The agent looks only for an encrypted index, because \
-                 `key-file` is set"
+                 `key-file` is set. It refuses unencrypted files, because anybody could have written them"
             }
             None => {
-                "the index is missing. Hint: If the saved files are encrypted, set `key-file` under \
-                 [redeploy] in /etc/liftlock/agent.toml"
+                "the index is missing. Note: An encrypted index has another name. Hint: If the saved files \
+                 are encrypted, set `key-file` under [redeploy] in /etc/liftlock/agent.toml"
             }
         };
         let mut json = host.files.read(&path).await?.ok_or_else(|| malformed(missing.to_owned()))?;

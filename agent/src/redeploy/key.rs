@@ -30,8 +30,8 @@ pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> 
         |why: String| HostError::Malformed { what: format!("cannot use the encryption key {path}"), why };
     let missing = || {
         unusable(
-            "the file is missing. Hint: Provide the same key file on this node's old operating system and \
-             on the system that replaces it"
+            "the file is missing. Hint: Put the key file at this path. The node's old and new operating \
+             system must have identical copies"
                 .to_owned(),
         )
     };
@@ -61,7 +61,9 @@ pub(super) fn decrypt_index(key: &SecretKey, locked: &[u8]) -> io::Result<Vec<u8
     match key.decrypt(locked)?.split_first_chunk() {
         // This comparison takes constant time, so its timing reveals nothing about the hash.
         Some((hash, index)) if keyed_hash(key, index) == *hash => Ok(index.to_vec()),
-        _ => Err(io::Error::other("the index was not created with this node's secret key")),
+        _ => {
+            Err(io::Error::other("the index was not created with the key that the setting `key-file` names"))
+        }
     }
 }
 

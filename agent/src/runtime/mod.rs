@@ -163,7 +163,7 @@ impl ContainerRuntime for RealRuntime {
         let images = self.list_images().await?.into_iter();
         let sizes = images
             .flat_map(|Image { repo_tags, size, .. }| repo_tags.into_iter().map(move |tag| (tag, size)));
-        let what = "cannot get the path of the image folder from the container runtime";
+        let what = "cannot ask the container runtime where it stores images";
         let store: HostResult<ImageFsInfoResponse> =
             self.call(what, "ImageService/ImageFsInfo", REQUEST, ImageFsInfoRequest::default()).await;
         let folder = match store {

@@ -60,7 +60,7 @@ pub(crate) enum Refused {
          whether somebody has tampered with the coordinator"
     )]
     BareReset(&'static str),
-    #[error("the machine that is joining the cluster has an invalid encryption key. Cause: {0}")]
+    #[error("the new machine's agent sent an invalid encryption key. Cause: {}", liftlock_proto::message::without_hints(.0))]
     InvitationKey(&'static str),
     #[error("cannot use {path}. Cause: {source}")]
     File { path: Utf8PathBuf, source: io::Error },

@@ -211,7 +211,7 @@ async fn commands(
         let all = outputs::list(host.files.as_ref(), &host.layout, "").await?;
         let steps: BTreeSet<String> = all.into_iter().map(|command| command.step).collect();
         let others = match steps.len() {
-            0 => "Note: The node has no output for any other step".to_owned(),
+            0 => "Note: The node has no output for other steps either".to_owned(),
             _ => format!("Hint: These steps have output: {}", Vec::from_iter(steps).join(", ")),
         };
         return Err(NoReply::Refused(format!(

@@ -260,8 +260,8 @@ async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), S
     };
     if is_never_deleted(&name.kind) {
         let line = format!(
-            "the rollback kept the {name}, because deleting it could also delete objects that Liftlock did \
-             not create. Hint: If nobody needs the {name}, delete it yourself"
+            "the agent kept the {name}, because deleting it could also delete objects that Liftlock did not \
+             create. Hint: If nobody needs the {name}, delete it yourself"
         );
         cx.reporter.line(cx.step, &line);
         return Ok(());

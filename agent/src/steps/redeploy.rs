@@ -184,7 +184,11 @@ impl Redeploy {
                     let export = export::export(cx, &replacement).await?;
                     cx.reporter.line(
                         cx.step,
-                        &format!("copied the files that the new operating system needs to {}", export.folder),
+                        &format!(
+                            "saved this node's files in {}, so that they survive the replacement of the \
+                             operating system",
+                            export.folder
+                        ),
                     );
                     // The marker file records that the command was started. Write this file only
                     // after the export, so that the new system does not get a copy of it.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::{causes, find_cause};
 use liftlock_proto::enrollment::{DialError, Identity, dial};
+use liftlock_proto::message::without_hints;
 use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
 use liftlock_proto::v1::{GetRequest, Rollout};
 use tonic::Code;
@@ -115,7 +116,7 @@ impl LoadedIdentity {
     /// The time at which the identity's certificate expires, in milliseconds since the Unix epoch.
     pub(crate) fn expires_at_ms(&self) -> Result<u64, CliError> {
         let peer = Peer::of_pem(&self.identity.certificate_pem);
-        let peer = peer.map_err(|error| self.unusable(error.to_string()))?;
+        let peer = peer.map_err(|error| self.unusable(without_hints(&error.to_string())))?;
         Ok(u64::try_from(peer.not_after_s).unwrap_or(0).saturating_mul(1000))
     }
 

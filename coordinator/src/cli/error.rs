@@ -202,9 +202,14 @@ pub enum CliError {
 impl CliError {
     /// The text to quote in another message, which has its own label and its own advice.
     pub(super) fn quotable(&self) -> String {
+        message::without_hints(&self.unlabelled())
+    }
+
+    /// The message without the prefix `refused:`.
+    pub(super) fn unlabelled(&self) -> String {
         match self {
-            Self::Refused(why) => message::without_hints(why),
-            other => message::without_hints(&other.to_string()),
+            Self::Refused(why) => why.clone(),
+            other => other.to_string(),
         }
     }
 

@@ -136,8 +136,9 @@ fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
             counted(count, "revision")
         ),
         Loss::AnotherHistory => format!(
-            "The restore discards all data of the running etcd, because the snapshot (revision {revision}, \
-             {taken_at}) comes from a different etcd cluster."
+            "The restore discards all data of the running etcd. The snapshot (revision {revision}, \
+             {taken_at}) has a higher revision than the running etcd, so it is not an earlier state of this \
+             data."
         ),
         Loss::RestoredSince => format!(
             "The restore discards everything that was written after the snapshot (revision {revision}, \
@@ -168,7 +169,7 @@ async fn choose(client: &mut Client, situation: &Situation, args: &RestoreArgs) 
         let backups = match ask(client, node, Kind::ListBackups(ListBackups {}), answer!(Backups)).await {
             Ok(backups) => backups.backups,
             Err(error) => {
-                let why = error.quotable();
+                let why = error.unlabelled();
                 failures.push(format!(". Also: cannot list the backups on {node}. Cause: {why}"));
                 continue;
             }

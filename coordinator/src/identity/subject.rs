@@ -180,7 +180,8 @@ impl Peer {
     /// Reads a client certificate. TLS has already verified its chain.
     pub fn of_certificate(der: &[u8]) -> Result<Self, ForeignCertificate> {
         let foreign = |why| ForeignCertificate { why };
-        let (_, certificate) = X509Certificate::from_der(der).map_err(|_| foreign("it cannot be parsed"))?;
+        let (_, certificate) =
+            X509Certificate::from_der(der).map_err(|_| foreign("the certificate cannot be parsed"))?;
         let subject = certificate.subject();
         let organisation = only_text(subject.iter_organization());
         let name = only_text(subject.iter_common_name());

@@ -98,7 +98,8 @@ impl Keeper {
                 "unsigned plans are accepted on {}, so whoever controls the coordinator controls the cluster",
                 first_few(&unsigned)
             ),
-            "on these nodes, add the operators' keys under [signing] in /etc/liftlock/agent.toml (see docs/signing.md)",
+            "on each listed node, add the operators' keys under [signing] in /etc/liftlock/agent.toml (see \
+             docs/signing.md)",
         ))
     }
 

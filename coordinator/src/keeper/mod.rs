@@ -305,8 +305,8 @@ impl Keeper {
         if let Err(error) = &result
             && state.failure.is_none()
         {
-            tracing::error!(%error, "the coordinator cannot write to its database, so it has stopped \
-                                     upgrading nodes");
+            tracing::error!(%error, "the coordinator cannot write to its database, so it upgrades no node \
+                                     until you fix the cause and restart the coordinator");
             state.failure = Some(error.to_string());
         }
         if result.is_ok() {

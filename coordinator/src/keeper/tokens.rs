@@ -235,8 +235,8 @@ impl Keeper {
             .map(|ids| format!("These unused tokens are revoked too, because {user} created them: {ids}."));
         let valid = listed_if_any(valid).map(|ids| {
             format!(
-                "Other tokens may still give {user} access: {ids}. Check them with `liftlock token list`, \
-                 and revoke those that you do not trust."
+                "These tokens were created by or for {user}, and still give access: {ids}. Check them with \
+                 `liftlock token list`, and revoke those that you do not trust."
             )
         });
         revoked.into_iter().chain(valid).reduce(|first, second| format!("{first} {second}"))

@@ -40,8 +40,8 @@ pub(super) enum LeftoverError {
     )]
     Runs { pid: i32, why: io::Error },
     #[error(
-        "cannot call this hook again, because an earlier call keeps starting new processes. Hint: End these \
-         processes on the coordinator's machine"
+        "cannot call this hook again, because its previous run is still active and keeps starting new \
+         processes. Hint: End the hook's processes on the coordinator's machine"
     )]
     Multiplies,
 }

@@ -238,8 +238,8 @@ fn verify_commit_count(folder: &Path, db: &sled::Db, witness: &CommitCountFile) 
             Err(corrupt(format!("the database has lost the last {} of its {seen} writes", seen - known)))
         }
         Some(seen) => Err(corrupt(format!(
-            "the database does not match the file {file}, which counts its writes. The database has {known} \
-             writes, and the file says {seen}"
+            "two write counters disagree. The counter in the database is {known}, but the counter in the \
+             file {file} is {seen}"
         ))),
     }
 }

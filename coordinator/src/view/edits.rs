@@ -58,9 +58,8 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
         };
         let fate = match edit.fate {
             Fate::Kept => paint.paint(Tone::Good, "kept"),
-            Fate::Replaced => {
-                paint.paint(Tone::Notice, &format!("{instead}, to match the cluster's kubelet-config"))
-            }
+            Fate::Replaced => paint
+                .paint(Tone::Notice, &format!("will be {instead}, to match the cluster's kubelet-config")),
             Fate::Lost => paint.paint(Tone::Bad, &format!("lost, {instead}")),
         };
         let _ = writeln!(
@@ -72,8 +71,8 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
         );
     }
     if !joins.is_empty() && edits.iter().any(|EditView { edit, .. }| edit.is_in_a_file()) {
-        let missing =
-            "do not get your edits. kubeadm generates their files from kubeadm-config and kubelet-config";
+        let missing = "do not get the edits made on other nodes. kubeadm generates their files from \
+                       kubeadm-config and kubelet-config";
         let _ = writeln!(text, "  New nodes ({}) {missing}", paint.paint(Tone::Notice, &named(joins)));
     }
     text

@@ -208,7 +208,7 @@ impl ForecastView {
             }
             let more = of_kind().count().saturating_sub(most);
             if more > 0 {
-                let _ = writeln!(text, "  {kind:<9} and {more} more: see -o json");
+                let _ = writeln!(text, "  {kind:<9} ({more} more of this kind; `-o json` lists all)");
             }
         }
         if self.left_out > 0 {

@@ -821,8 +821,7 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             digest.get(..12).unwrap_or(digest)
         ),
         Step::VerifyProtectedPaths {} => {
-            "checks whether the upgrade changed files that it must not change, and restores them. The step \
-             fails if a file cannot be restored".to_owned()
+            "undoes forbidden changes to protected files. The step fails if a file cannot be restored".to_owned()
         }
     })
 }

@@ -177,7 +177,8 @@ impl Preview {
         if !self.leaves_no_change() {
             text.push_str("Then the rollout halts until you decide how to continue.\n");
         } else if self.rollout.membership.is_none() {
-            let end = paint.paint(Tone::Notice, "This undoes every change, so the rollout ends.");
+            let end =
+                paint.paint(Tone::Notice, "This undoes all changes of the rollout, and ends the rollout.");
             let _ = writeln!(text, "{end} To upgrade the nodes again, run `liftlock apply {from}`.");
         }
         text
@@ -293,7 +294,7 @@ mod tests {
                     first control plane\nEach node gets back the packages and files that it had before the \
                     upgrade.\nSettings that you have changed in these files since then are lost.\n\
                     kubeadm does not support a rollback to v1.30. On cp1, Liftlock runs kubeadm \
-                    with --force.\nThis undoes every change, so the rollout ends. To upgrade the nodes \
+                    with --force.\nThis undoes all changes of the rollout, and ends the rollout. To upgrade the nodes \
                     again, run `liftlock apply v1.31.2`.\n";
         assert_eq!(all.rollback(Paint::OFF), text);
         let only = preview(RolloutPhase::RollingBack, [Prepared, ToRollBack, Prepared]).rollback(Paint::OFF);

@@ -87,9 +87,9 @@ pub(super) fn folder_above<'a>(top: &Utf8Path, path: &'a Utf8Path) -> HostResult
         Err(Errno::LOOP | Errno::NOTDIR) => Err(HostError::Malformed {
             what: format!("cannot use the path {path}"),
             why: format!(
-                "the path leads through a symbolic link or a file, which the agent does not allow. Hint: In \
-                 your configuration (usually in /etc/liftlock), replace the path with the output of \
-                 `realpath {path}`"
+                "one of its parent folders is a symbolic link or is not a folder. Hint: In your \
+                 configuration (usually in /etc/liftlock), replace the path with the output of `realpath \
+                 {path}`"
             ),
         }),
         Err(error) => Err(failed("cannot open the folder of", path)(error)),

@@ -48,7 +48,7 @@ impl Scratch {
         let path = self.path().join(name);
         std::fs::copy(from, &path)
             .and_then(|_| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700)))
-            .map_err(failed("cannot copy the program to", &path))?;
+            .map_err(failed("cannot create the temporary file", &path))?;
         Ok(path)
     }
 }

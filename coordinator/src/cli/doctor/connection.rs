@@ -113,7 +113,7 @@ async fn open_port(addresses: &[SocketAddr], coordinator: &CoordinatorUrl) -> Ch
     }
     Check::failed(
         NAME,
-        format!("the machine at {coordinator} does not answer"),
+        format!("the coordinator's host at {coordinator} does not answer"),
         format!(
             "check that the machine is running, and that no firewall blocks its TCP port {}",
             coordinator.port()

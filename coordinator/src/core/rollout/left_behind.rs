@@ -68,8 +68,8 @@ impl Rollout {
             } else {
                 format!(
                     " and may already run some components of {target}. Hint: To finish the upgrade, run \
-                     `liftlock apply {target}`. Add --accept drift if a control plane has the new kubeadm \
-                     but the old API server"
+                     `liftlock apply {target}`. Hint: If the gate `drift` then refuses a half-upgraded \
+                     control plane, add `--accept drift`"
                 )
             };
             let listed = listed_if_any(&names)?;
@@ -137,9 +137,9 @@ impl Rollout {
         let PlannedNode { name, .. } = planned;
         (state.is_started() && !state.is_raised() && !state.is_rolled_back()).then(|| {
             format!(
-                "the upgrade of etcd on {name} did not finish. Note: The field `etcd.local.imageTag` in the \
-                 ConfigMap kubeadm-config may still pin the etcd release. Hint: To complete the upgrade, \
-                 run `liftlock apply {}`",
+                "the upgrade of etcd on {name} did not finish. Note: Liftlock sets `etcd.local.imageTag` in \
+                 the ConfigMap kubeadm-config for this upgrade, and may not have reset it. Hint: To \
+                 continue the upgrade of etcd and Kubernetes, run `liftlock apply {}`",
                 self.plan.to_version
             )
         })

@@ -138,10 +138,10 @@ impl ResourceFollower {
             let acceptance = self.accept(object).await;
             match &acceptance {
                 Acceptance::Waiting(why) => {
-                    messages.push(format!("upgradeplan {} is not applied yet. Cause: {why}", object.name));
+                    messages.push(format!("the object `{}` is not applied yet. Cause: {why}", object.name));
                 }
                 Acceptance::Refused { why, .. } => {
-                    messages.push(format!("upgradeplan {} is refused. Cause: {why}", object.name));
+                    messages.push(format!("the object `{}` is refused. Cause: {why}", object.name));
                 }
                 Acceptance::Started | Acceptance::AlreadyThere | Acceptance::StartedElsewhere => {}
             }
@@ -201,7 +201,7 @@ impl ResourceFollower {
             );
         }
         if let Some(plan) = self.keeper.unfinished() {
-            let waits = format!("the rollout of plan {plan} has not ended yet");
+            let waits = format!("the active rollout (plan {plan}) has not ended yet");
             // The active rollout may belong to this `UpgradePlan` object. If so, edits to the
             // object take effect immediately.
             if self.keeper.rollout_of(&object.uid).is_some_and(|rollout| rollout.ended_at_ms == 0) {
@@ -263,8 +263,8 @@ impl ResourceFollower {
         // the status only once in this case, to avoid overwriting the other coordinator's updates.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
-                "another program keeps changing the status of upgradeplan {}. Hint: Make sure that only one \
-                 coordinator watches the UpgradePlans of this cluster. Hint: Make sure that the \
+                "another program keeps changing the status of the UpgradePlan `{}`. Hint: Make sure that \
+                 only one coordinator watches the UpgradePlans of this cluster. Hint: Make sure that the \
                  CustomResourceDefinition matches the coordinator's version. `liftlock schema --crd` prints \
                  the definition",
                 object.name
@@ -286,8 +286,8 @@ impl ResourceFollower {
             }
             Err(error) => {
                 let message = format!(
-                    "the status of upgradeplan {} cannot be written. Cause: {error}. Note: The upgrade \
-                     continues anyway",
+                    "the status of the UpgradePlan `{}` cannot be written. Cause: {error}. Note: The \
+                     upgrade continues anyway",
                     object.name
                 );
                 self.unwritten = Some((Instant::now(), message));

@@ -206,8 +206,8 @@ pub(super) static API_OUTAGE: Gate = Gate {
             )),
             2 => Some(Finding::closed(
                 "the Kubernetes API will be unavailable while the upgrade restarts an etcd member. \
-                 Cause: etcd has only 2 members, so it loses its quorum whenever one stops. Hint: Add a \
-                 third control plane",
+                 Cause: etcd has only 2 members, so it loses its quorum whenever one stops. Note: If a \
+                 member does not start again, the API stays unavailable. Hint: Add a third control plane",
             )),
             _ => None,
         }

@@ -142,7 +142,7 @@ pub(super) static AHEAD: Gate = Gate {
                 (Ok(server), Ok(own)) => Ok((server, &own.address)),
                 (Err(why), _) | (_, Err(why)) => Err(why.clone()),
             };
-            node.check("whether the kubelet connects to its own API server", &both, |(server, own)| {
+            node.check("which API server the kubelet uses", &both, |(server, own)| {
                 (own != server).then(|| {
                     format!(
                         "{name}'s kubelet may be unable to start pods during the upgrade. Cause: kubelet \

@@ -87,10 +87,9 @@ pub(super) static DRIFT: Gate = Gate {
         let objects = lost(objects).map(|lost| {
             Finding::closed(format!(
                 "the upgrade would undo some of your edits of Kubernetes objects. {lost}. Hint: Save your \
-                 edits as a manifest on every control plane, in Liftlock's add-on folder (by default \
-                 /etc/liftlock/addons/{}/). Liftlock applies this manifest after it upgrades the control \
-                 planes",
-                situation.target.minor_name()
+                 edits as a manifest on every control plane, in Liftlock's add-on folder for {} (see \
+                 docs/addons.md). Liftlock applies this manifest after it upgrades the control planes",
+                situation.target
             ))
         });
         found.chain(objects).collect()

@@ -419,8 +419,8 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     keeps_away.then(|| {
         format!(
             "{with} cannot take over the pods of {old}, because {with} has a taint. Hint: Find the taint \
-             with `kubectl describe node {with}`. If it is the not-ready taint, wait. Otherwise, remove it \
-             with `kubectl taint`"
+             with `kubectl describe node {with}`. If the taint does not disappear by itself, remove it with \
+             `kubectl taint`. Note: kubeadm's control plane taint never disappears by itself"
         )
     })
 }
