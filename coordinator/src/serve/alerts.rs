@@ -77,7 +77,7 @@ impl Prometheus {
         let base = self
             .url
             .parse::<Uri>()
-            .map_err(|error| format!("the URL cannot be parsed ({error}). Hint: {allowed}"))?;
+            .map_err(|error| format!("the URL cannot be parsed. Cause: {error}. Hint: {allowed}"))?;
         let known = base.scheme().is_some_and(|scheme| *scheme == Scheme::HTTPS || *scheme == Scheme::HTTP);
         if !known || base.query().is_some() {
             return Err(format!(
@@ -85,7 +85,7 @@ impl Prometheus {
             ));
         }
         let whole = format!("{}/api/v1/alerts", self.url.trim_end_matches('/'));
-        whole.parse::<Uri>().map_err(|error| format!("the URL cannot be parsed ({error}). Hint: {allowed}"))
+        whole.parse::<Uri>().map_err(|error| format!("the URL cannot be parsed. Cause: {error}. Hint: {allowed}"))
     }
 
     async fn ask(&self) -> Result<Vec<Alert>, AskError> {

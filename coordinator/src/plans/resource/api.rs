@@ -199,7 +199,7 @@ impl Api {
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
         let text = self.call(Method::GET, path, String::new()).await?;
         serde_json::from_str(&text).map_err(|error| {
-            let why = format!("the answer is not a list of objects ({error})");
+            let why = format!("the answer is not a list of objects. Cause: {error}");
             ApiError::Unreachable { server: self.server.clone(), why }
         })
     }
