@@ -561,7 +561,7 @@ fn history_shows_when_an_event_happened_not_when_it_was_reported() {
 fn paused_rollout_shows_which_node_is_still_finishing_its_work() {
     let (coordinator, agents) = running();
     coordinator.order(&Order::Pause);
-    assert_eq!(coordinator.reason(), "Liftlock first finishes its work on cp1");
+    assert_eq!(coordinator.reason(), "the pause takes effect when Liftlock has finished its work on cp1");
     agents[0].ends(&coordinator, 1, "");
     assert_eq!(coordinator.reason(), "");
 }
@@ -626,7 +626,7 @@ async fn facts_about_a_node_become_outdated_when_the_node_is_upgraded() {
     agents[0].ends(&coordinator, 1, "");
     assert!(agents[0].received().iter().any(|message| matches!(message, ToAgent::FactsRequest(_))));
     coordinator.keeper.facts_after_leases(limit).await;
-    assert_has(&facts("cp1").errors.join("; "), &["can be outdated"]);
+    assert_has(&facts("cp1").errors.join("; "), &["may be outdated"]);
     assert_eq!(facts("w1").errors, [""; 0], "no lease has changed w1");
 
     let report = async {
@@ -847,7 +847,7 @@ fn failed_node_is_not_retried_while_the_rollout_is_paused() {
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     assert_eq!(coordinator.rollout().warnings, [""; 0]);
     coordinator.order(&Order::Pause);
-    assert_has(&coordinator.rollout().warnings[0], &["also paused", "`liftlock resume`"]);
+    assert_has(&coordinator.rollout().warnings[0], &["the rollout is paused, so a retry", "`liftlock resume`"]);
     drop(agents[0].received());
     coordinator.order(&Order::Retry("cp1".parse().unwrap()));
     let cp1 = coordinator.node("cp1");
@@ -988,9 +988,9 @@ fn restarted_coordinator_waits_for_all_agents_before_granting_a_lease() {
     let mut cp2 = coordinator.connect_with("cp2", 2, None).unwrap();
     let _w1 = coordinator.connect("w1");
     assert!(cp2.grants().is_empty(), "cp3 holds lease 3, which the coordinator does not know yet");
-    assert_has(&coordinator.reason(), &["until cp3's agent has reconnected", "should reconnect within 60 s"]);
+    assert_has(&coordinator.reason(), &["waiting for cp3's agent to reconnect", "should take less than 60 s"]);
     coordinator.clock.pass(60_000);
-    assert_has(&coordinator.reason(), &["cp3 has not connected", "more than 60 s ago", "switch it off"]);
+    assert_has(&coordinator.reason(), &["cp3's agent has not reconnected", "more than 60 s ago", "switch it off"]);
     let cp3 = coordinator.reconnect("cp3", held(3));
     assert!(cp2.grants().is_empty());
     cp3.ends(&coordinator, 3, "the lease was lost");
@@ -1573,7 +1573,7 @@ fn status_shows_which_control_plane_has_sent_no_facts_for_a_minute() {
         agent.reports(&coordinator, |_| {});
     }
     wait();
-    assert_has(&coordinator.reason(), &["No report has come from cp2 for more than a minute"]);
+    assert_has(&coordinator.reason(), &["no report has come from cp2 for more than a minute"]);
     report_ready(&coordinator, &agents, None);
     assert_eq!((agents[0].grants().len(), coordinator.reason().as_str()), (1, ""));
 
@@ -1618,7 +1618,7 @@ fn old_worker_stays_until_its_replacement_has_a_node_object() {
     report_ready(&coordinator, &agents, None);
     report_ready(&coordinator, &agents, None);
     assert_eq!(agents[3].grants(), []);
-    assert_has(&coordinator.reason(), &["n1 has joined, but its Node was deleted"]);
+    assert_has(&coordinator.reason(), &["the Node object of n1 was deleted after n1 joined"]);
     report_nodes(&coordinator, &agents, |nodes| {
         nodes.push(v1::ClusterNode { name: "n1".to_owned(), ..nodes[3].clone() });
     });

@@ -60,13 +60,13 @@ fn unsafe_files_in_the_plans_folder_are_refused() {
     assert!(error.contains("links to a file outside of") && !error.contains("secret"), "{error}");
     fs::remove_file(folder.path().join("plan.yaml")).unwrap();
     write(&folder.path().join("plan.yaml"), &" ".repeat(1024 * 1024 + 1));
-    assert_fails(documents(folder.path()), &["plan.yaml has more than"]);
+    assert_fails(documents(folder.path()), &["plan.yaml is larger than the limit"]);
     for (name, shown) in [(&b"a\x1b[2J.yaml"[..], "a\\u{1b}[2J.yaml"), (b"pl\xe4n.yaml", "pl\u{fffd}n.yaml")]
     {
         let odd = tempfile::tempdir().unwrap();
         write(&odd.path().join(std::ffi::OsStr::from_bytes(name)), PLAN);
         let error = documents(odd.path()).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("\"{shown}\" in ")), "{error}");
+        assert!(error.starts_with(&format!("the file name \"{shown}\" in ")), "{error}");
     }
     assert_fails(documents(&folder.path().join("nowhere")), &["nowhere cannot be found"]);
 }
@@ -74,11 +74,11 @@ fn unsafe_files_in_the_plans_folder_are_refused() {
 #[test]
 fn plans_folder_must_contain_exactly_one_upgradeplan_document() {
     let only_one = |found: &[Found]| only_one(Path::new("/srv/plans"), found);
-    assert_fails(only_one(&[]), &["/srv/plans contains no UpgradePlan document"]);
+    assert_fails(only_one(&[]), &["/srv/plans contains no UpgradePlan file"]);
     let two = [found("a.yaml", PLAN), found("b.yaml", PLAN)];
     assert_fails(only_one(&two), &["a.yaml, b.yaml", "exactly one"]);
     let unread = only_one(&[found("a.yaml", "spec: 1\n")]).unwrap_err();
-    assert!(unread.starts_with("a.yaml is not an upgrade plan: line 1, column 7: spec"), "{unread}");
+    assert!(unread.starts_with("a.yaml is not a valid UpgradePlan. Cause: line 1, column 7: spec"), "{unread}");
 }
 
 // Invariant: PLAN-2
@@ -107,7 +107,7 @@ async fn half_written_document_is_not_used() {
     write(&file, &format!("{PLAN}  policy: {{onFailure: roll-back-node}}\n"));
     assert_eq!(follower.poll_once().await, Ok(()));
     let refused = follower.poll_once().await.unwrap_err();
-    assert!(refused.starts_with("plan.yaml is refused: no-control-plane: "), "{refused}");
+    assert!(refused.starts_with("plan.yaml is refused. Cause: no-control-plane: "), "{refused}");
     // Nothing has changed since the coordinator refused the document. So the coordinator returns
     // the same error again, without asking the agents for new facts.
     assert_eq!(follower.poll_once().await, Err(refused));

@@ -13,7 +13,7 @@ fn rollout_reports_which_disconnected_agent_it_waits_for() {
     coordinator.apply();
     prepare_all(&coordinator, &agents[..3]);
     agents.pop().unwrap().leaves(&coordinator);
-    waits("w1 must prepare for the rollout, but no agent is connected there");
+    waits("w1 must be prepared for the rollout, but no agent is connected there");
     let reason = coordinator.reason();
     assert!(reason.contains("If a worker is lost") && !reason.contains("control plane"), "{reason}");
     let w1 = coordinator.connect("w1");
@@ -71,16 +71,16 @@ fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
     let (coordinator, mut agents) = running();
     let token = coordinator.enrolled("cp1");
     let refused = |coordinator: &Coordinator, heard: &str| {
-        let parts = ["cp1 holds lease 1", heard, "--fenced", "the rollout halts", "liftlock pause"];
+        let parts = ["cp1 is changing that node (lease 1)", heard, "--fenced", "the rollout halts", "liftlock pause"];
         assert_fails(coordinator.keeper.revoke_token(&token, false, "alice"), &parts);
     };
-    refused(&coordinator, "Its agent is connected");
+    refused(&coordinator, "The agent is connected");
     assert!(
         agents[0].sends(&coordinator, FromAgent::Facts(Box::default())).unwrap(),
         "the session stays open"
     );
     agents.remove(0).leaves(&coordinator);
-    refused(&coordinator, "Its agent sent its last message");
+    refused(&coordinator, "The agent sent its last message");
     assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Leased);
     assert!(!coordinator.kinds().contains(&"token-revoked"));
     let idle = coordinator.enrolled("w1");
@@ -88,12 +88,12 @@ fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
 
     let coordinator = coordinator.restarted();
     let early = coordinator.keeper.revoke_token(&token, false, "alice").unwrap_err().to_string();
-    assert_has(&early, &["cp1 holds lease 1", "when the coordinator has run for 60 s"]);
+    assert_has(&early, &["cp1 is changing that node (lease 1)", "Try again in 60 s"]);
     assert!(!early.contains("switch the machine off"), "{early}");
     coordinator.clock.pass(60_000);
     refused(&coordinator, "has not connected since this coordinator started");
     let unheard = coordinator.enrolled("cp2");
-    assert_fails(coordinator.keeper.revoke_token(&unheard, false, "alice"), &["cp2 may hold a lease"]);
+    assert_fails(coordinator.keeper.revoke_token(&unheard, false, "alice"), &["cp2 may be changing that node"]);
     let ended = coordinator.keeper.revoke_token(&token, true, "alice").unwrap().unwrap();
     assert_has(&ended, &["cp1 failed", "held lease 1", "until you decide how to continue", "liftlock abort"]);
 }
@@ -108,7 +108,7 @@ fn rollout_halts_if_the_certificate_of_a_lease_holder_is_revoked() {
     coordinator.keeper.revoke_token(&token, true, "alice").unwrap();
     let rollout = coordinator.rollout();
     assert_eq!(rollout.phase(), v1::RolloutPhase::Halted);
-    assert!(rollout.reason.starts_with("cp2: its certificate was revoked"), "{}", rollout.reason);
+    assert!(rollout.reason.starts_with("cp2 failed: its certificate was revoked"), "{}", rollout.reason);
     let granted = |agents: &mut [Agent]| -> Vec<u64> {
         let others = agents.iter_mut().filter(|agent| agent.node.as_str() != "cp2");
         others.flat_map(Agent::grants).map(|grant| grant.fencing_token).collect()
@@ -150,7 +150,7 @@ fn status_explains_how_to_enrol_a_revoked_node_again() {
     assert!(coordinator.node("cp1").revoked && !coordinator.node("cp2").revoked);
     coordinator.order(&Order::Retry("cp1".parse().unwrap()));
     let enrols = "`liftlock token create --nodes cp1`";
-    assert_has(&coordinator.reason(), &["cp1 is next, but its certificate was revoked", enrols]);
+    assert_has(&coordinator.reason(), &["cp1 is next, but its agent's certificate was revoked", enrols]);
     let asked = coordinator.keeper.lock().put_question(&"cp1".parse().unwrap(), v1::Asked::default(), 1);
     assert_fails(asked, &["certificate of cp1's agent was revoked", enrols]);
     assert!(coordinator.keeper.nodes().iter().all(|node| node.revoked == (node.name == "cp1")));

@@ -20,7 +20,7 @@ fn node_gets_no_lease_while_its_agent_is_being_upgraded() {
     assert_eq!(agents[0].grants(), []);
     assert_has(
         &coordinator.reason(),
-        &["the upgrade of cp1 waits until liftlock-agent on this node has been upgraded"],
+        &["liftlock-agent on cp1 is being upgraded", "The rollout continues when the agent reconnects"],
     );
     agents.remove(0).leaves(&coordinator);
     let mut back = coordinator.connect("cp1");
@@ -59,7 +59,7 @@ fn next_agent_cannot_be_upgraded_until_the_previous_agent_has_reconnected() {
 
     let restarted = coordinator.restarted();
     let _w1 = restarted.connect("w1");
-    let lost = ["cp1 has not connected with version 0.2.0-1 since its upgrade", "`liftlock token revoke ID`"];
+    let lost = ["until the agent on cp1 reconnects with its new version 0.2.0-1", "`liftlock token revoke ID`"];
     assert_fails(start_upgrade(&restarted, "w1"), &lost);
     assert_fails(upgrade_agent(&restarted, "w1"), &lost);
     let _cp1 = restarted.connect("cp1");
@@ -102,7 +102,7 @@ fn failed_agent_upgrade_does_not_block_the_upgrade_of_other_agents() {
     upgrade_agent(&coordinator, "cp1").unwrap();
     cp1.answers_next(&coordinator, Outcome::Failure("the disk is full".to_owned()));
     let (_, last) = coordinator.keeper.history(None).pop().unwrap();
-    assert_has(&last.text, &["cp1 could not be upgraded to version 0.2.0-1: the disk is full"]);
+    assert_has(&last.text, &["cp1 could not be upgraded to version 0.2.0-1. Cause: the disk is full"]);
     cp1.leaves(&coordinator);
     upgrade_agent(&coordinator, "w1").unwrap();
 }

@@ -50,7 +50,7 @@ fn catalogue_file_is_refused_if_it_is_too_large_or_world_writable() {
         assert!(refusal.rule == "catalogue-unread" && refusal.message.contains(why), "{refusal:?}");
     };
     std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o646)).unwrap();
-    refused_for("every user on this machine can write to the file. Run `chmod o-w ");
+    refused_for("every user on this machine can write to it. Hint: Run `chmod o-w ");
     coordinator.write_catalogue(&"#".repeat(1024 * 1024 + 1));
     refused_for("the file has more than 1048576 bytes");
     files::remove(&file).unwrap();
@@ -135,7 +135,7 @@ fn upgrade_path_halts_if_its_next_version_was_marked_as_bad() {
     assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops), "the current stop is complete");
     journey.time_passes(TOO_LONG);
     assert_eq!(journey.phase(), (1, v1::RolloutPhase::Halted));
-    assert_has(&journey.coordinator.reason(), &["lists v1.31.2 as bad: it loses pods"]);
+    assert_has(&journey.coordinator.reason(), &["lists v1.31.2 as bad. Cause: it loses pods"]);
     assert_eq!(journey.leases.len(), NODES.len());
 }
 

@@ -35,7 +35,7 @@ fn enrolment_error_mentions_the_clock_if_a_revocation_is_dated_in_the_future() {
     let coordinator = Coordinator::with_clock(&Watch::at("2027-11-28T12:00:00Z"));
     coordinator.keeper.revoke_token(&coordinator.enrolled("w1"), false, "alice").unwrap();
     coordinator.clock.set(NOON);
-    assert_fails(coordinator.enroll(&coordinator.token("w1"), "w1"), &["revoked at 2027-11-28", "clock"]);
+    assert_fails(coordinator.enroll(&coordinator.token("w1"), "w1"), &["up to 2027-11-28", "are revoked", "clock"]);
 }
 
 #[test]
@@ -67,5 +67,5 @@ fn revoking_an_operator_lists_the_tokens_that_may_still_give_the_operator_access
     coordinator.enroll(&dan, "").unwrap();
     coordinator.enroll(&other, "").unwrap();
     let warning = coordinator.keeper.revoke_token(&dan.id, false, "alice").unwrap().unwrap();
-    assert!(warning.contains(&format!("still give access: {}.", other.id)), "{warning}");
+    assert!(warning.contains(&format!("still give operator dan access: {}.", other.id)), "{warning}");
 }

@@ -23,7 +23,7 @@ fn edited_maintenance_windows_apply_at_once_and_survive_a_restart() {
     assert_eq!(coordinator.rollout().plan, plan, "the plan does not change");
     agents[0].ends(&coordinator, 1, "");
     assert_eq!(agents[1].grants(), [], "the new window blocks the next node");
-    assert_has(&coordinator.reason(), &["waits for the window"]);
+    assert_has(&coordinator.reason(), &["waits for the maintenance window"]);
     let mut history = coordinator.keeper.history(None).into_iter();
     let (_, edited) = history.find(|(_, record)| record.kind == HistoryKind::Edited).unwrap();
     assert_eq!(edited.operator.as_deref(), Some("alice"));
@@ -52,12 +52,12 @@ fn running_rollout_refuses_edits_that_would_change_its_plan() {
         (document("  policy: {drainTimeoutSeconds: 5}\n"), "spec.policy.drainTimeoutSeconds", "5"),
         (document("  policy: {accepted: [swap]}\n"), "spec.policy.accepted", "swap"),
     ] {
-        let allowed = "Only spec.windows, spec.alerts and spec.hooks can";
+        let allowed = "Only `spec.windows`, `spec.alerts` and the coordinator's hooks in `spec.hooks` can";
         refused(&document, &[field, value, allowed, "liftlock abort"]);
     }
     refused(&document("  alerts: {ignore: [A]}\n"), &["no Prometheus is configured"]);
     let short = SATURDAYS.replace("04:00", "22:10");
-    refused(&document(&short), &["no window in spec.windows is that long"]);
+    refused(&document(&short), &["no maintenance window is long enough", "The longest window in the field `spec.windows`"]);
     assert_eq!(coordinator.rollout(), before);
     coordinator.order(&Order::Abort);
     agents[0].ends(&coordinator, 1, "");

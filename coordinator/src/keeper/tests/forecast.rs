@@ -74,7 +74,7 @@ async fn forecast_leaves_out_machines_whose_cpus_and_memory_are_unknown() {
 async fn forecast_explains_why_it_could_not_get_the_workloads() {
     let coordinator = Coordinator::new();
     let why = asked(&coordinator, async {}).await.unwrap_err();
-    assert_eq!(why, "no control plane's agent is connected");
+    assert_eq!(why, "no control plane has a connected agent");
     let mut cp1 = coordinator.connect("cp1");
     let refusal = "the agent on cp1 does not know this question";
     let why = asked(&coordinator, async {

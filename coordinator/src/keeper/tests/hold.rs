@@ -34,7 +34,7 @@ fn node_upgrades_start_only_while_a_maintenance_window_is_open() {
     assert_eq!(agents[0].grants(), []);
     let rollout = coordinator.rollout();
     assert_eq!(rollout.phase(), v1::RolloutPhase::Running, "nodes can prepare at any time");
-    assert_eq!(rollout.reason, "waits for the window that opens Sat 2026-11-28 22:00 Europe/Berlin");
+    assert_eq!(rollout.reason, "the rollout waits for the maintenance window that opens Sat 2026-11-28 22:00 Europe/Berlin");
     assert_eq!(coordinator.held_until(), "2026-11-28T21:00:00Z");
 
     let coordinator = coordinator.restarted();
@@ -72,7 +72,7 @@ fn next_node_waits_if_its_upgrade_would_outlast_the_maintenance_window() {
     agents[0].ends(&coordinator, 1, "");
     assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Raised);
     assert_eq!(agents[1].grants(), []);
-    let parts = ["expected to take 40 min", "closes Sun 2026-11-29 04:00", "opens Sat 2026-12-05 22:00"];
+    let parts = ["needs about 40 min", "closes on Sun 2026-11-29 04:00", "opens Sat 2026-12-05 22:00"];
     assert_has(&coordinator.reason(), &parts);
 }
 
@@ -101,7 +101,7 @@ fn plan_is_refused_if_every_maintenance_window_is_too_short() {
     let refused = coordinator.keeper.plan_conducted(TARGET, &Policy::default(), &conduct).unwrap_err();
     assert!(refused.iter().all(|refusal| refusal.rule == "window-too-short"), "{refused:?}");
     let applied = coordinator.keeper.apply_conducted(&coordinator.plan(), &conduct, None, "alice");
-    assert_fails(applied, &["no window in spec.windows is that long"]);
+    assert_fails(applied, &["no maintenance window is long enough", "The longest window in the field `spec.windows`"]);
     assert!(coordinator.keeper.rollout(None).is_err(), "no rollout was started");
 }
 

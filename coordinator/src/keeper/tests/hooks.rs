@@ -43,15 +43,15 @@ fn ready(hooks: Hooks) -> (Coordinator, Vec<Agent>) {
 fn next_lease_waits_until_all_due_hooks_have_run() {
     let (coordinator, mut agents) = ready(before_and_after());
     assert_eq!(agents[0].grants(), []);
-    assert_eq!(coordinator.reason(), "waits for the hook before before cp1");
-    coordinator.calls("the hook before before cp1", None);
+    assert_eq!(coordinator.reason(), "the rollout waits for the hook `before` (which runs before the work on node cp1)");
+    coordinator.calls("the hook `before` (which runs before the work on node cp1)", None);
     assert_eq!(agents[0].grants().len(), 1);
     assert_eq!((coordinator.reason().as_str(), coordinator.keeper.wanted_hook()), ("", None));
     agents[0].ends(&coordinator, 1, "");
-    assert_eq!(coordinator.reason(), "waits for the hook after after cp1");
-    coordinator.calls("the hook after after cp1", None);
+    assert_eq!(coordinator.reason(), "the rollout waits for the hook `after` (which runs after the work on node cp1)");
+    coordinator.calls("the hook `after` (which runs after the work on node cp1)", None);
     assert_eq!(agents[1].grants(), []);
-    coordinator.calls("the hook before before cp2", None);
+    coordinator.calls("the hook `before` (which runs before the work on node cp2)", None);
     assert_eq!(agents[1].grants().len(), 1);
     let kinds = coordinator.kinds();
     let hooks: Vec<&str> = kinds.into_iter().filter(|kind| kind.starts_with("hook")).collect();
@@ -61,10 +61,10 @@ fn next_lease_waits_until_all_due_hooks_have_run() {
 #[test]
 fn next_node_waits_until_a_failed_hook_is_retried_successfully() {
     let (coordinator, mut agents) = ready(before_and_after());
-    coordinator.calls("the hook before before cp1", Some("exit status 7"));
+    coordinator.calls("the hook `before` (which runs before the work on node cp1)", Some("exit status 7"));
     assert_eq!(agents[0].grants(), []);
     let reason = coordinator.reason();
-    let failed = "the hook before before cp1 has failed: exit status 7";
+    let failed = "the hook `before` (which runs before the work on node cp1) has failed. Cause: exit status 7";
     assert_has(&reason, &[failed, "every minute", "liftlock edit"]);
     assert_eq!(coordinator.keeper.wanted_hook(), None, "the hook is not called again at once");
     // After a failed call, the hook is retried only after a pause. Poll until the pause is over.
@@ -86,7 +86,7 @@ fn interrupted_hook_is_called_again_after_a_restart() {
     let coordinator = coordinator.restarted().calling_hooks();
     let mut agents = coordinator.connect_all();
     assert_eq!(agents[0].grants(), []);
-    coordinator.calls("the hook before before cp1", None);
+    coordinator.calls("the hook `before` (which runs before the work on node cp1)", None);
     assert_eq!(agents[0].grants().len(), 1);
     let coordinator = coordinator.restarted().calling_hooks();
     let _agents = coordinator.connect_all();
@@ -109,10 +109,10 @@ fn coordinator_records_the_start_of_a_hook_before_it_calls_the_hook() {
 #[test]
 fn paused_rollout_still_calls_the_after_node_hook_when_a_node_finishes() {
     let (coordinator, agents) = ready(before_and_after());
-    coordinator.calls("the hook before before cp1", None);
+    coordinator.calls("the hook `before` (which runs before the work on node cp1)", None);
     coordinator.order(&Order::Pause);
     agents[0].ends(&coordinator, 1, "");
-    coordinator.calls("the hook after after cp1", None);
+    coordinator.calls("the hook `after` (which runs after the work on node cp1)", None);
     assert_eq!(coordinator.keeper.wanted_hook(), None);
 }
 
@@ -128,11 +128,11 @@ fn error_about_an_unknown_hook_lists_the_allowed_hooks() {
             unknown,
             [
                 "unknown-hook",
-                "spec.hooks.afterPlan[1].name is \"announce\"",
-                "the configured hooks are after, before",
+                "the hook `announce` in `spec.hooks.afterPlan[1]`",
+                "The configured hooks are after, before",
             ],
         ),
-        (pool, ["hooks-without-pools", "spec.hooks.beforePool", "Use beforeNode"]),
+        (pool, ["hooks-without-pools", "spec.hooks.beforePool", "Use `beforeNode`"]),
     ] {
         let conduct = Conduct { hooks, ..Conduct::default() };
         let refused = coordinator.keeper.plan_conducted(TARGET, &Policy::default(), &conduct).unwrap_err();
@@ -144,7 +144,7 @@ fn error_about_an_unknown_hook_lists_the_allowed_hooks() {
 #[test]
 fn rollout_continues_if_an_operator_removes_the_failed_hook() {
     let (coordinator, mut agents) = ready(before_and_after());
-    coordinator.calls("the hook before before cp1", Some("exit status 7"));
+    coordinator.calls("the hook `before` (which runs before the work on node cp1)", Some("exit status 7"));
     let document = UpgradePlan::new(TARGET, Policy::default());
     coordinator.keeper.edit(&document, "alice").unwrap();
     assert_eq!(agents[0].grants().len(), 1);
@@ -159,10 +159,10 @@ fn new_plan_is_refused_until_the_hooks_of_the_previous_plan_have_finished() {
         coordinator.order(&Order::Abort);
         assert!(coordinator.keeper.unfinished().is_some(), "followed documents wait too");
         let refused = |parts: &[&str]| assert_fails(coordinator.apply_path(&coordinator.plan()), parts);
-        refused(&["has ended", "waits for the hook after after the plan", "liftlock edit", "spec.hooks"]);
-        coordinator.calls("the hook after after the plan", failure);
+        refused(&["until the hooks of the previous rollout", "is waiting for the hook `after` (which runs at the end of the rollout)", "liftlock edit", "spec.hooks"]);
+        coordinator.calls("the hook `after` (which runs at the end of the rollout)", failure);
         if failure.is_some() {
-            refused(&["has failed: exit status 7"]);
+            refused(&["retries the hook `after` (which runs at the end of the rollout). Cause: exit status 7"]);
             coordinator.keeper.edit(&UpgradePlan::new(TARGET, Policy::default()), "alice").unwrap();
         }
         assert_eq!((coordinator.keeper.wanted_hook(), coordinator.keeper.unfinished()), (None, None));
@@ -173,7 +173,7 @@ fn new_plan_is_refused_until_the_hooks_of_the_previous_plan_have_finished() {
 #[test]
 fn hook_runner_is_notified_when_a_hook_must_be_called() {
     let (coordinator, agents) = ready(before_and_after());
-    coordinator.calls("the hook before before cp1", None);
+    coordinator.calls("the hook `before` (which runs before the work on node cp1)", None);
     let changes = coordinator.keeper.changes();
     assert!(!changes.has_changed().unwrap());
     agents[0].ends(&coordinator, 1, "");

@@ -38,7 +38,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[1].grants(), []);
     let setting = format!("maxPods=250 in {FILE}");
-    assert_has(&coordinator.reason(), &["cp2 is not upgraded yet", &setting, "`liftlock retry cp2`"]);
+    assert_has(&coordinator.reason(), &["cp2 must wait for its upgrade", &setting, "`liftlock retry cp2`"]);
 
     coordinator.order(&Order::Retry("cp2".parse().unwrap()));
     assert_eq!(coordinator.count("retried"), 1);
@@ -59,7 +59,7 @@ fn node_waits_if_its_upgrade_would_overwrite_a_recent_manual_edit() {
     let mut agents = coordinator.connect_all();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
-    assert_has(&coordinator.reason(), &["cp1 is not upgraded yet"]);
+    assert_has(&coordinator.reason(), &["cp1 must wait for its upgrade"]);
     report_file(&coordinator, &agents, &[]);
     assert_eq!(agents[0].grants().len(), 1);
 }
@@ -80,7 +80,7 @@ fn worker_gets_no_lease_until_it_reports_the_files_that_kubeadm_would_overwrite(
     assert!(!received.iter().any(|message| matches!(message, ToAgent::Grant(_))), "{received:?}");
     report_file(&coordinator, &agents[3..], &["maxPods=250"]);
     assert_eq!(agents[3].grants(), []);
-    assert_has(&coordinator.reason(), &["w1 is not upgraded yet"]);
+    assert_has(&coordinator.reason(), &["w1 must wait for its upgrade"]);
     report_file(&coordinator, &agents, &[]);
     assert_eq!(agents[3].grants().len(), 1);
 }
@@ -145,7 +145,7 @@ fn node_with_an_unreadable_file_waits_until_the_file_is_repaired() {
     assert_eq!(agents[0].grants(), []);
     assert_has(
         &coordinator.reason(),
-        &["cp1 is not upgraded yet", "config.yaml: line 2", "Repair these files on cp1"],
+        &["cp1 must wait for its upgrade", "config.yaml: line 2", "Repair these files on cp1"],
     );
     report_file(&coordinator, &agents, &[]);
     assert_eq!(agents[0].grants().len(), 1);
@@ -172,7 +172,7 @@ fn coordinator_keeps_asking_a_worker_for_facts_while_the_worker_cannot_read_a_fi
     agents[3].reports(&coordinator, |facts| facts.obstacles = vec![broken]);
     agents[3].received();
     report(&agents[..3]);
-    assert_has(&coordinator.reason(), &["w1 is not upgraded yet", "Repair these files on w1"]);
+    assert_has(&coordinator.reason(), &["w1 must wait for its upgrade", "Repair these files on w1"]);
     let received = agents[3].received();
     assert!(received.iter().any(|message| matches!(message, ToAgent::FactsRequest(_))), "{received:?}");
     report(&agents);

@@ -251,10 +251,10 @@ users:
                 "insecure-skip-tls-verify: true",
                 "insecure-skip-tls-verify",
             ),
-            ("QQ==", "Q-Q", "is not base64"),
+            ("QQ==", "Q-Q", "is not valid base64"),
             ("https://", "http://", "Use https://"),
-            ("current-context: plans", "current-context: other", "the current context is other"),
-            ("user: liftlock-plans", "user: nobody", "uses the user nobody"),
+            ("current-context: plans", "current-context: other", "the current context is `other`"),
+            ("user: liftlock-plans", "user: nobody", "uses the user `nobody`"),
         ] {
             let error = why(&TOKEN.replace(before, after));
             assert!(!error.contains("s3cret"), "{error}");

@@ -178,9 +178,9 @@ fn error_names_the_unknown_field_in_an_upgradeplan_object() {
 fn upgradeplan_object_with_invalid_metadata_is_refused() {
     for (field, value, why) in [
         ("name", json!("../etcd"), "is not a valid name"),
-        ("uid", json!("a/b"), "is not a valid uid"),
-        ("uid", Value::Null, "no metadata.uid"),
-        ("creationTimestamp", Value::Null, "no metadata.creationTimestamp"),
+        ("uid", json!("a/b"), "`metadata.uid` \"a/b\" is invalid"),
+        ("uid", Value::Null, "without `metadata.uid`"),
+        ("creationTimestamp", Value::Null, "without `metadata.creationTimestamp`"),
     ] {
         let mut object = listed(&json!({"toVersion": "v1.20.2"}));
         object["metadata"][field] = value;
@@ -254,7 +254,7 @@ fn upgradeplan_status_shows_the_progress_and_whether_an_operator_must_act() {
         ]
     );
     let message = halted["conditions"][3]["message"].as_str().unwrap();
-    let needed = "w1: drain: a budget allows none; fix the cause and run `liftlock retry w1`";
+    let needed = "w1: drain: a budget allows none. Hint: Fix the cause and run `liftlock retry w1`";
     assert!(message.starts_with(needed), "{message}");
 
     let mut raised = rollout(v1::RolloutPhase::Raised, "");
