@@ -169,7 +169,7 @@ fn full_disk_causes_an_error_without_losing_acknowledged_commits() {
     let (number, error) = refused.split_once(' ').unwrap();
     assert!(error.contains(&store.display().to_string()) && error.contains("too large"), "{error}");
     assert!(
-        line_after("afterwards ").contains("accepts no more changes, because an earlier change failed"),
+        line_after("afterwards ").contains("accepts no more changes, because an earlier write failed"),
         "{text}"
     );
 

@@ -319,7 +319,7 @@ mod tests {
         let backup = Backup::new(5, ca, None, records).unwrap();
         let found = files::entries(state.path()).unwrap();
         let refused = restore(&backup, state.path(), true, &SystemClock);
-        assert_fails(refused, &["nothing was changed", "install the newer version"]);
+        assert_fails(refused, &["nothing was changed", "Install the newer version"]);
         assert_eq!(files::entries(state.path()).unwrap(), found);
         assert_eq!(started(state.path()).1, 7);
     }

@@ -596,7 +596,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::open(folder.path(), &NOW).unwrap();
         let error = Peer::of_certificate(b"no certificate").unwrap_err();
-        assert_eq!(error.why, "it cannot be parsed");
+        assert_eq!(error.why, "the certificate cannot be parsed");
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::OrganizationName, "system:masters");
         let key = KeyPair::generate().unwrap();

@@ -309,9 +309,19 @@ mod tests {
         fs::write(&path, b"names\xff").unwrap();
         let error = read(&path).unwrap_err().to_string();
         assert!(
-            error.ends_with("the text at line 1, column 6 is not valid UTF-8. Save the file as UTF-8"),
+            error.ends_with("the text at line 1, column 6 is not valid UTF-8. Hint: Save the file as UTF-8"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn file_error_advises_about_access_only_if_permission_is_denied() {
+        use io::ErrorKind::{InvalidData, IsADirectory, NotFound, Other, PermissionDenied, StorageFull};
+
+        for kind in [PermissionDenied, InvalidData, IsADirectory, NotFound, Other, StorageFull] {
+            let error = FileError { path: "/state".into(), what: "read", source: kind.into() }.to_string();
+            assert_eq!(error.contains("read and write access"), kind == PermissionDenied, "{error}");
+        }
     }
 
     /// A missing file gives `None`. An unreadable file gives an error that names the file.

@@ -433,7 +433,7 @@ mod tests {
         for _ in 0..2 {
             let error = open_error(folder.path());
             assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
-            assert!(error.to_string().contains("stored changes cannot be read"), "{error}");
+            assert!(error.to_string().contains("the database has lost the last"), "{error}");
         }
     }
 

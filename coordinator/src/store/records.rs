@@ -875,7 +875,7 @@ pub(super) mod tests {
             Saved::load(&store).unwrap_err().to_string()
         };
         assert!(
-            with("format", &serde_json::json!({"version": FORMAT + 1})).contains("install the newer version")
+            with("format", &serde_json::json!({"version": FORMAT + 1})).contains("Install the newer version")
         );
         assert!(with("surprise/1", &serde_json::json!({})).contains("surprise/1"));
         assert!(with("fence", &serde_json::json!({"highest": "three"})).contains("fence"));

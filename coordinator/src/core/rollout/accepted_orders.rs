@@ -189,8 +189,8 @@ mod tests {
         let refused = halted.after(&rollback("cp2")).unwrap_err().to_string();
         assert!(
             refused.ends_with(
-                "w1 comes later in the plan and was changed too. Nodes are rolled back in reverse order, so \
-                 first run `liftlock rollback w1`"
+                "nodes are rolled back in reverse order, so w1 must be rolled back first. Hint: Run \
+                 `liftlock rollback w1`"
             ),
             "{refused}"
         );
@@ -204,7 +204,8 @@ mod tests {
         let refusal = |rollout: &Rollout| rollout.after(&Event::Resumed).unwrap_err().to_string();
         assert!(refusal(&start).contains("it is not paused"));
         let halted = after(&start, &[granted("cp1", 1), failed("cp1", 1)]);
-        assert!(refusal(&halted).ends_with("cp1 failed. Run `liftlock retry cp1`"), "{}", refusal(&halted));
+        let refused = refusal(&halted);
+        assert!(refused.ends_with("cp1 failed. Hint: Run `liftlock retry cp1`"), "{refused}");
         assert_eq!(halted.with_command(), " with `liftlock retry cp1`");
     }
 }

@@ -300,8 +300,8 @@ mod tests {
         assert_one_message_with(
             &failed,
             &[
-                "cp4 may have joined only partly",
-                "etcd is closer to losing its quorum",
+                "cp4 may have joined the cluster only partly",
+                "etcd member, which puts the quorum at risk",
                 "`kubeadm reset --force` on cp4",
                 &list,
                 "`member remove ID`",
@@ -310,7 +310,7 @@ mod tests {
         );
         assert_one_message_with(
             &replaces_cp2(raised(), prepared(), prepared()),
-            &["etcd has an extra member", "cp4"],
+            &["The extra etcd member", "cp4"],
         );
         let before = replaces_cp2(failed_at(&joins, "install-kubeadm"), prepared(), prepared());
         assert_eq!(before.left_behind(CERTIFICATES), [] as [&str; 0], "it has not started to join");
@@ -332,7 +332,7 @@ mod tests {
         let leaves = leave(Role::ControlPlane, &Policy::default());
         let half = replaces_cp2(raised(), failed_at(&leaves, "kubeadm-reset"), NodeState::Prepared);
         let messages = half.left_behind(CERTIFICATES);
-        assert!(messages.iter().any(|one| one.starts_with("cp2 has started to leave")), "{messages:?}");
+        assert!(messages.iter().any(|one| one.starts_with("cp2 was only partly removed")), "{messages:?}");
         assert_eq!(replaces_cp2(raised(), raised(), raised()).left_behind(CERTIFICATES), [] as [&str; 0]);
     }
 
@@ -353,7 +353,7 @@ mod tests {
                 "w1, cp2, cp3 left the cluster",
                 "the etcd members of cp2, cp3 may still exist",
                 "exec etcd-cp1",
-                "For each of cp2, cp3 that is in the list",
+                "For each removed node (cp2, cp3) in the list",
                 "`kubectl delete node cp3`",
             ],
         );

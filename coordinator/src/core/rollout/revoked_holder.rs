@@ -102,7 +102,7 @@ mod tests {
         let Phase::Halted { reason } = halted.phase() else { panic!("{:?}", halted.phase()) };
         assert!(reason.contains("`liftlock rollback w1`") && !reason.contains("liftlock resume"), "{reason}");
         let refused = halted.after(&Event::Resumed).unwrap_err().to_string();
-        assert!(refused.ends_with("w1 failed. Run `liftlock retry w1`"), "{refused}");
+        assert!(refused.ends_with("w1 failed. Hint: Run `liftlock retry w1`"), "{refused}");
     }
 
     #[test]

@@ -101,7 +101,7 @@ fn disconnected_node_keeps_its_lease() {
 #[test]
 fn report_is_refused_if_the_node_no_longer_holds_the_lease() {
     let failed = after(&ready(1), &[granted("n0", 1), ended("n0", 1, Some("no disk"))]);
-    assert_eq!(failed.phase(), Phase::Halted { reason: "n0: no disk".to_owned() });
+    assert_eq!(failed.phase(), Phase::Halted { reason: "n0 failed: no disk".to_owned() });
     let again = after(&failed, &[retry("n0"), granted("n0", 2)]);
     assert!(matches!(again.after(&ended("n0", 1, None)), Err(TransitionError::StaleToken { .. })));
     let step = reached(&again, "n0", 1, "drain");
@@ -141,7 +141,7 @@ fn failed_preparation_halts_the_rollout_before_any_change() {
     let start = Rollout::start(plan(2), "alice".to_owned(), 0);
     let unprepared = Event::PrepareReported { node: name("n1"), failure };
     let halted = after(&start, &[prepared("n0"), unprepared]);
-    assert_eq!(halted.phase(), Phase::Halted { reason: "n1: no space".to_owned() });
+    assert_eq!(halted.phase(), Phase::Halted { reason: "n1 failed: no space".to_owned() });
     let retried = after(&halted, &[retry("n1")]);
     assert_eq!(orders(&retried), [Decision::Prepare { node: name("n1") }]);
 }
@@ -205,7 +205,7 @@ fn rollout_halts_after_one_node_is_rolled_back_automatically() {
     assert_eq!(failed.phase(), Phase::RollingBack);
     assert_eq!(orders(&failed), [grant("n1", Purpose::RollBack)]);
     let back = after(&failed, &[granted_rollback("n1", 3), ended("n1", 3, None)]);
-    let reason = "n1 was rolled back (n1: no disk), but other nodes run v1.20.2".to_owned();
+    let reason = "n1 was rolled back, but other nodes run v1.20.2. Cause: n1 failed: no disk".to_owned();
     assert_eq!(back.phase(), Phase::Halted { reason });
 }
 
@@ -215,7 +215,7 @@ fn whole_cluster_is_rolled_back_after_a_node_fails_if_the_policy_requires_it() {
     let events =
         [granted_rollback("n1", 3), ended("n1", 3, None), granted_rollback("n0", 4), ended("n0", 4, None)];
     let back = after(&failed, &events);
-    assert_eq!((back.phase(), back.answered.as_deref()), (Phase::RolledBack, Some("n1: no disk")));
+    assert_eq!((back.phase(), back.answered.as_deref()), (Phase::RolledBack, Some("n1 failed: no disk")));
 }
 
 // Invariant: BACK-2
@@ -223,7 +223,7 @@ fn whole_cluster_is_rolled_back_after_a_node_fails_if_the_policy_requires_it() {
 fn failed_automatic_rollback_is_not_repeated() {
     let failed = failed_under(OnFailure::RollBackNode, "drain");
     let twice = after(&failed, &[granted_rollback("n1", 3), ended("n1", 3, Some("no files"))]);
-    assert_eq!(twice.phase(), Phase::Halted { reason: "n1: no files".to_owned() });
+    assert_eq!(twice.phase(), Phase::Halted { reason: "n1 failed: no files".to_owned() });
 }
 
 // Invariant: ETCD-3
@@ -235,7 +235,7 @@ fn control_plane_is_not_rolled_back_after_an_etcd_minor_upgrade() {
     (plan.from_version, plan.to_version) = ("v1.21.1".parse().unwrap(), "v1.22.0".parse().unwrap());
     let began = reached(&start, "n0", 1, "kubeadm-upgrade-apply");
     let failed = after(&start, &[granted("n0", 1), began, ended("n0", 1, Some("no disk"))]);
-    assert_eq!(failed.phase(), Phase::Halted { reason: "n0: no disk".to_owned() });
+    assert_eq!(failed.phase(), Phase::Halted { reason: "n0 failed: no disk".to_owned() });
     let Err(TransitionError::NotToRollBack { why, .. }) = failed.after(&rollback("n0")) else { panic!() };
     assert!(why.contains("etcd") && why.contains("liftlock retry"), "{why}");
     // The first attempt may have started the new etcd. So a rollback stays impossible, even if the
@@ -243,7 +243,7 @@ fn control_plane_is_not_rolled_back_after_an_etcd_minor_upgrade() {
     let again = after(&failed, &[retry("n0"), granted("n0", 2)]);
     for failed_early in [again.clone(), after(&again, &[reached(&again, "n0", 2, "etcd-quorum-gate")])] {
         let failed = after(&failed_early, &[ended("n0", 2, Some("no disk"))]);
-        assert_eq!(failed.phase(), Phase::Halted { reason: "n0: no disk".to_owned() });
+        assert_eq!(failed.phase(), Phase::Halted { reason: "n0 failed: no disk".to_owned() });
         assert!(failed.after(&rollback("n0")).is_err());
     }
 }
@@ -261,9 +261,9 @@ fn node_is_not_rolled_back_after_its_operating_system_was_replaced() {
     let failed_at =
         |step: &str| after(&start, &[reached(&start, "n0", 1, step), ended("n0", 1, Some("no kubelet"))]);
     let replaced = failed_at("verify-node");
-    assert_eq!(replaced.phase(), Phase::Halted { reason: "n0: no kubelet".to_owned() });
+    assert_eq!(replaced.phase(), Phase::Halted { reason: "n0 failed: no kubelet".to_owned() });
     let Err(TransitionError::NotToRollBack { why, .. }) = replaced.after(&rollback("n0")) else { panic!() };
-    assert!(why.contains("replaced as a whole") && why.contains("liftlock retry"), "{why}");
+    assert!(why.contains("operating system of n0 was replaced") && why.contains("liftlock retry"), "{why}");
     let before = failed_at("redeploy");
     assert_eq!(
         before.phase(),
@@ -283,12 +283,14 @@ fn rollback_cannot_be_paused_or_aborted_while_it_can_make_progress() {
     for rollout in [&ordered, &leased, &half_way] {
         for event in [Event::Paused, Event::Aborted { at_ms: 9 }] {
             let refused = rollout.after(&event).unwrap_err().to_string();
-            assert!(refused.contains("must not stop halfway. `liftlock status --watch`"), "{refused}");
+            assert!(refused.contains("must not stop halfway. Hint: `liftlock status --watch`"), "{refused}");
         }
         assert_eq!(rollout.accepted_orders(), AcceptedOrders::default());
     }
     let refused = leased.after(&ROLL_BACK_ALL).unwrap_err().to_string();
-    assert!(refused.contains("holds lease 3. Wait until the current rollback"), "{refused}");
+    let expected =
+        "holds lease 3, so its agent may still be changing the node. Hint: Wait until the current rollback";
+    assert!(refused.contains(expected), "{refused}");
 }
 
 // Invariant: BACK-4, CRASH-8
@@ -347,7 +349,7 @@ fn rolled_back_node_cannot_be_retried_during_a_cluster_rollback() {
         assert!(refused.contains("the rollback has not ended yet"), "{refused}");
     }
     let back = after(&halted, &[retry("n0"), granted_rollback("n0", 5), ended("n0", 5, None)]);
-    assert_eq!((back.phase(), back.answered.as_deref()), (Phase::RolledBack, Some("n1: no disk")));
+    assert_eq!((back.phase(), back.answered.as_deref()), (Phase::RolledBack, Some("n1 failed: no disk")));
 }
 
 #[test]
@@ -369,7 +371,7 @@ fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
         &failed_in_the_middle(),
         &[ROLL_BACK_ALL, granted_rollback("n1", 3), ended("n1", 3, Some("no files"))],
     );
-    assert_eq!(failed.phase(), Phase::Halted { reason: "n1: no files".to_owned() });
+    assert_eq!(failed.phase(), Phase::Halted { reason: "n1 failed: no files".to_owned() });
     assert!(orders(&failed).is_empty());
     let again = after(&failed, &[ROLL_BACK_ALL]);
     assert_eq!(orders(&again), [grant("n1", Purpose::RollBack)]);
@@ -383,14 +385,15 @@ fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
 fn invalid_rollback_is_refused_with_a_reason() {
     let failed = failed_in_the_middle();
     for (event, expected) in
-        [(rollback("n0"), "n1 comes later in the plan"), (rollback("n2"), "nothing was changed")]
+        [(rollback("n0"), "n1 must be rolled back first"), (rollback("n2"), "nothing was changed")]
     {
         let refused = failed.after(&event).unwrap_err().to_string();
         assert!(refused.contains(expected), "{refused}");
     }
     let held = after(&ready(2), &[granted("n0", 1)]);
     let refused = held.after(&ROLL_BACK_ALL).unwrap_err().to_string();
-    assert!(refused.contains("holds lease 1. Run `liftlock pause`"), "{refused}");
+    let expected = "holds lease 1, so its agent may still be changing the node. Hint: Run `liftlock pause`";
+    assert!(refused.contains(expected), "{refused}");
     assert!(matches!(held.after(&rollback("n7")), Err(TransitionError::UnknownNode { .. })));
 }
 
@@ -401,7 +404,7 @@ fn rollback_error_does_not_suggest_pausing_an_already_paused_rollout() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     for (event, expected) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),
-        (Event::Paused, "holds lease 1. Wait until the lease ends"),
+        (Event::Paused, "holds lease 1, so its agent may still be changing the node. Hint: Wait until the lease ends"),
     ] {
         let refused = after(&held, &[event]).after(&rollback("n0")).unwrap_err().to_string();
         assert!(refused.contains(expected) && !refused.contains("liftlock pause"), "{refused}");
@@ -413,9 +416,9 @@ fn second_rollback_of_the_same_node_is_refused() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let back = after(&ordered, &[granted_rollback("n1", 3), ended("n1", 3, None)]);
     for (rollout, event, expected) in [
-        (&ordered, rollback("n0"), "node n0 cannot be rolled back: its rollback was already requested"),
-        (&ordered, ROLL_BACK_ALL, "the cluster cannot be rolled back: its rollback was already requested"),
-        (&back, rollback("n1"), "its changes are undone already"),
+        (&ordered, rollback("n0"), "node n0 cannot be rolled back. Cause: its rollback was already requested"),
+        (&ordered, ROLL_BACK_ALL, "the cluster cannot be rolled back. Cause: its rollback was already requested"),
+        (&back, rollback("n1"), "it was already rolled back"),
     ] {
         let refused = rollout.after(&event).unwrap_err().to_string();
         assert!(refused.contains(expected), "{refused}");
@@ -559,5 +562,5 @@ fn long_list_of_node_failures_is_shortened() {
     let failures = |count: usize| vec![format!("w1: {}", "é".repeat(1996)); count];
     assert_eq!(in_short(&failures(1)), failures(1)[0]);
     let many = in_short(&failures(40));
-    assert!(many.len() < 4200 && many.ends_with("é; 37 more nodes failed"), "{many}");
+    assert!(many.len() < 4200 && many.ends_with("é. Also: 37 more nodes failed"), "{many}");
 }

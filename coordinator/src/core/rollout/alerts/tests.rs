@@ -28,12 +28,12 @@ fn alerts_from_prometheus_are_ignored_unless_they_are_firing() {
     assert_eq!(firing(br#"{"status":"success","data":{"alerts":[]}}"#).unwrap(), []);
     for (text, why) in [
         (r#"{"status":"error","errorType":"x","error":"y"}"#, "the status \"error\""),
-        ("<html>", "the format of Prometheus"),
+        ("<html>", "not a list of Prometheus alerts"),
         (r#"{"status":"success"}"#, "contains no data"),
         (r#"{"data":{"alerts":[]}}"#, "missing field `status`"),
         (r#"{"status":"success","data":{}}"#, "missing field `alerts`"),
         (r#"{"status":"success","data":{"alerts":[{"labels":{}}]}}"#, "missing field `state`"),
-        ("", "the format of Prometheus"),
+        ("", "not a list of Prometheus alerts"),
     ] {
         let error = firing(text.as_bytes()).unwrap_err().to_string();
         assert!(error.contains(why), "{text}: {error}");
@@ -71,7 +71,7 @@ fn rollout_waits_if_alerts_cannot_be_queried() {
     let unknown = AlertFilter::default().alarm(&Err("it does not answer".to_owned())).unwrap().to_string();
     assert!(
         unknown.contains(
-            "until the coordinator can check for alerts. The last check failed: it does not answer"
+            "until the coordinator can check for alerts. Cause: it does not answer"
         ),
         "{unknown}"
     );

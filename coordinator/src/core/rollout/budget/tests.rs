@@ -51,7 +51,7 @@ fn worker_with_a_blocked_drain_is_rolled_back_before_the_next_worker_is_upgraded
     let Phase::Halted { reason } = after(&rest, &[granted("w3", 4), ended("w3", 4, None)]).phase() else {
         panic!("an operator must decide about w1 and w2");
     };
-    assert!(reason.contains("w2: it broke") && reason.contains("w1 (a budget)"), "{reason}");
+    assert!(reason.contains("w2 failed: it broke") && reason.contains("the drain of w1 was blocked. Cause: a budget"), "{reason}");
 }
 
 // Invariant: WORKER-1
@@ -104,7 +104,7 @@ fn node_upgrades_in_progress_can_finish_after_the_rollout_halts() {
         &[granted("w1", 1), granted("w2", 2)],
     );
     let halted = after(&both, &[failed("w1", 1)]);
-    assert_eq!(halted.phase(), Phase::Halted { reason: "w1: it broke".to_owned() });
+    assert_eq!(halted.phase(), Phase::Halted { reason: "w1 failed: it broke".to_owned() });
     assert_eq!(due(&halted), [""; 0]);
     let ended = after(&halted, &[ended("w2", 2, None)]);
     let again = after(&ended, &[retry("w1")]);
@@ -122,7 +122,7 @@ fn rollout_continues_while_failures_are_within_the_failure_budget() {
     for (token, node) in [(2, "w2"), (3, "w3"), (4, "w4")] {
         end = after(&end, &[granted(node, token), ended(node, token, None)]);
     }
-    assert_eq!(end.phase(), Phase::Halted { reason: "w1: it broke".to_owned() });
+    assert_eq!(end.phase(), Phase::Halted { reason: "w1 failed: it broke".to_owned() });
     let back = after(&end, &[rollback("w1")]);
     let due: Vec<_> =
         back.due(0).unwrap().into_iter().map(|(node, purpose)| (node.name.as_str(), purpose)).collect();
@@ -138,11 +138,11 @@ fn rollout_continues_while_failures_are_within_the_failure_budget() {
 fn rollout_halts_if_too_many_workers_fail() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 1);
     let both = after(&start, &[granted("w1", 1), granted("w2", 2), failed("w1", 1), failed("w2", 2)]);
-    assert_eq!(both.phase(), Phase::Halted { reason: "w1: it broke".to_owned() });
+    assert_eq!(both.phase(), Phase::Halted { reason: "w1 failed: it broke".to_owned() });
     let narrow =
         after(&pooled(&["w1@w", "w2@w"], vec![pool("w", 1)], 1), &[granted("w1", 1), failed("w1", 1)]);
     let Phase::Halted { reason } = narrow.phase() else { panic!("{:?}", narrow.phase()) };
-    assert!(reason.contains("w1: it broke") && reason.contains("at most 1 may be unavailable"), "{reason}");
+    assert!(reason.contains("w1 failed: it broke") && reason.contains("`maxUnavailable` of this pool is 1"), "{reason}");
 }
 
 // Invariant: WORKER-2
@@ -174,7 +174,7 @@ fn workers_wait_until_the_soak_time_of_the_canaries_has_passed() {
     assert_eq!(soaks.phase(), Phase::Running);
     let wait = soaks.due(100_500).unwrap_err();
     assert_eq!(wait, Wait::Soaking { pool: "w".to_owned(), left_ms: 59_500 });
-    assert_eq!(wait.to_string(), "pool w: the soak time of the canaries ends in 1 min");
+    assert_eq!(wait.to_string(), "the canary nodes of pool w must run for another 1 min (the soak time)");
     let grant_at = |soak_time_ms| {
         let (node, purpose, files) = (name("w3"), Purpose::Raise, RewrittenFiles::new());
         soaks.after(&Event::LeaseGranted { node, lease: lease(3), purpose, soak_time_ms, files })
@@ -246,7 +246,7 @@ fn automatic_rollback_waits_until_every_lease_has_ended() {
     let answered = after(&halted, &[ended("w2", 2, None)]);
     assert_eq!(answered.phase(), Phase::RollingBack);
     assert_eq!(due(&answered), ["w1"], "w2 stays upgraded");
-    assert_eq!(answered.answered.as_deref(), Some("w1: it broke"));
+    assert_eq!(answered.answered.as_deref(), Some("w1 failed: it broke"));
 }
 
 fn happens() -> impl Strategy<Value = RandomEvent> {

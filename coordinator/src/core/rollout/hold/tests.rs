@@ -37,8 +37,8 @@ fn plan_is_refused_if_every_maintenance_window_is_too_short() {
     let found = refused(&saturdays("22:00", "22:44"));
     assert_eq!(found.len(), 2, "one refusal for each role: {found:?}");
     for part in [
-        "first-control-plane is expected to take 45 min",
-        "no node with this role was upgraded in this cluster yet",
+        "first-control-plane node (about 45 min)",
+        "Liftlock has not timed such an upgrade yet",
         "opens Sat 2026-11-28 22:00 Europe/Berlin and lasts 44 min",
         "Set a longer window",
     ] {
@@ -54,16 +54,15 @@ fn time_estimate_gives_the_number_of_maintenance_windows_and_the_end_time() {
     assert_eq!(fit(&Conduct::default()), None);
     assert_eq!(fit(&saturdays("22:00", "22:30")), None);
     let estimate = fit(&saturdays("22:00", "00:15")).unwrap();
-    let expected = "the upgrade of the first node starts on Sat 2026-11-28 22:00 Europe/Berlin or later. \
-         Together, the upgrades of all nodes fit into one window. The last node would be done around Sun \
-         2026-11-29 00:15 Europe/Berlin";
+    let expected = "the upgrade can start on Sat 2026-11-28 22:00 Europe/Berlin. It fits into one \
+        maintenance window and would end around Sun 2026-11-29 00:15 Europe/Berlin";
     assert_eq!(estimate, expected);
     let estimate = fit(&saturdays("22:00", "23:59")).unwrap();
-    assert!(estimate.contains("take 2 windows") && estimate.contains("Sat 2026-12-05 22:45"), "{estimate}");
+    assert!(estimate.contains("takes 2 maintenance windows") && estimate.contains("Sat 2026-12-05 22:45"), "{estimate}");
     let estimate = fit(&saturdays("12:00", "12:00").also(Day::Fri)).unwrap();
     assert!(
         estimate.starts_with(
-            "the upgrade of the first node can start now. Together, the upgrades of all nodes fit into one"
+            "the upgrade can start now. It fits into one"
         ),
         "{estimate}"
     );

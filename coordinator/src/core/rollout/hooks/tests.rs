@@ -72,16 +72,16 @@ fn each_hook_is_called_once_and_in_order() {
     assert_eq!(
         all_calls,
         [
-            "bp before the plan",
-            "bn before n0",
-            "an after n0",
-            "bq before pool others",
-            "bn before n1",
-            "an after n1",
-            "bn before n2",
-            "an after n2",
-            "aq after pool others",
-            "ap after the plan",
+            "`bp` (which runs at the start of the rollout)",
+            "`bn` (which runs before the work on node n0)",
+            "`an` (which runs after the work on node n0)",
+            "`bq` (which runs before the work on pool others)",
+            "`bn` (which runs before the work on node n1)",
+            "`an` (which runs after the work on node n1)",
+            "`bn` (which runs before the work on node n2)",
+            "`an` (which runs after the work on node n2)",
+            "`aq` (which runs after the work on pool others)",
+            "`ap` (which runs at the end of the rollout)",
         ]
     );
 }
@@ -91,7 +91,7 @@ fn each_hook_is_called_once_and_in_order() {
 fn upgrade_of_a_node_waits_until_its_hook_succeeds() {
     let rollout = ready(Hooks { before_node: vec![named("bn")], ..Hooks::default() });
     let refused = rollout.after(&granted("n0", 1)).unwrap_err().to_string();
-    assert!(refused.contains("the hook bn before n0 has not succeeded"), "{refused}");
+    assert!(refused.contains("the hook `bn` (which runs before the work on node n0) has not succeeded"), "{refused}");
     let call = rollout.hook_in_the_way(&name("n0")).unwrap();
     let under_way = rollout.after(&began(&call)).unwrap();
     assert!(under_way.after(&granted("n0", 1)).is_err());
@@ -106,16 +106,16 @@ fn upgrade_of_a_node_waits_until_its_hook_succeeds() {
 fn message_shows_why_and_how_often_a_hook_failed() {
     let rollout = ready(Hooks { before_node: vec![named("bn")], ..Hooks::default() });
     let call = rollout.hook_in_the_way(&name("n0")).unwrap();
-    assert_eq!(call.waiting(), "waits for the hook bn before n0");
+    assert_eq!(call.waiting(), "the rollout waits for the hook `bn` (which runs before the work on node n0)");
     let once = after(&rollout, &[began(&call), called(&call, Some("no"))]);
     let message = |rollout: &Rollout| rollout.hook_in_the_way(&name("n0")).unwrap().waiting();
-    assert!(message(&once).starts_with("the hook bn before n0 has failed: no."), "{}", message(&once));
+    assert!(message(&once).starts_with("the hook `bn` (which runs before the work on node n0) has failed. Cause: no."), "{}", message(&once));
     let again = once.after(&began(&call)).unwrap();
     assert_eq!(message(&again), message(&once), "another call does not change the message");
     let cut_off = again.after(&began(&call)).unwrap();
     assert_eq!(message(&cut_off), message(&once), "neither does an interrupted call");
     let twice = cut_off.after(&called(&call, Some("never"))).unwrap();
-    let expected = "the hook bn before n0 has failed 2 times, most recently with this error: never.";
+    let expected = "the hook `bn` (which runs before the work on node n0) has failed 2 times. Cause: never.";
     assert!(message(&twice).starts_with(expected), "{}", message(&twice));
 }
 
@@ -197,7 +197,7 @@ fn hook_added_during_a_rollout_is_not_called_retroactively() {
     let (_, calls) = clear_the_way(later, "n1");
     assert_eq!(
         calls,
-        ["the hook bq before pool others", "the hook bn before n1"],
+        ["the hook `bq` (which runs before the work on pool others)", "the hook `bn` (which runs before the work on node n1)"],
         "no hook is called for a moment that has passed"
     );
 }

@@ -144,7 +144,8 @@ fn retry_is_refused_for_a_machine_that_a_rollback_removed_from_the_cluster() {
 fn rollback_is_refused_once_a_node_has_started_to_leave_the_cluster() {
     let reset = lease(&after_leases(&surge(), 2), Some("no"), 2);
     let why = back(&reset).unwrap_err().to_string();
-    assert!(why.contains("w1 has left the cluster or started to leave (step kubeadm-reset on w1)"), "{why}");
+    let expected = "the removal of w1 from the cluster has already started (step kubeadm-reset on w1)";
+    assert!(why.contains(expected), "{why}");
     let retried = reset.after(&retry("w1")).unwrap();
     assert_eq!(due(&retried), [("w1".to_owned(), Purpose::Raise)]);
     assert!(back(&after_leases(&surge(), 3)).is_err());

@@ -21,7 +21,11 @@ fn worker_is_rolled_back_and_skipped_if_its_drain_is_blocked() {
     assert_eq!(orders(&rollout), [grant("n2", Purpose::Raise)]);
     let rollout = after(&rollout, &[granted("n2", 4), ended("n2", 4, None)]);
     let Phase::Halted { reason } = rollout.phase() else { panic!("{:?}", rollout.phase()) };
-    assert_eq!(reason, "all nodes are upgraded, except for nodes that could not be drained: n1 (a budget)");
+    assert_eq!(
+        reason,
+        "all nodes are upgraded, except for those that could not be drained. Cause: the drain of n1 was \
+         blocked. Cause: a budget"
+    );
     assert_eq!(rollout.ended_at_ms, None);
 }
 
@@ -59,7 +63,7 @@ fn control_plane_with_a_blocked_drain_is_not_skipped() {
 fn rollout_halts_if_the_rollback_after_a_blocked_drain_fails() {
     let rollout =
         after(&first_worker_blocked(), &[granted_rollback("n1", 3), ended("n1", 3, Some("no disk"))]);
-    assert_eq!(rollout.phase(), Phase::Halted { reason: "n1: no disk".to_owned() });
+    assert_eq!(rollout.phase(), Phase::Halted { reason: "n1 failed: no disk".to_owned() });
     let rollout = after(&rollout, &[retry("n1"), granted_rollback("n1", 4), ended("n1", 4, None)]);
     assert_eq!(orders(&rollout), [grant("n2", Purpose::Raise)], "the rollout continues without n1");
 }
