@@ -67,5 +67,5 @@ fn revoking_an_operator_lists_the_tokens_that_may_still_give_the_operator_access
     coordinator.enroll(&dan, "").unwrap();
     coordinator.enroll(&other, "").unwrap();
     let warning = coordinator.keeper.revoke_token(&dan.id, false, "alice").unwrap().unwrap();
-    assert!(warning.contains(&format!("still give operator dan access: {}.", other.id)), "{warning}");
+    assert!(warning.contains(&format!("still give access: {}.", other.id)), "{warning}");
 }
