@@ -301,7 +301,7 @@ mod tests {
     fn advice_for_an_untrusted_coordinator_depends_on_the_cause() {
         for (why, advice) in [
             (CertificateError::BadEncoding, "the certificate is invalid"),
-            (CertificateError::NotValidForName, "Give --coordinator URL"),
+            (CertificateError::NotValidForName, "Use another host name in --coordinator URL"),
             (CertificateError::NotValidYet, "check the clocks"),
             (CertificateError::UnknownIssuer, "run `liftlock login`"),
         ] {

@@ -92,7 +92,7 @@ mod tests {
     fn node_names_on_the_command_line_are_separated_by_commas() {
         assert_eq!(names(&parse_comma_separated("cp1, CP2,w1,cp1,").unwrap()), ["cp1", "cp2", "w1"]);
         for (text, expected) in
-            [("cp1 cp2", "\"cp1 cp2\" is not a node's name"), (" ,", "\" ,\" is not a list")]
+            [("cp1 cp2", "\"cp1 cp2\" is not a valid node name"), (" ,", "\" ,\" is not a list")]
         {
             let error = parse_comma_separated(text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
@@ -114,7 +114,8 @@ mod tests {
     fn error_about_an_invalid_node_list_includes_the_line_number() {
         let table = "cp1\nw1   Ready   <none>   3d   v1.30.4\n";
         let error = parse(table.as_bytes()).unwrap_err();
-        assert!(error.starts_with("line 2 is invalid. \"w1   Ready"), "{error}");
+        assert!(error.starts_with("in line 2, \"w1   Ready"), "{error}");
+        assert!(error.contains("is not a valid node name"), "{error}");
         assert_eq!(parse(b"cp1\n\xff\n").unwrap_err(), "the text at line 2, column 1 is not valid UTF-8");
     }
 }

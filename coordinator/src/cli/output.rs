@@ -131,7 +131,7 @@ mod tests {
         files::write(&file, "").unwrap();
         check_file(&file).unwrap();
         for path in [folder.path(), Path::new("/dev/null")] {
-            assert_fails(check_file(path), &["give the name of a file"]);
+            assert_fails(check_file(path), &["Give the name of a file"]);
         }
     }
 
@@ -140,7 +140,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert_fails(
             check_file(&folder.path().join("missing/bundle")),
-            &["missing cannot be written: No such"],
+            &["missing cannot be written. Cause: No such"],
         );
         check_file(Path::new("bundle.tar.gz")).unwrap();
     }

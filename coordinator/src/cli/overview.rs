@@ -185,7 +185,7 @@ mod tests {
         let running = shown(nodes(), Some(rollout(v1::RolloutPhase::Running, 0)));
         assert!(running.ends_with("\n`liftlock status --watch` follows the rollout.\n"), "{running}");
         let paused = shown(nodes(), Some(rollout(v1::RolloutPhase::Paused, 0)));
-        assert!(paused.starts_with("On hold: the rollout is paused. `liftlock resume`"), "{paused}");
+        assert!(paused.starts_with("On hold: the rollout is paused. Hint: `liftlock resume`"), "{paused}");
     }
 
     #[test]

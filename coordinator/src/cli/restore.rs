@@ -206,7 +206,7 @@ mod tests {
             &[
                 "state as of 2026-01-01T12:00:00Z to /state.",
                 "is now in /state/before.",
-                "with a different CA from the backup",
+                "now uses the CA from the backup",
                 "The upgrade to v1.36.2 had not ended",
                 "`liftlock resume`",
                 "run `cp a b`",
@@ -218,8 +218,8 @@ mod tests {
         assert_has(
             &text,
             &[
-                "v1.36.2 was halted",
-                "resolve the halt with the command that `liftlock status` shows, then run `liftlock resume`",
+                "v1.36.2 had halted",
+                "first run the command that `liftlock status` suggests, then run `liftlock resume`",
             ],
         );
         let restored = Restored { earlier: None, stopped: None, dropped_ca: false };

@@ -117,7 +117,7 @@ async fn page_refuses_unauthorised_requests() {
 async fn error_page_for_an_invalid_request_links_back_to_the_upgrade_page() {
     let alice = Browser::signed_in(Role::Operator).await;
     for (path, status, why) in [
-        ("/nodes/No_Pe", StatusCode::NOT_FOUND, "is not a node's name"),
+        ("/nodes/No_Pe", StatusCode::NOT_FOUND, "is not a valid node name"),
         ("/upgrades/latest", StatusCode::NOT_FOUND, "is not a plan's id"),
         ("/history?before=noon", StatusCode::BAD_REQUEST, "The request is not valid"),
         ("/nothing", StatusCode::NOT_FOUND, "There is no such page"),
@@ -136,7 +136,7 @@ async fn viewer_can_open_the_page_but_cannot_change_the_rollout() {
     let form = format!("token={}&plan=", viewer.form_token());
     let refused = viewer.post("/orders/abort", OWN, &form).await;
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
-    assert_has(&text(refused).await, &["viewer alice may only view"]);
+    assert_has(&text(refused).await, &["viewer alice and have read-only access"]);
 }
 
 // Invariant: ACCESS-5

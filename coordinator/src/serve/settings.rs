@@ -386,8 +386,8 @@ mod tests {
         assert_fails(settings("listen = 7443\n", ServeOptions::default()), &["coordinator.toml", "line 1"]);
         assert_fails(settings("lisen = \"0.0.0.0:1\"\n", ServeOptions::default()), &["lisen"]);
         for (file, how) in [
-            ("page-listen = \"localhost:7444\"\n", "write it as IP:PORT"),
-            ("metrics-listen = \":9090\"\n", "write it as IP:PORT"),
+            ("page-listen = \"localhost:7444\"\n", "Write it as IP:PORT"),
+            ("metrics-listen = \":9090\"\n", "Write it as IP:PORT"),
             ("names = \"lift.example\"\n", "a list, such as [\"liftlock.example\"]"),
             ("[notify]\nname = \"chat\"\n", "Write [[notify]]"),
         ] {
@@ -405,8 +405,8 @@ mod tests {
         let own = page(&format!("{listen}page-url = \"https://Upgrades.example:443/\"\n")).unwrap().unwrap();
         assert_eq!((own.url.as_deref(), own.certificate), (Some("https://upgrades.example"), None));
         for (file, why) in [
-            ("page-url = \"https://upgrades.example\"\n".to_owned(), "page-listen is not set"),
-            (format!("{listen}page-key = \"/etc/key.pem\"\n"), "Set both or none"),
+            ("page-url = \"https://upgrades.example\"\n".to_owned(), "need `page-listen`, which is missing"),
+            (format!("{listen}page-key = \"/etc/key.pem\"\n"), "Set both or neither"),
             (format!("{listen}page-url = \"upgrades.example\"\n"), "Write it as https://HOST"),
             (format!("{listen}page-url = \"https://upgrades.example/a\"\n"), "without a path"),
         ] {
@@ -442,7 +442,7 @@ mod tests {
         for (catalogue, sha256, why) in [
             (url, None, "needs a checksum"),
             (url, Some("abc"), "is not a SHA-256"),
-            ("http://lists.example/catalogue.toml", Some(hex.as_str()), "a URL with https://"),
+            ("http://lists.example/catalogue.toml", Some(hex.as_str()), "nor a valid https URL"),
             ("/etc/liftlock/catalogue.toml", Some(&hex), "works only with an https URL"),
         ] {
             assert_fails(given(catalogue, sha256), &[why]);
@@ -453,7 +453,8 @@ mod tests {
     fn catalogue_checksum_is_refused_if_no_catalogue_is_configured() {
         let file = format!("catalogue-sha256 = \"{}\"\n", Checksum::of(b""));
         let error = settings(&file, ServeOptions::default()).unwrap_err().to_string();
-        assert!(error.starts_with("catalogue-sha256 is set, but catalogue is not set"), "{error}");
+        let expected = "the setting `catalogue-sha256` needs the setting `catalogue`, which is missing";
+        assert!(error.starts_with(expected), "{error}");
     }
 
     #[test]

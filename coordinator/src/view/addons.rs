@@ -147,7 +147,8 @@ mod tests {
             ],
             unknown: String::new(),
         });
-        let text = "Add-ons of v1.20.2, which cp3 will apply: 1 created, 1 changed, 1 pruned, 1 unchanged\n  \
+        let text = "Expected result of applying your add-on manifests for v1.20.2 on cp3: 1 created, \
+                    1 changed, 1 pruned, 1 unchanged\n  \
                     created  ConfigMap kube-system/new\n  \
                     changed  Deployment kube-system/dns: spec.template.spec.containers[0].image\n  \
                     pruned   ConfigMap kube-system/old\n";

@@ -171,10 +171,10 @@ mod tests {
         assert_eq!(
             view.table(Paint::OFF),
             "ok       this machine: the identity is valid\n\
-             warning  w1: its clock is 20 s behind. Next step: set it\n\
-             failed   w1: the agent is not connected. Next step: start it\n\
+             warning  w1: its clock is 20 s behind. Hint: Set it.\n\
+             failed   w1: the agent is not connected. Hint: Start it.\n\
              failed   coordinator: the disk is full\n\n\
-             2 checks failed, 1 warning. Solve this first: w1: the agent is not connected. Next step: start it\n"
+             2 checks failed, 1 warning. Solve this first: w1: the agent is not connected. Hint: Start it.\n"
         );
     }
 

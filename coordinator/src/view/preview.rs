@@ -298,7 +298,7 @@ mod tests {
                     again, run `liftlock apply v1.31.2`.\n";
         assert_eq!(all.rollback(Paint::OFF), text);
         let only = preview(RolloutPhase::RollingBack, [Prepared, ToRollBack, Prepared]).rollback(Paint::OFF);
-        assert!(only.contains("so the rollout ends"), "{only}");
+        assert!(only.contains("and ends the rollout"), "{only}");
         let one = preview(RolloutPhase::RollingBack, [Raised, ToRollBack, Prepared]);
         let text = "Rolls back 1 node, v1.31.2 → v1.30.4\n   1  w1, worker\nEach node gets back the packages and files that \
                     it had before the upgrade.\nSettings that you have changed in these files since then are lost.\n\
@@ -315,7 +315,7 @@ mod tests {
         let all = preview(RolloutPhase::RollingBack, [ToRollBack, ToRollBack, Leased]);
         let all = all.continuation(Paint::OFF);
         assert!(all.contains("   1  w2, worker\n   2  w1, worker\n   3  cp1, "), "{all}");
-        assert!(all.contains("so the rollout ends"), "{all}");
+        assert!(all.contains("and ends the rollout"), "{all}");
         let blocked = preview(RolloutPhase::Running, [Raised, Raised, ToRollBack]).continuation(Paint::OFF);
         assert!(blocked.starts_with("Rolls back 1 node, ") && blocked.contains("halts until"), "{blocked}");
     }
@@ -346,7 +346,7 @@ mod tests {
         assert!(etcd.continuation(Paint::OFF).ends_with(text), "the earlier etcd cannot read the new data");
         let mut halted = preview(RolloutPhase::Halted, [Raised, Prepared, Failed]);
         halted.rollout.reason = Some("w2: it broke".to_owned());
-        let text = "Nothing starts yet. The rollout stays halted: w2: it broke\n";
+        let text = "Nothing starts yet. The rollout stays halted. Cause: w2: it broke\n";
         assert_eq!(halted.continuation(Paint::OFF), text);
         let paused = preview(RolloutPhase::Paused, [Raised, NodePhase::ToRetry, Prepared]);
         let text = "Nothing starts yet. The rollout stays paused.\nTo continue the rollout, run `liftlock \
@@ -357,13 +357,14 @@ mod tests {
     #[test]
     fn preview_of_abort_shows_what_happens_to_each_node() {
         use NodePhase::{Leased, Prepared, Raised};
-        let text = "Ends the rollout of 3 nodes, v1.30.4 → v1.31.2\n  Finishes first: w1\n  Is not upgraded: \
-                    w2\n  Stays as it is: cp1\nThis cannot be undone. After the abort, this rollout cannot be \
-                    resumed or rolled back.\n";
+        let text = "Ends the rollout of 3 nodes, v1.30.4 → v1.31.2\n  Nodes that finish their steps first: \
+                    w1\n  Nodes that will not be upgraded: w2\n  Nodes that stay as they are: cp1\nThis \
+                    cannot be undone. After the abort, this rollout cannot be resumed or rolled back.\n";
         assert_eq!(preview(RolloutPhase::Aborting, [Raised, Leased, Prepared]).abort_text(Paint::OFF), text);
         let rolled_back = preview(RolloutPhase::Aborted, [Raised, NodePhase::RolledBack, Prepared]);
         let text = rolled_back.abort_text(Paint::OFF);
-        assert!(text.contains("Is not upgraded: w1, w2\n  Stays as it is: cp1\n"), "{text}");
+        let expected = "Nodes that will not be upgraded: w1, w2\n  Nodes that stay as they are: cp1\n";
+        assert!(text.contains(expected), "{text}");
     }
 
     #[test]

@@ -308,7 +308,7 @@ mod tests {
         let failed =
             v1::RolloutNode { purpose: v1::Purpose::RollBack.into(), ..node("w1", NodePhase::Failed) };
         let line = line(RolloutPhase::Halted, "w1: no backup", failed);
-        let expected = ": the rollback of w1 failed. Fix the cause and run `liftlock retry w1`.";
+        let expected = ": the rollback of w1 failed. Hint: Fix the cause and run `liftlock retry w1`.";
         assert!(line.starts_with("STUCK") && line.ends_with(expected), "{line}");
     }
 
@@ -318,14 +318,14 @@ mod tests {
         assert_eq!(running(at("kubeadm-upgrade-node", 29)), "");
         assert_eq!(
             running(at("kubeadm-upgrade-node", 30)),
-            "STUCK for 30 min, since 2026-01-01T02:30:00Z: w1 has not finished kubeadm-upgrade-node. `liftlock logs \
-             w1` shows the output."
+            "STUCK for 30 min, since 2026-01-01T02:30:00Z: w1 has not finished kubeadm-upgrade-node. Hint: \
+             `liftlock logs w1` shows the output."
         );
         assert_eq!(running(absent(4, at("drain", 4))), "");
         assert_eq!(
             running(absent(43, at("drain", 50))),
-            "STUCK for 43 min, since 2026-01-01T02:17:00Z: w1 holds a lease, but its agent is not connected. `systemctl \
-             status liftlock-agent` on w1 shows why."
+            "STUCK for 43 min, since 2026-01-01T02:17:00Z: w1 is being changed, but its agent is not \
+             connected. Hint: `systemctl status liftlock-agent` on w1 shows why."
         );
     }
 
@@ -340,9 +340,9 @@ mod tests {
         assert_eq!(drain(8, "waiting for 1 pods to terminate"), "");
         assert_eq!(
             drain(8, &blocked),
-            "STUCK for 8 min, since 2026-01-01T02:52:00Z: the drain of w1 is blocked. The agent reports \
-             \"waiting for 1 pods; these cannot be evicted yet: web/app-1: its budget allows none\". `kubectl \
-             get pdb -A` shows which disruption budgets allow no eviction."
+            "STUCK for 8 min, since 2026-01-01T02:52:00Z: the drain of w1 is blocked. Last state: \
+             waiting for 1 pods; these cannot be evicted yet: web/app-1: its budget allows none. Hint: \
+             `kubectl get pdb -A` shows which disruption budgets allow no eviction."
         );
     }
 
@@ -429,11 +429,13 @@ mod tests {
         };
         assert_eq!(
             line(v1::RolloutPhase::Halted, "w1: a pod is blocked", failed),
-            "STUCK for 2 h 5 min, since 2026-01-01T00:55:00Z: w1 failed at drain. Fix the cause and run `liftlock retry w1`."
+            "STUCK for 2 h 5 min, since 2026-01-01T00:55:00Z: w1 failed at drain. Hint: Fix the cause and \
+             run `liftlock retry w1`."
         );
         assert_eq!(
             line(v1::RolloutPhase::Halted, "w9 has joined", node("w1", v1::NodePhase::Raised)),
-            "STUCK for 1 h, since 2026-01-01T02:00:00Z: w9 has joined. `liftlock abort` ends the rollout here."
+            "STUCK for 1 h, since 2026-01-01T02:00:00Z: w9 has joined. Hint: To cancel the rest of the \
+             rollout, run `liftlock abort`."
         );
     }
 
@@ -452,7 +454,8 @@ mod tests {
         assert_eq!(
             line,
             format!(
-                "STUCK: {why}. To restart the coordinator, run `systemctl restart liftlock` on its machine."
+                "STUCK: {why}. Hint: When the cause is fixed, run `systemctl restart liftlock` on the \
+                 coordinator's machine."
             )
         );
         assert!(!halted.text(Timestamp::UNIX_EPOCH, Paint::OFF).contains("liftlock retry"));
@@ -468,7 +471,8 @@ mod tests {
         );
         assert_eq!(
             line(v1::RolloutPhase::Paused, "", prepared()),
-            "On hold: the rollout is paused (since 2026-01-01T02:00:00Z). `liftlock resume` continues the rollout."
+            "On hold: the rollout is paused (since 2026-01-01T02:00:00Z). Hint: `liftlock resume` continues \
+             the rollout."
         );
         assert_eq!(line(v1::RolloutPhase::Paused, "", at("drain", 1)), "", "the leased node finishes");
         assert_eq!(line(v1::RolloutPhase::Running, "", prepared()), "");

@@ -198,8 +198,8 @@ fn plan_summary_describes_pools() {
     larger_pool.nodes[4].place = Some(place("gpu", Some("a")));
     larger_pool.pools.pop();
     let summary = PlanView::from(larger_pool).summary(Paint::OFF);
-    let expected = "Pool gpu: w1, w2 (zone a). Up to 3 nodes of the same zone are upgraded at a time. 1 \
-         canary node is upgraded first and observed for 10 min.";
+    let expected = "Pool gpu: w1, w2 (zone a). Up to 3 nodes of the same zone are upgraded at a time. \
+                    First, 1 canary node is upgraded and observed for 10 min.";
     assert!(summary.contains(expected), "{summary}");
     let plan = PlanView::from(plan);
     assert_snapshot!(plan.summary(Paint::OFF));
@@ -349,12 +349,12 @@ fn plan_shows_which_custom_node_settings_the_upgrade_keeps() {
     ];
     let mut answer = PlanAnswerView { edits: edits.map(Into::into).into(), ..path() };
     let table = answer.table(Paint::OFF);
-    let at = table.find("Your settings").unwrap();
+    let at = table.find("Your edits").unwrap();
     assert_snapshot!(&table[at..]);
     assert_snapshot!(serde_json::to_string_pretty(&answer.edits[..2]).unwrap());
     answer.onward[0].nodes[1].steps[0].step = "kubeadm-join";
     let table = answer.table(Paint::OFF);
-    assert!(table.contains("Machines that join (w1) do not get the edits"), "{table}");
+    assert!(table.contains("New nodes (w1) do not get the edits"), "{table}");
 }
 
 #[test]
@@ -501,7 +501,7 @@ fn progress_log_reports_each_stop_of_an_upgrade_path() {
     assert_eq!(texts(None, &left), texts(None, &reached));
     assert!(texts(Some(&reached), &left).is_empty(), "it was reported already");
     let expected =
-        ["rollout p-ba9876543210: v1.20.2 → v1.21.1, stop 2 of 2, nodes: 1", "the rollout is preparing"];
+        ["rollout p-ba9876543210: v1.20.2 → v1.21.1, stop 2 of 2, 1 node", "the rollout is preparing"];
     assert_eq!(texts(Some(&reached), &next.into()), expected);
 }
 
@@ -547,7 +547,8 @@ fn rollout_status_suggests_only_commands_that_are_currently_allowed() {
     };
     assert_eq!(
         advice(v1::RolloutPhase::Halted, false),
-        "Upgrade the node again with `liftlock retry cp2`. Or end the rollout here with `liftlock abort`."
+        "Upgrade the node again with `liftlock retry cp2`. Or cancel the rest of the rollout with \
+         `liftlock abort`."
     );
     assert!(advice(v1::RolloutPhase::Halted, true).contains("`liftlock rollback --cluster`"));
     assert!(advice(v1::RolloutPhase::RolledBack, false).contains("`liftlock plan v1.20.2`"));
@@ -780,7 +781,7 @@ fn progress_log_shows_the_times_at_which_leases_started_and_ended() {
         |text: &str| format_timestamp(log.iter().find(|change| change.text.starts_with(text)).unwrap().at);
     assert_eq!(at("rollout "), "2026-01-01T12:00:00Z");
     assert_eq!(at("cp2: lease 8 granted"), "2026-01-01T12:01:22Z");
-    assert_eq!(at("cp2: failed"), "2026-01-01T12:13:20Z");
+    assert_eq!(at("cp2 failed:"), "2026-01-01T12:13:20Z");
 }
 
 fn nodes() -> v1::ListNodesResponse {
@@ -867,7 +868,7 @@ fn node_table_marks_the_node_at_which_the_rollout_is_stuck() {
     view.mark(&rollout.into(), Timestamp::UNIX_EPOCH);
     let table = view.table(Paint::OFF);
     assert!(table.contains("ready, cordoned, upgrade stuck") && table.contains("  ready  "), "{table}");
-    assert!(table.ends_with("STUCK: w1 failed. Fix the cause and run `liftlock retry w1`.\n"), "{table}");
+    assert!(table.ends_with("STUCK: w1 failed. Hint: Fix the cause and run `liftlock retry w1`.\n"), "{table}");
 }
 
 #[test]

@@ -100,7 +100,7 @@ mod tests {
     fn toml_error_is_shortened_to_one_line() {
         let error = toml::from_str::<AgentSettings>("coordinator = 'http://a'\n").unwrap_err().to_string();
         let line = in_one_line(&error);
-        assert!(line.contains("write it as https://HOST:PORT") && !line.contains('\n'), "{line}");
+        assert!(line.contains("Write it as https://HOST:PORT") && !line.contains('\n'), "{line}");
         assert_eq!(in_one_line("line 1\n  |\n1 | pin = 5\n  | ^^^\nunknown field"), "line 1: unknown field");
     }
 

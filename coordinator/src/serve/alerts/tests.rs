@@ -27,8 +27,8 @@ async fn error_says_what_is_wrong_with_the_answer_from_prometheus() {
     for (status, body, why) in [
         ("503 Service Unavailable", "", "the server answered 503"),
         ("302 Found", "", "the server answered 302"),
-        ("200 OK", "<html>", "the format of Prometheus"),
-        ("200 OK", &"x".repeat(MAX_BYTES + 1), "could not be read"),
+        ("200 OK", "<html>", "is not a list of Prometheus alerts"),
+        ("200 OK", &"x".repeat(MAX_BYTES + 1), "is unreadable or larger than"),
     ] {
         let answer = answer(status, "", body);
         let address = http(move |_| answer.clone()).await;
@@ -51,8 +51,8 @@ fn invalid_prometheus_urls_are_refused() {
         assert_fails(prometheus(url).checked(), &[&format!("[alerts] url = \"{url}\""), "Use a URL such as"]);
     }
     let why = prometheus("https://me:secret@a/").checked().unwrap_err();
-    assert!(why.contains("has a user name") && !why.contains("secret"), "{why}");
-    assert_fails(with_token("http://prometheus.example"), &["would send the token unencrypted"]);
+    assert!(why.contains("must not contain a user name") && !why.contains("secret"), "{why}");
+    assert_fails(with_token("http://prometheus.example"), &["would send the token from `bearer-token-file` unencrypted"]);
 }
 
 /// The error shows only the name of the token file, not its content.

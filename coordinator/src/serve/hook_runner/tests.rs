@@ -178,15 +178,15 @@ fn invalid_hooks_in_the_coordinators_configuration_are_refused() {
     for (text, part) in [
         (
             "[x]\ncommand = ['x']",
-            "in [hooks.x], the first item of command = [\"x\"] must be the absolute path",
+            "in [hooks.x], `command` must start with the absolute path of a program, not \"x\"",
         ),
-        ("[x]\ncommand = []", "must be the absolute path"),
-        ("[x]\n", "either `command` or `url`"),
-        ("[x]\ncommand = ['/x']\nurl = 'https://a/'", "either `command` or `url`"),
+        ("[x]\ncommand = []", "must start with the absolute path"),
+        ("[x]\n", "exactly one of `command` and `url`"),
+        ("[x]\ncommand = ['/x']\nurl = 'https://a/'", "exactly one of `command` and `url`"),
         ("[x]\ncommand = ['/x']\nca-file = '/y'", "work only with `url`"),
-        ("[x]\nurl = 'ftp://a/s3cret'", "use an https://"),
+        ("[x]\nurl = 'ftp://a/s3cret'", "Use an https://"),
         ("[x]\nurl = 'https://me:s3cret@a/'", "without a user name"),
-        ("[x]\nurl = 'http://a/s3cret'\nbearer-token-file = '/y'", "the token would be sent unencrypted"),
+        ("[x]\nurl = 'http://a/s3cret'\nbearer-token-file = '/y'", "the token from `bearer-token-file` would be sent unencrypted"),
         ("[X]\ncommand = ['/x']", "is not a hook name"),
     ] {
         let why = why(text);

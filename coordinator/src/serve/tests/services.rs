@@ -462,7 +462,7 @@ async fn second_coordinator_on_the_same_folder_or_port_is_refused() {
     let other = tempfile::tempdir().unwrap();
     let address = served.url.to_string().trim_start_matches("https://").parse().unwrap();
     let taken = ServeOptions { listen: Some(address), ..options(other.path()) };
-    assert_fails(Coordinator::open(taken).await, &["stop the other process that uses this port"]);
+    assert_fails(Coordinator::open(taken).await, &["Stop the other process that uses this port"]);
 }
 
 #[tokio::test]
