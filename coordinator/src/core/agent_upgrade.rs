@@ -122,7 +122,7 @@ mod tests {
         assert!(obstacle(&[]).contains("`liftlock pause`"));
         assert_eq!(obstacle(&[Event::Paused]), "");
         let leased = [granted("w1", 7), Event::Paused];
-        assert!(obstacle(&leased).starts_with("w1 holds lease 7. "));
+        assert!(obstacle(&leased).contains("is still changing w1 (lease 7). "));
         assert_eq!(obstacle(&[granted("w1", 7), Event::Paused, ended("w1", 7, None)]), "");
         assert_eq!(obstacle(&[granted("w1", 7), failed("w1", 7)]), "", "the rollout waits for an operator");
         assert_eq!(obstacle(&[Event::Aborted { at_ms: 1 }]), "");

@@ -97,7 +97,7 @@ mod tests {
         ]);
         let messages: Vec<String> = merged.iter().map(|one| one.with_others(&one.message)).collect();
         let expected = [
-            "w1 is ill, see w1: no disk. The same applies to w10",
+            "w1 is ill, see w1: no disk. Note: The same applies to w10",
             "etcd is ill",
             "w2 is ill, see w2: fire",
             "etcd is ill",

@@ -594,7 +594,7 @@ mod tests {
         let of_restores = |situation: &Situation| {
             let lines = restored(situation);
             let with = lines.iter().filter(|line| line.contains("snapshot restore") && line.contains(flags));
-            (with.count(), lines.last().unwrap().starts_with("here: (restart operators"))
+            (with.count(), lines.last().unwrap().starts_with("here: (restart everything else that watches"))
         };
         assert_eq!(of_restores(&situation), (3, false));
         situation.members[0].tools = Tools::Installed("etcdctl 3.5.9".to_owned());

@@ -203,7 +203,7 @@ mod tests {
             ("pool in (a", "is not closed"),
             ("pool in a)", "has no opening one"),
             ("pool in ((a))", "cannot be nested"),
-            ("pool among (a)", "must follow a key and the operator `in` or `notin`"),
+            ("pool among (a)", "must have the form `LABEL in (VALUES)` or `LABEL notin (VALUES)`"),
             ("po ol=a", "\"po ol\" is not a valid label key"),
             ("pool=a b", "\"a b\" is not a valid label value"),
             ("Example.com/pool", "is not a valid label key"),

@@ -211,10 +211,10 @@ mod tests {
         let wrong = [
             ("in-place", policy(Strategy::InPlace, &["n1"])),
             ("blue-green", policy(Strategy::BlueGreen, &["n1"])),
-            ("controlPlanes.nodes is empty", replaces(&[])),
+            ("`controlPlanes.nodes` is required", replaces(&[])),
             ("n1 twice", replaces(&["n1", "n1"])),
-            ("workers.with is empty", Policy { workers: surge(), ..replaces(&["n1"]) }),
-            ("in workers.with", Policy { workers: with, ..replaces(&["n1"]) }),
+            ("you must name the new workers", Policy { workers: surge(), ..replaces(&["n1"]) }),
+            ("and as a new worker (`workers.with`)", Policy { workers: with, ..replaces(&["n1"]) }),
             ("redeploy", Policy { redeploy: true, ..replaces(&["n1"]) }),
         ];
         for (expected, policy) in wrong {

@@ -82,7 +82,7 @@ fn disruption_budget_that_allows_no_evictions_blocks_every_drain() {
     let blocked = FindingKind::Blocked { on_blocked: OnBlocked::Pause, budgets: vec![budget(2, 2)] };
     assert_eq!(findings(&workloads), [(node("w1"), 1, blocked.clone()), (node("w2"), 1, blocked)]);
     let message = forecast(&path(&["w2"]), &workloads).findings[0].to_string();
-    for part in ["drain of w2", "default/shop", "minAvailable: 2", "2 are healthy", "0 can be evicted"] {
+    for part in ["drain of w2", "default/shop", "minAvailable: 2", "and has 2", "allows 0 evictions"] {
         assert!(message.contains(part), "{part}: {message}");
     }
 }
@@ -114,14 +114,13 @@ fn forecast_shows_what_happens_after_a_blocked_drain() {
     for (on_blocked, part) in [
         (
             OnBlocked::Pause,
-            "2 are healthy, 2 must stay healthy, and 0 can be evicted. This budget blocks the eviction of \
-             1 pod of Deployment default/shop. To unblock the drain, scale the workload up",
+            "blocked by 1 pod of Deployment default/shop. Cause: the PodDisruptionBudget default/shop \
+             (minAvailable: 2) allows 0 evictions. It requires 2 healthy pods and has 2. Hint: Before w1 is \
+             drained, scale the workload up",
         ),
-        (
-            OnBlocked::Skip,
-            "When the drain times out, w1 is rolled back and skipped. The rollout upgrades the other nodes and then halts",
-        ),
-        (OnBlocked::Force, "When the drain times out, the pod is deleted despite the budget"),
+        (OnBlocked::Skip, "w1 will be rolled back and skipped (--on-blocked skip), because its drain"),
+        (OnBlocked::Skip, "The rollout upgrades the other nodes, and then halts"),
+        (OnBlocked::Force, "the drain of w1 will time out, and Liftlock will then delete 1 pod"),
     ] {
         let message = met(on_blocked)[0].to_string();
         assert!(message.contains(part), "{message}");
@@ -238,7 +237,7 @@ fn pod_with_a_local_volume_stays_pending_until_its_node_is_back() {
     let expected = ["w1", "w2", "w3"].map(|name| (node(name), 1, no_room(0, UnschedulableReason::Bound)));
     assert_eq!(met(&path, &workloads), expected);
     let message = forecast(&path, &workloads).findings[0].to_string();
-    assert!(message.contains("A local volume"), "{message}");
+    assert!(message.contains("a local volume"), "{message}");
     assert!(
         message.ends_with("The pods stay pending until the drained node accepts pods again"),
         "{message}"

@@ -136,7 +136,7 @@ mod tests {
             (
                 &[("cp3", "v1.31", "b")][..],
                 "addons-differ",
-                "aaaaaaaaaaaa… on cp1, cp2, but bbbbbbbbbbbb… on cp3",
+                "aaaaaaaaaaaa… on cp1, cp2; bbbbbbbbbbbb… on cp3",
             ),
             (&[], "addons-differ", "none on cp3"),
             (&[("cp3", "v1.31", "!")], "addons-unreadable", "on cp3"),

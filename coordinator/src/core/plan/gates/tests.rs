@@ -188,10 +188,10 @@ fn error_that_affects_several_gates_is_reported_once() {
     let mut report = cluster_at(30);
     let findings = &mut report.agent_mut("w1").findings;
     (findings.kubelet, findings.edits) = (Err(WHY.to_owned()), Some(Err(WHY.to_owned())));
-    let see = "this gate cannot be checked on w1. For the reason, see the gate removed-kubelet-flag. To \
-         continue anyway, use --accept";
+    let see = "Liftlock cannot run this check on w1. Hint: See the cause under `removed-kubelet-flag`. \
+               Hint: To continue anyway, use --accept";
     let expected = [
-        format!("removed-kubelet-flag: it is unknown which flags the kubelet uses on w1. Reason: {WHY}. "),
+        format!("removed-kubelet-flag: it is unknown which flags the kubelet uses on w1. Cause: {WHY}. "),
         format!("removed-feature-gate: {see} removed-feature-gate"),
         format!("drift: {see} drift"),
     ];
@@ -201,7 +201,7 @@ fn error_that_affects_several_gates_is_reported_once() {
     // Two gates are closed because of the same error. The operator accepts the first gate, so its
     // refusal is not shown. The refusal of the second gate must then explain the error.
     let found = refusal_messages(&report, &accepting(&["removed-kubelet-flag"]));
-    assert!(found[0].contains(WHY) && found[1].contains("see the gate removed-feature-gate"), "{found:#?}");
+    assert!(found[0].contains(WHY) && found[1].contains("under `removed-feature-gate`"), "{found:#?}");
 }
 
 // Invariant: NODE-6
@@ -246,9 +246,9 @@ fn invalid_manifest_is_explained_only_once_even_if_it_affects_several_gates() {
     assert!(found[0].starts_with("api-server-unready: ") && found[0].contains("is no pod"), "{found:#?}");
     let others = found[1..]
         .iter()
-        .map(|found| found.split_once(". To continue anyway").unwrap().0)
+        .map(|found| found.split_once(". Hint: To continue anyway").unwrap().0)
         .collect::<Vec<_>>();
-    let see = "this gate cannot be checked on cp2. For the reason, see the gate api-server-unready";
+    let see = "Liftlock cannot run this check on cp2. Hint: See the cause under `api-server-unready`";
     assert_eq!(others, [format!("removed-api: {see}"), format!("kubelet-ahead: {see}")]);
 }
 
@@ -257,7 +257,7 @@ fn nodes_that_cannot_install_the_target_version_are_listed_in_one_refusal() {
     refuses(
         30,
         "version-not-offered",
-        &["cp1's package", ". The same applies to cp2, cp3, w1, w2"],
+        &["cp1's package", ". Note: The same applies to cp2, cp3, w1, w2"],
         |report| {
             for agent in report.nodes.values_mut().filter_map(|node| node.agent.as_mut()) {
                 agent.offered.truncate(1);
@@ -271,7 +271,7 @@ fn error_for_an_unavailable_target_version_suggests_adding_a_repository() {
     let (mut report, mut target) = (cluster_at(30), version(31));
     target.patch = 9;
     let refusals = make_plan(&report, target, &Policy::default()).unwrap_err();
-    let advice = "Add a repository that offers v1.31.9 on that node, or choose";
+    let advice = "Add a repository that offers v1.31.9 on that node. Hint: Or choose";
     assert!(refusals[0].message.contains(advice), "{refusals:?}");
     report.agent_mut("w1").offered.truncate(1);
     assert_refused(&report, "version-not-offered", &["Add the repository of v1.31 on that node"], false);
@@ -293,7 +293,7 @@ fn removed_kubelet_flag_blocks_the_upgrade_even_if_the_operator_accepts_the_gate
 
 #[test]
 fn refusal_names_the_node_and_its_problem() {
-    let parts = ["w1", "they offer nothing", "the dnf of this node: it is version 5"];
+    let parts = ["w1", "The repositories offer nothing", "the dnf of this node: it is version 5"];
     refuses(30, "version-not-offered", &parts, |report| {
         let agent = report.agent_mut("w1");
         agent.offered.clear();
@@ -341,7 +341,8 @@ fn problems_with_etcd_close_the_etcd_gates() {
     });
     // The suggested `etcdctl` command must run on cp2, because the learner cp1 does not support
     // every command.
-    refuses(30, "etcd-learner", &["cp1 has no vote", "exec etcd-cp2 -- etcdctl --endpoints="], |report| {
+    let parts = ["cp1 is still a learner, so it has no vote", "exec etcd-cp2 -- etcdctl --endpoints="];
+    refuses(30, "etcd-learner", &parts, |report| {
         report.etcd_mut().members[0].learner = true;
     });
     must_be_accepted(30, "etcd-space", &["cp3 (1800 MiB)", "2048 MiB", "80 %"], |report| {
@@ -362,7 +363,21 @@ fn problems_with_etcd_close_the_etcd_gates() {
 }
 
 #[test]
-fn refusal_says_that_two_etcd_members_are_worse_than_one() {
+fn refusal_gives_advice_only_for_the_etcd_alarms_that_are_raised() {
+    let advice = |alarms: &[&str]| {
+        let mut report = cluster_at(30);
+        report.etcd_mut().alarms = owned(alarms);
+        assert_refused(&report, "etcd-alarm", alarms, false);
+        let message = refused(&report, &Policy::default()).remove(0).message;
+        ["liftlock etcd restore --node", "etcdctl compact"].map(|command| message.contains(command))
+    };
+    assert_eq!(advice(&["CORRUPT on cp1"]), [true, false]);
+    assert_eq!(advice(&["NOSPACE on cp2"]), [false, true]);
+    assert_eq!(advice(&["CORRUPT on cp1", "NOSPACE on cp2"]), [true, true]);
+}
+
+#[test]
+fn etcd_with_fewer_than_three_members_causes_an_api_outage() {
     let set = |report: &mut ClusterReport, members| {
         let cluster = report.report_mut();
         (cluster.etcd_members, cluster.etcd_healthy_members) = (members, members);
@@ -371,7 +386,7 @@ fn refusal_says_that_two_etcd_members_are_worse_than_one() {
     set(&mut report, 1);
     assert_refused(&report, sequence::API_OUTAGE, &["1 member"], true);
     set(&mut report, 2);
-    assert_refused(&report, sequence::API_OUTAGE, &["needs both for its quorum"], true);
+    assert_refused(&report, sequence::API_OUTAGE, &["loses its quorum whenever one stops"], true);
     set(&mut report, 3);
     assert_passes(&report);
 }
@@ -424,7 +439,7 @@ fn no_worker_is_upgraded_during_a_rolling_update_of_kube_proxy() {
     let (few, strict) = (with(3, 5), Policy::default());
     let (gate, found) = closed_before(Role::Worker, &Situation::new(&few, version(31)), &strict).unwrap();
     assert_eq!(gate, "kube-proxy-rolling");
-    assert!(found.contains("3 of 5 nodes run the current kube-proxy"), "{found}");
+    assert!(found.contains("kube-proxy is ready and up to date on only 3 of 5 nodes"), "{found}");
     assert_eq!(
         closed(&few, Role::ControlPlane, &strict),
         None,
@@ -499,15 +514,15 @@ fn upgrade_is_refused_if_the_cluster_uses_a_setting_that_the_next_version_remove
         report.kubelet_mut("w2").feature_gates =
             vec![flag("EphemeralContainers", "/var/lib/kubelet/config.yaml")];
     });
-    refuses(26, "removed-feature-gate", &["CSIMigration of kube-scheduler", "1.27"], |report| {
+    refuses(26, "removed-feature-gate", &["CSIMigration in kube-scheduler", "1.27"], |report| {
         let gates = "SeccompDefault=true, CSIMigration=false";
         set_arguments(report, &[("kube-scheduler", "--feature-gates", gates)]);
     });
-    refuses(23, "removed-argument", &["--insecure-port of kube-apiserver", "1.24"], |report| {
+    refuses(23, "removed-argument", &["--insecure-port in kube-apiserver", "1.24"], |report| {
         let insecure = |component| (component, "--insecure-port", "0");
         set_arguments(report, &[insecure("kube-apiserver"), insecure("kube-scheduler")]);
     });
-    refuses(19, "removed-argument", &["settings.k8s.io of kube-apiserver", "1.20"], |report| {
+    refuses(19, "removed-argument", &["settings.k8s.io in kube-apiserver", "1.20"], |report| {
         let versions = "api/all=true,settings.k8s.io/v1alpha1=true";
         set_arguments(report, &[("kube-apiserver", "--runtime-config", versions)]);
     });
@@ -529,7 +544,7 @@ fn error_for_an_invalid_api_server_flag_shows_the_allowed_values() {
             ("kube-scheduler", "--port", "10251"),
         ],
     );
-    let parts = ["--insecure-port=8080 of kube-apiserver", "1.20", "only 0"];
+    let parts = ["--insecure-port=8080 in kube-apiserver", "1.20", "only 0"];
     assert_refused(&report, "removed-argument", &parts, false);
     assert!(!refused(&report, &Policy::default())[0].message.contains("--port="));
 }
@@ -613,7 +628,7 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
     let parts = ["cp2", "--authorization-mode=Node,Webhook,RBAC", "would become Node,RBAC", "kubeadm-config"];
     assert_refused(&report, "drift", &parts, true);
     report.agent_mut("cp2").findings.edits = None;
-    assert_refused(&report, "drift", &["cp2", "An upgrade overwrites the manifests"], true);
+    assert_refused(&report, "drift", &["cp2", "the upgrade would undo edits of the manifests"], true);
 }
 
 #[test]
@@ -638,7 +653,7 @@ fn gate_ignores_a_flag_that_the_upgrade_will_overwrite() {
         report.clone()
     };
     assert_passes(&set(Fate::Replaced));
-    let parts = ["the manifests", "SecurityContextDeny of kube-apiserver"];
+    let parts = ["the static pod manifests", "SecurityContextDeny in kube-apiserver"];
     assert_refused(&set(Fate::Kept), "removed-admission-plugin", &parts, false);
 }
 

@@ -47,10 +47,10 @@ fn hook_error_says_which_field_contains_the_hook() {
             .unwrap_err();
     let messages: Vec<String> = refused.iter().map(|one| format!("{}: {}", one.rule, one.message)).collect();
     for part in [
-        "unknown-hook: spec.hooks.beforeNode names \"out\", which is not a hook in the configuration of \
-         cp1. That node's hooks are in, mute",
-        "hook-refused: the hook mute in spec.hooks.beforeNode cannot be run on cp1: the program is missing. \
-         The same applies to cp2, cp3, w1, w2",
+        "unknown-hook: the hook `out` in `spec.hooks.beforeNode` is not defined on cp1. Note: That node has \
+         these hooks: in, mute",
+        "hook-refused: the hook `mute` in `spec.hooks.beforeNode` cannot be run on cp1. Cause: the program \
+         is missing. Note: The same applies to cp2, cp3, w1, w2",
     ] {
         assert!(messages.iter().any(|message| message.contains(part)), "{part}: {messages:?}");
     }

@@ -96,12 +96,12 @@ fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
     for (target, expected) in [
         (
             minor(99, 0),
-            "v1.99 removes. Reason: this version of Liftlock supports Kubernetes versions up to v1.37. \
-             Choose v1.37",
+            "v1.99 removes. Cause: this version of Liftlock supports Kubernetes versions up to v1.37. \
+             Hint: Choose v1.37",
         ),
         (
             minor(38, 0),
-            "v1.38 removes. Reason: this version of Liftlock knows the changes in Kubernetes only up to \
+            "v1.38 removes. Cause: this version of Liftlock knows the changes in Kubernetes only up to \
              v1.38.0-beta.0",
         ),
     ] {
@@ -110,7 +110,7 @@ fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
             panic!("{against:?}")
         };
         assert!(message.contains(expected), "{message}");
-        assert!(against.last().unwrap().message.contains("must stop at v1.37"), "{against:?}");
+        assert!(against.last().unwrap().message.contains("must go through v1.37"), "{against:?}");
         assert_eq!(on_the_way(&report, target, "unknown-minor"), (Verdict::Unknown, vec![message.clone()]));
     }
 }
@@ -198,13 +198,13 @@ fn message_says_how_the_new_plan_differs_from_the_applied_plan() {
     let differs = |report: ClusterReport| {
         ahead.difference(&path(&report, minor(20, 7)).first, &BTreeSet::new()).unwrap()
     };
-    assert_eq!(differs(report(3, 4, minor(19, 7))), "it also includes w4");
-    assert_eq!(differs(report(3, 2, minor(19, 7))), "it no longer includes w3");
+    assert_eq!(differs(report(3, 4, minor(19, 7))), "the new plan also includes w4");
+    assert_eq!(differs(report(3, 2, minor(19, 7))), "the new plan no longer includes w3");
     let earlier = differs(report(3, 3, minor(19, 2)));
     assert!(earlier.contains("v1.19.2") && earlier.contains("v1.19.7"), "{earlier}");
     let policy = Policy { delete_unmanaged_pods: true, ..Policy::default() };
     let other = make_plan(&report(3, 3, minor(19, 7)), minor(20, 7), &policy).unwrap();
-    assert!(ahead.difference(&other, &BTreeSet::new()).unwrap().contains("other steps"));
+    assert!(ahead.difference(&other, &BTreeSet::new()).unwrap().contains("the steps or the add-ons differ"));
 }
 
 #[test]
@@ -213,10 +213,10 @@ fn deleting_a_node_does_not_invalidate_the_plan_of_a_later_stop() {
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
     assert_eq!(ahead.difference(&without_w3, &gone("w3")), None);
-    assert_eq!(ahead.difference(&without_w3, &gone("w2")).unwrap(), "it no longer includes w3");
+    assert_eq!(ahead.difference(&without_w3, &gone("w2")).unwrap(), "the new plan no longer includes w3");
     let policy = Policy { delete_unmanaged_pods: true, ..Policy::default() };
     let other = make_plan(&report(3, 2, minor(19, 7)), minor(20, 7), &policy).unwrap();
-    assert_eq!(ahead.difference(&other, &gone("w3")).unwrap(), "it no longer includes w3");
+    assert_eq!(ahead.difference(&other, &gone("w3")).unwrap(), "the new plan no longer includes w3");
 }
 
 proptest! {
@@ -457,6 +457,6 @@ fn gates_are_checked_even_if_one_version_on_the_upgrade_path_is_unavailable() {
     report.agent_mut("w2").offered.retain(|version| version.minor != 20);
     let (verdict, messages) = on_the_way(&report, minor(22, 2), "version-not-offered");
     assert_eq!((verdict, messages.len()), (Verdict::Refused, 1));
-    assert!(messages[0].contains("repositories of w2 do not offer kubeadm"), "{messages:?}");
+    assert!(messages[0].contains("repositories of w2 do not offer v1.20 of kubeadm"), "{messages:?}");
     assert_eq!(on_the_way(&report, minor(22, 2), API_OUTAGE).0, Verdict::Refused);
 }

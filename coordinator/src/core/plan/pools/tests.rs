@@ -134,13 +134,13 @@ fn invalid_pools_are_refused() {
     let policy = Policy { on_failure: OnFailure::RollBackNode, ..policy(workers) };
     let refusals = refused(&report(), &policy);
     for (rule, expected) in [
-        ("max-unavailable", "\"1%\" to \"100%\""),
+        ("max-unavailable", "from 1% to 100%"),
         ("pool-name", "\"GPU\" is not a valid name for a pool"),
-        ("pool-name", "two pools are named a"),
-        ("pool-name", "is reserved for the workers that no other pool selects"),
-        ("pool-selector", "in pool a, \"kind=>\" is not a label selector"),
+        ("pool-name", "two pools are named `a`"),
+        ("pool-name", "Do not use the reserved name \"others\""),
+        ("pool-selector", "the pool `a` is invalid. Cause: \"kind=>\" is not a label selector"),
         ("failure-budget", "Set only one of the two"),
-        ("pool-empty", "the selector \"x\" of pool others selects no worker"),
+        ("pool-empty", "the pool `others` is empty, because its selector \"x\" matches no worker"),
     ] {
         let found = refusals.lines().any(|line| line.starts_with(rule) && line.contains(expected));
         assert!(found, "{rule}, {expected}: {refusals}");
@@ -149,7 +149,7 @@ fn invalid_pools_are_refused() {
     let why = refused(&report(), &hidden);
     assert!(
         why.contains(
-            "the selector \"old\" of pool old selects only workers that already belong to earlier pools"
+            "the pool `old` is empty, because its selector \"old\" matches only workers of other pools"
         ),
         "{why}"
     );
@@ -188,7 +188,7 @@ fn plan_with_pools_is_refused_if_the_labels_of_a_worker_are_unknown() {
     report.object_mut("w3").labels = None;
     let why = refused(&report, &two_at_a_time(vec![pool("gpu", "kind=gpu")]));
     assert!(
-        why.contains("labels-unknown: workers cannot be assigned to pools, because the labels of w3"),
+        why.contains("labels-unknown: cannot match the labels of w3 against the pools' selectors"),
         "{why}"
     );
     // If the policy defines no pools, planning succeeds. Node labels are needed only to assign

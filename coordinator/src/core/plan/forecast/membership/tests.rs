@@ -127,7 +127,7 @@ fn forecast_reports_pods_that_do_not_fit_on_a_smaller_replacement_machine() {
     assert_eq!(met(&path, &workloads), expected);
     let message = forecast(&path, &workloads).findings[1].to_string();
     assert!(
-        message.contains("once w1 is drained") && message.contains("The drained node leaves the cluster"),
+        message.contains("once w1 is drained") && message.contains("The plan removes the drained node"),
         "{message}"
     );
 }
@@ -162,7 +162,7 @@ fn forecast_shows_a_pod_as_pending_if_its_only_eligible_node_is_removed() {
     assert_eq!(places(&path, &workloads)[0], "w1");
     assert_eq!(places(&surge(&[(&["n1"], &["w1"])]), &workloads)[0], "Pending");
     let message = forecast(&path, &workloads).findings[1].to_string();
-    assert!(message.contains("A local volume or a scheduling rule limits the pods"), "{message}");
+    assert!(message.contains("a local volume or a scheduling rule keeps the pods off"), "{message}");
 }
 
 #[test]

@@ -62,19 +62,22 @@ fn error_for_an_unapproved_version_lists_the_nearest_approved_versions() {
     let report = report(3, 2, minor(19, 2));
     let on_it = ["v1.19.2", "v1.19.7", "v1.20.2 bad", "v1.20.7"];
     let bad = refused(&report, minor(20, 2), &on_it);
-    let why = "the catalogue lists v1.20.2 as bad: it loses pods. The nearest approved versions are v1.19.7 \
-               and v1.20.7";
+    let why = "your catalogue of Kubernetes versions lists v1.20.2 as bad. Cause: it loses pods. Hint: Use \
+               an approved version. The nearest are v1.19.7 and v1.20.7";
     assert_eq!(bad, [("known-bad", why.to_owned())]);
     let off = refused(&report, minor(20, 7), &on_it[..3]);
-    let why = "v1.20.7 is not in the catalogue. The nearest approved version is v1.19.7";
+    let why = "v1.20.7 is not in your catalogue of approved versions. Hint: Use an approved version. The \
+               nearest is v1.19.7";
     assert_eq!(off, [("off-catalogue", why.to_owned())]);
     let none = refused(&report, minor(20, 7), &["v1.19.2"]);
-    let why = "v1.20.7 is not in the catalogue. No approved version is newer than v1.19.2";
+    let why = "v1.20.7 is not in your catalogue of approved versions. Note: The catalogue approves no \
+               version newer than v1.19.2";
     assert_eq!(none, [("off-catalogue", why.to_owned())]);
     let unseen = ClusterReport::default();
     assert_eq!(
         refused(&unseen, minor(20, 7), &[])[0].1,
-        "v1.20.7 is not in the catalogue. No version is approved"
+        "v1.20.7 is not in your catalogue of approved versions. Note: The catalogue approves no version \
+         at all"
     );
 }
 
@@ -95,14 +98,18 @@ fn upgrade_is_refused_if_an_intermediate_minor_version_has_no_approved_release()
     let report = report(3, 2, minor(19, 7));
     let none = refused(&report, minor(21, 2), &["v1.20.7 bad", "v1.21.2"]);
     assert_eq!((none.len(), none[0].0), (1, "off-catalogue"), "{none:?}");
-    for part in ["the upgrade to v1.21.2 must stop at v1.20", "v1.20.2, v1.20.7", "no release of v1.20"] {
+    for part in [
+        "the upgrade to v1.21.2 must go through v1.20",
+        "(v1.20.2, v1.20.7) are not in your catalogue",
+        "Add one of these v1.20 releases to the catalogue",
+    ] {
         assert!(none[0].1.contains(part), "{part}: {none:?}");
     }
     let another = refused(&report, minor(21, 2), &["v1.20.4", "v1.20.5", "v1.21.2"]);
     assert!(
         another[0]
             .1
-            .contains("The catalogue approves only v1.20.4, v1.20.5. On every node, add a repository"),
+            .contains("On every node, add a repository that offers an approved release (v1.20.4, v1.20.5)"),
         "{another:?}"
     );
     let gates = gates_on_the_way(&report, minor(21, 2), &Policy::default(), &catalogue(&["v1.21.2"]));
@@ -138,7 +145,7 @@ fn intermediate_version_is_refused_if_the_catalogue_no_longer_allows_it() {
     assert_eq!(planned(&["v1.20.2"]).unwrap_err().0, "off-catalogue");
     let (rule, message) = planned(&["v1.20.2 required", "v1.20.7"]).unwrap_err();
     assert!(
-        rule == "required-stop" && message.contains("v1.20.2 on the way from v1.19.7 to v1.20.7"),
+        rule == "required-stop" && message.contains("from v1.19.7 to v1.20.7 must not skip v1.20.2"),
         "{message}"
     );
 }

@@ -87,7 +87,8 @@ fn etcd_upgrade_is_refused_if_the_agent_does_not_report_whether_etcd_is_pinned()
     report.report_mut().findings.etcd_pin = Err(crate::core::cluster::NOT_REPORTED.to_owned());
     let against = refusals(&report, minor(34, 2));
     assert_eq!(rules(&against), ["etcd-version"]);
-    assert!(against[0].message.contains("On every control plane"), "{against:?}");
+    let advice = "If the control planes' agents are older than the coordinator, upgrade these agents";
+    assert!(against[0].message.contains(advice), "{against:?}");
     assert!(make_path(&report, minor(33, 7), &Policy::default(), &OPEN).unwrap_err()[0].is_nothing_to_do());
 }
 

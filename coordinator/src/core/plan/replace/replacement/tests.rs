@@ -115,15 +115,28 @@ fn reinstalled_machine_can_replace_the_dead_node_of_the_same_name() {
 }
 
 #[test]
+fn refusal_for_an_incomplete_upgrade_suggests_the_newer_version() {
+    // kubeadm-config says 1.30. An API server can be behind this version, or ahead of it.
+    for (api_server, newer) in [(29, 30), (31, 31)] {
+        let mut report = report();
+        report.agent_mut("cp2").control_plane_version = Some(version(api_server));
+        let refusals = planned(&report, &policy("w1", &[])).unwrap_err();
+        assert_eq!(refusals[0].rule, "control-plane-behind");
+        let advice = format!("`liftlock apply {}`", version(newer));
+        assert!(refusals[0].message.ends_with(&advice), "{refusals:?}");
+    }
+}
+
+#[test]
 fn replacement_needs_a_machine_that_has_not_joined_a_cluster() {
     let mut gone = report();
     gone.nodes.remove(&name("n1"));
     let mut joined = report();
     joined.agent_mut("n1").not_joined = false;
-    for report in [gone, joined] {
+    for (report, why) in [(gone, "n1 has no agent"), (joined, "n1 is already in a cluster")] {
         let refusals = planned(&report, &policy("w1", &[])).unwrap_err();
         assert_eq!(refusals[0].rule, "no-fresh-node");
-        assert!(refusals[0].message.contains("must not have joined a cluster"), "{}", refusals[0].message);
+        assert!(refusals[0].message.contains(why), "{}", refusals[0].message);
     }
 }
 
@@ -186,7 +199,7 @@ fn replacement_waits_while_another_node_is_not_ready() {
     assert_eq!(closed(&report, &plan, 0), None, "the dead node itself blocks nothing");
     let mut back = report.clone();
     back.agent_mut("cp3").connected = true;
-    assert!(closed(&back, &plan, 0).unwrap().contains("the machine of cp3 still runs (its agent"));
+    assert!(closed(&back, &plan, 0).unwrap().contains("cp3 is still running (its agent"));
     dead(&mut report, "w1");
     assert_eq!(closed(&report, &plan, 0).as_deref(), Some("w1 is not Ready"));
 }
@@ -226,7 +239,7 @@ fn etcd_alarm_delays_the_replacement_of_a_control_plane() {
     report.etcd_mut().alarms = vec!["NOSPACE on cp2".to_owned()];
     closed_for_all(&report, "alarm (NOSPACE on cp2)");
     report.report_mut().findings.etcd = Err("no member answers".to_owned());
-    closed_for_all(&report, "is unknown. Reason: no member answers");
+    closed_for_all(&report, "is unknown. Cause: no member answers");
 }
 
 // Invariant: REPLACE-1
@@ -238,7 +251,7 @@ fn control_plane_is_not_removed_until_all_other_api_servers_are_ready() {
     };
     for stays in ["cp1", "n1"] {
         server(&mut report, stays, "[-]etcd failed");
-        let why = format!("the API server of {stays} is not ready. Reason: [-]etcd failed");
+        let why = format!("the API server of {stays} is not ready. Cause: [-]etcd failed");
         assert_eq!(closed(&report, &plan, 1), Some(why));
         assert_eq!(closed(&report, &plan, 0), None, "a join removes no API server");
         server(&mut report, stays, "");
@@ -255,11 +268,11 @@ fn no_worker_is_drained_until_the_new_node_can_take_pods() {
     let mut object = report.nodes[&name("w2")].object.clone().unwrap();
     object.tainted = true;
     report.node_mut("n1").object = Some(object);
-    assert!(closed(&report, &plan, 1).unwrap().contains("keeps pods away"));
+    assert!(closed(&report, &plan, 1).unwrap().contains("because n1 has a taint"));
     report.object_mut("n1").tainted = false;
     assert_eq!(closed(&report, &plan, 1), None);
     let breaks: [(&str, Change); 3] = [
-        ("its Node was deleted", |report| report.node_mut("n1").object = None),
+        ("the Node object of n1 was deleted", |report| report.node_mut("n1").object = None),
         ("is not Ready", |report| report.object_mut("n1").ready = false),
         ("`kubectl uncordon n1`", |report| report.object_mut("n1").unschedulable = true),
     ];

@@ -113,7 +113,8 @@ fn planning_a_replacement_again_later_gives_the_same_plan() {
 #[test]
 fn blue_green_replacement_drains_all_old_nodes_before_they_leave() {
     let path = path(&report(&["n1", "n2", "n3"]), 31, blue_green()).unwrap();
-    assert_eq!(way(&path)[1..], ["n1, n2 join and take the pods of w1, w2", "w1, w2 leave"]);
+    let turns = ["n1, n2 join the cluster and take over the pods of w1, w2", "w1, w2 leave the cluster"];
+    assert_eq!(way(&path)[1..], turns);
     assert_eq!(order(&path.onward[0]), ["cp1", "n1", "n2", "w1", "w2"]);
     let named = Workers { with: vec!["n1".to_owned()], ..blue_green() };
     assert!(
@@ -143,13 +144,9 @@ fn planner_explains_why_a_surge_or_blue_green_upgrade_is_impossible() {
     }
     let unknown = Workers { with: owned(&["w9"]), ..surge() };
     for (report, workers, parts) in [
-        (report(&[]), surge(), &["w1, w2", "needs one machine outside of the cluster", "none"][..]),
-        (
-            report(&["n1"]),
-            blue_green(),
-            &["needs 2 machines outside of the cluster", "Available machines: n1"],
-        ),
-        (report(&["n1"]), unknown, &["workers.with names w9", "Available machines: n1"]),
+        (report(&[]), surge(), &["w1, w2", "needs one spare machine", "none"][..]),
+        (report(&["n1"]), blue_green(), &["needs 2 spare machines", "(available: n1)"]),
+        (report(&["n1"]), unknown, &["w9 cannot join", "`workers.with`", "can join the cluster: n1"]),
         (without, surge(), &["n1's package repositories do not offer"]),
         (silent, surge(), &["w2"]),
         (lagging, surge(), &["Upgrade that kubelet first"]),
@@ -157,6 +154,19 @@ fn planner_explains_why_a_surge_or_blue_green_upgrade_is_impossible() {
         let why = refusals(&report, workers);
         assert!(parts.iter().all(|part| why.contains(part)), "{parts:?}: {why}");
     }
+}
+
+#[test]
+fn refusal_tells_a_reset_machine_from_a_disconnected_agent() {
+    let mut report = report(&[]);
+    assert_eq!(cannot_leave(&report, &name("w1")), None);
+    report.agent_mut("w1").not_joined = true;
+    let reset = cannot_leave(&report, &name("w1")).unwrap().message;
+    assert!(reset.contains("its machine is no longer in the cluster"), "{reset}");
+    assert!(reset.contains("`liftlock replace w1 --with MACHINE`"), "{reset}");
+    report.agent_mut("w1").connected = false;
+    let silent = cannot_leave(&report, &name("w1")).unwrap().message;
+    assert!(silent.contains("its agent is not connected"), "{silent}");
 }
 
 proptest! {

@@ -84,13 +84,13 @@ fn refusal_explains_why_the_control_planes_cannot_be_replaced() {
     alone.nodes.retain(|name, _| !["cp2", "cp3"].contains(&name.as_str()));
     let cluster = alone.report_mut();
     (cluster.etcd_members, cluster.etcd_healthy_members) = (1, 1);
-    let three = "controlPlanes.nodes lists 1 name, but the cluster has 3 control planes (cp1, cp2, cp3)";
+    let three = "`controlPlanes.nodes` lists 1 name, but the cluster has 3 control planes (cp1, cp2, cp3)";
     for (report, nodes, parts) in [
         (report(&["n1"]), &["n1"][..], &[three, "List exactly 3"][..]),
-        (report(&["n1"]), &["n9", "cp2", "cp3"], &["names n9", "(cp1, cp2, cp3)", "Available machines: n1"]),
-        (report(&["n1"]), &["w1", "cp2", "cp3"], &["names w1"]),
+        (report(&["n1"]), &["n9", "cp2", "cp3"], &["lists n9", "(cp1, cp2, cp3)", "(available: n1)"]),
+        (report(&["n1"]), &["w1", "cp2", "cp3"], &["lists w1"]),
         (without, &["n1", "cp2", "cp3"], &["n1's package repositories do not offer"]),
-        (alone, &["n1"], &["no control plane is available"]),
+        (alone, &["n1"], &["no remaining control plane has both a connected agent"]),
     ] {
         let refusals =
             path(&report, &Policy { accepted: owned(&["api-outage"]), ..policy(nodes) }).unwrap_err();
