@@ -15,7 +15,7 @@ after() {
   liftlock etcd restore --cluster -o json > "$LOGS/refused.json" 2> "$LOGS/refused.txt" || status=$?
   cat "$LOGS/refused.txt"
   if [ "$status" != 3 ] || [ -s "$LOGS/refused.json" ]; then die "the restore was not refused before the loss was accepted (exit status $status)"; fi
-  grep -E 'loses everything .* \(revision [0-9]+, [-0-9]+T[0-9:]+Z\)' "$LOGS/refused.txt"
+  grep -E 'discards everything .* \(revision [0-9]+, [-0-9]+T[0-9:]+Z\)' "$LOGS/refused.txt"
   liftlock etcd restore --cluster --accept data-loss -o json > "$LOGS/restoration.json"
   followed "$LOGS/restoration.json" true
   etcds_tools_back cp1

@@ -42,7 +42,7 @@ certificates_make() {
 
 before() {
   refused external-etcd
-  { planned -o json || true; } | jq --exit-status '.refusals[0].message | contains("Take a snapshot yourself")' ||
+  { planned -o json || true; } | jq --exit-status '.refusals[0].message | contains("Take an etcd snapshot yourself")' ||
     die "the refusal does not say that the operator must back up etcd"
 }
 

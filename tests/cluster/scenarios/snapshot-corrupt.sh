@@ -23,7 +23,7 @@ before() {
 }
 
 proof() {
-  jq --exit-status 'any(.[]; .kind == "step-failed" and (.text | contains("etcd-snapshot.db cannot be restored: page")))' "$LOGS/history.json" > /dev/null ||
+  jq --exit-status 'any(.[]; .kind == "step-failed" and (.text | contains("etcd-snapshot.db cannot be restored. Cause: page")))' "$LOGS/history.json" > /dev/null ||
     echo "no step failed because the snapshot cannot be restored"
   [ "$(starts_of cp1 install-kubeadm)" = 0 ] || echo "a change was started on cp1"
   [ "$(leases_of w1)" = 0 ] || echo "w1 had a lease"
