@@ -355,8 +355,8 @@ mod tests {
         let wrong = load("coordinater = 'https://a:1'", Settings::default()).unwrap_err().to_string();
         assert!(wrong.contains("coordinater") && wrong.contains("line 1"), "{wrong}");
         let url = load("coordinator = 'http://a:1'", Settings::default()).unwrap_err().to_string();
-        assert!(url.contains("write it as https://HOST:PORT"), "{url}");
+        assert!(url.contains("Write it as https://HOST:PORT"), "{url}");
         let listen = load("metrics-listen = ':9090'", Settings::default()).unwrap_err().to_string();
-        assert!(listen.contains("write it as IP:PORT"), "{listen}");
+        assert!(listen.contains("Write it as IP:PORT"), "{listen}");
     }
 }

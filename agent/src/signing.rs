@@ -97,7 +97,7 @@ mod tests {
             ("keys = []".to_owned(), "`keys` is empty"),
             (
                 format!("keys = ['{key}', '~/.ssh/id_ed25519.pub']"),
-                "key 2 in `keys`: it is not an SSH public key",
+                "key 2 in `keys`. Cause: it is not an SSH public key",
             ),
             (format!("keys = ['{key} alice', '{key} bob']\nrequired = 2"), "between 1 and 1"),
             (format!("keys = ['{key}']\nrequired = 0"), "`required` is 0"),

@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn yaml_error_gives_the_file_and_the_position_on_a_single_line() {
         let error = why(b"kind: KubeletConfiguration\nmaxPods: [250\n");
-        assert!(error.starts_with("/var/lib/kubelet/config.yaml: line "), "{error}");
+        assert!(error.starts_with("cannot parse /var/lib/kubelet/config.yaml. Cause: line "), "{error}");
         assert!(error.contains(", column ") && error.lines().count() == 1, "{error}");
     }
 
@@ -87,11 +87,11 @@ mod tests {
             utf_16(&[], u16::to_le_bytes),
             utf_16(&[], u16::to_be_bytes),
         ] {
-            assert_eq!(why(&content), format!("{PATH}: the file is UTF-16 text. Save it as UTF-8"));
+            assert_eq!(why(&content), format!("cannot parse {PATH}. Cause: the file is UTF-16 text. Hint: Save it as UTF-8"));
         }
         assert_eq!(
             why(b"a: 1\nb: \xe4\n"),
-            format!("{PATH}: line 2 is not UTF-8 text. Save the file as UTF-8")
+            format!("cannot parse {PATH}. Cause: line 2 is not UTF-8 text. Hint: Save the file as UTF-8")
         );
     }
 

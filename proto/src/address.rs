@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(listen_address("0.0.0.0:7444"), Ok(SocketAddr::from(([0, 0, 0, 0], 7444))));
         for text in ["localhost:7444", ":7444", "0.0.0.0", ""] {
             let error = listen_address(text).unwrap_err().to_string();
-            assert!(error.contains("write it as IP:PORT, such as 0.0.0.0:7444"), "{error}");
+            assert!(error.contains("Write it as IP:PORT, such as 0.0.0.0:7444"), "{error}");
         }
     }
 

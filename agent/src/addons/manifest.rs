@@ -139,20 +139,20 @@ mod tests {
     #[test]
     fn error_for_an_invalid_manifest_names_the_file() {
         for (text, expected) in [
-            ("apiVersion: v1\nkind: ConfigMap\n", "metadata.name must be set"),
-            ("kind: ConfigMap\nmetadata: {name: a}\n", "apiVersion must be set"),
-            ("apiVersion: v1\nmetadata: {name: a}\n", "kind must be set"),
-            ("just text", "apiVersion must be set"),
+            ("apiVersion: v1\nkind: ConfigMap\n", "`metadata.name` is missing"),
+            ("kind: ConfigMap\nmetadata: {name: a}\n", "`apiVersion` is missing"),
+            ("apiVersion: v1\nmetadata: {name: a}\n", "`kind` is missing"),
+            ("just text", "`apiVersion` is missing"),
             ("a: [", "is not valid YAML"),
-            ("apiVersion: v1\nkind: Pod\nmetadata: {name: a/b}\n", "is not a valid name"),
-            ("apiVersion: v1\nkind: Pod\nmetadata: {name: .., namespace: x}\n", "is not a valid name"),
-            ("apiVersion: v1\nkind: Pod\nmetadata: {name: 'a?force=true'}\n", "is not a valid name"),
-            ("apiVersion: a/b/c\nkind: Pod\nmetadata: {name: a}\n", "is not a valid name"),
-            ("apiVersion: v1\nkind: Pod\nmetadata: {name: a, labels: [x]}\n", "metadata.labels is not a map"),
-            ("apiVersion: v1\nkind: Pod\nmetadata: {generateName: a-}\n", "metadata.name must be set"),
+            ("apiVersion: v1\nkind: Pod\nmetadata: {name: a/b}\n", "has the invalid value"),
+            ("apiVersion: v1\nkind: Pod\nmetadata: {name: .., namespace: x}\n", "has the invalid value"),
+            ("apiVersion: v1\nkind: Pod\nmetadata: {name: 'a?force=true'}\n", "has the invalid value"),
+            ("apiVersion: a/b/c\nkind: Pod\nmetadata: {name: a}\n", "has the invalid value"),
+            ("apiVersion: v1\nkind: Pod\nmetadata: {name: a, labels: [x]}\n", "`metadata.labels` is not a map"),
+            ("apiVersion: v1\nkind: Pod\nmetadata: {generateName: a-}\n", "`metadata.name` is missing"),
             (
                 "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: liftlock-addons, namespace: kube-system}\n",
-                "Liftlock stores its own data",
+                "is reserved for Liftlock's own data",
             ),
         ] {
             let why = parse("x.yaml", text).unwrap_err();

@@ -228,7 +228,7 @@ mod tests {
             "ConfigMap x/a is defined both in /addons/v1.20.2/a.yaml and in /addons/v1.20.2/b.yaml";
         assert!(twice.contains(expected), "{twice}");
         let none = set(&[("a.yaml", "# nothing\n")], false).unwrap_err();
-        assert!(none.starts_with("the folder /addons/v1.20.2 contains no objects"), "{none}");
+        assert!(none.starts_with("the folder /addons/v1.20.2 contains no Kubernetes objects"), "{none}");
         assert!(none.contains("would delete every add-on"), "{none}");
     }
 

@@ -127,7 +127,7 @@ mod tests {
     fn manifests_are_not_compared_if_kubeadm_and_the_api_server_differ_in_minor_version() {
         let [older, newer] = ["v1.30.4", "v1.31.2"].map(|version| version.parse().unwrap());
         let why = uncheckable_reason(newer, older).unwrap();
-        for part in ["the node has kubeadm v1.31.2", "runs v1.30.4", "Install kubeadm v1.30 again"] {
+        for part in ["The node has kubeadm v1.31.2", "runs v1.30.4", "Install kubeadm v1.30. "] {
             assert!(why.contains(part), "{part}: {why}");
         }
         assert_eq!(uncheckable_reason(newer, KubernetesVersion::new(1, 31, 0)), None);

@@ -372,13 +372,14 @@ mod tests {
         };
         assert!(found("cp1").is_empty() && found("w1").is_empty());
         put(scheduler, "spec: {containers: [");
-        assert!(matches!(&found("cp1")[..], [error] if error.starts_with(scheduler)), "{:?}", found("cp1"));
+        let names = |error: &str, path: &str| error.starts_with(&format!("cannot parse {path}. "));
+        assert!(matches!(&found("cp1")[..], [error] if names(error, scheduler)), "{:?}", found("cp1"));
         assert_eq!(found("w1"), [""; 0], "no upgrade of a worker reads its manifests");
         put(scheduler, "");
         put(KUBELET_CONFIGURATION, "maxPods: [250");
         for node in ["cp1", "w1"] {
             let errors = found(node);
-            assert!(matches!(&errors[..], [error] if error.starts_with(KUBELET_CONFIGURATION)), "{errors:?}");
+            assert!(matches!(&errors[..], [error] if names(error, KUBELET_CONFIGURATION)), "{errors:?}");
         }
     }
 

@@ -423,8 +423,8 @@ mod tests {
             Event::Started { index: 0, attempt: 2, pre: json!("half changed") },
         );
         let (early, other) = (
-            "the record is about step second, but an earlier step is not done yet",
-            "the record is about step first, but was retried, but the two attempts saved different data for \
+            "an entry says that step second ran, but an earlier step was not done yet",
+            "an entry says that step first was retried, but the two attempts saved different data for \
              a rollback",
         );
         for (events, why) in [

@@ -145,7 +145,7 @@ mod tests {
         twin.world().change("cp1", |machine| machine.disk.remove_tree(manifest.into()));
         assert!(why().contains("Restore this file first"), "{}", why());
         twin.world().run_etcd_elsewhere();
-        assert!(why().contains("uses an external etcd") && !why().contains(manifest), "{}", why());
+        assert!(why().contains("is an external etcd") && !why().contains(manifest), "{}", why());
     }
 
     #[test]

@@ -314,7 +314,8 @@ mod tests {
             (kubelet, edits, obstacles::find(&host).await)
         };
         let (kubelet, found, obstacles) = twin.drive(read).done().unwrap();
-        assert!(kubelet.unread.starts_with(KUBELET_CONFIGURATION), "{}", kubelet.unread);
+        let summary = format!("cannot parse {KUBELET_CONFIGURATION}. ");
+        assert!(kubelet.unread.starts_with(&summary), "{}", kubelet.unread);
         assert_eq!(found.unwrap_err().to_string(), kubelet.unread);
         assert_eq!(obstacles.unwrap()[0].message, kubelet.unread);
     }

@@ -235,3 +235,24 @@ impl From<Error> for Refusal {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn error_text_uses_the_name_of_the_http_status_if_the_reason_is_empty() {
+        for (code, reason, message, expected) in [
+            (409, "AlreadyExists", "it exists", "it exists (409 AlreadyExists)"),
+            (409, "", "it exists", "it exists (409 Conflict)"),
+            (503, "", "", "the API server returned an error (503 Service Unavailable)"),
+            (599, "", "it broke", "it broke (599 Unknown)"),
+            (0, "", "", "the API server returned an error (0 Unknown)"),
+        ] {
+            let status = json!({"code": code, "reason": reason, "message": message});
+            assert_eq!(error_text(&serde_json::from_value(status).unwrap()), expected);
+        }
+    }
+}

@@ -31,7 +31,7 @@ mod tests {
         assert_eq!(summarize_failed_checks(STARTING), both);
         assert_eq!(
             summarize_failed_checks("[+]ping ok\n[-]etcd failed: reason withheld\n"),
-            "its check etcd fails"
+            "its check `etcd` fails"
         );
     }
 

@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn error_for_a_truncated_manifest_names_the_file() {
         let error = StaticPod::parse("kube-apiserver", &REAL.as_bytes()[..200]).unwrap_err().to_string();
-        assert!(error.starts_with("/etc/kubernetes/manifests/kube-apiserver.yaml: "), "{error}");
+        assert!(error.starts_with("cannot parse /etc/kubernetes/manifests/kube-apiserver.yaml. "), "{error}");
         assert_eq!(error.lines().count(), 1, "{error}");
     }
 

@@ -364,7 +364,7 @@ async fn timeout_error_shows_the_last_observed_state_of_the_node() {
     let error = server.kube().wait_for_node(CONDITION, SHORT).await.unwrap_err();
     let HostError::Timeout { what, seen, .. } = &error else { panic!("{error}") };
     assert_eq!(what, "the Node w1 to be Ready with kubelet v1.20.2");
-    assert!(seen.starts_with("kubelet v1.19.7, Ready"), "{seen}");
+    assert!(seen.starts_with("the Node was Ready and reported kubelet v1.19.7"), "{seen}");
 }
 
 fn pod(uid: &str) -> Value {

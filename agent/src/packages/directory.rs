@@ -489,7 +489,7 @@ mod tests {
         let missing = why(&twin, directory.exact(&exact));
         assert!(missing.contains("the file is missing") && missing.contains(&expected), "{missing}");
         remove_list(&twin);
-        assert!(why(&twin, directory.offered()).contains("SHA256SUMS: the list is missing"));
+        assert!(why(&twin, directory.offered()).contains("SHA256SUMS. Cause: the file is missing"));
     }
 
     // Invariant: PKG-3
@@ -560,7 +560,7 @@ mod tests {
         let twin = twin();
         put_at(&twin, &format!("{TAKEN_HERE}/{LIST}"), &format!("{}  {KUBEADM}", "0".repeat(64)));
         let own = directory(&twin, TAKEN_HERE, PackageFormat::Deb);
-        assert!(why(&twin, own.package("kubeadm", TO)).contains("is the agent's own"));
+        assert!(why(&twin, own.package("kubeadm", TO)).contains("is reserved for the agent's own copies"));
     }
 
     #[test]

@@ -303,24 +303,28 @@ mod tests {
     fn error_for_an_invalid_protection_rule_names_its_file_and_line() {
         for (line, why) in [
             ("srv/x", "is not an absolute path"),
-            ("/", "the root folder / is not allowed"),
+            ("/", "must not be the root folder /"),
             ("/srv/../etc", "`..`"),
             ("/srv/./x", "`.`"),
-            ("/srv//x", "a part that is empty"),
+            ("/srv//x", "a double slash"),
             ("/srv/\tx", "control characters"),
             ("live srv/x", "is not an absolute path"),
             ("frozen /srv/x", "\"frozen\" is not a protection class"),
-            ("managed /srv/x", "It is reserved for /etc/kubernetes"),
+            ("managed /srv/x", "is reserved for Liftlock's own rule for /etc/kubernetes"),
             ("/var/lib/liftlock/journal", "Liftlock writes there itself"),
             ("live /etc/kubernetes/tmp", "Liftlock writes there itself"),
         ] {
             let error =
                 read(None, &[("/etc/liftlock/protect.d/a.conf", &format!("# x\n{line}\n"))]).unwrap_err();
-            assert!(error.starts_with("at /etc/liftlock/protect.d/a.conf:2, "), "{error}");
+            assert!(error.ends_with("The invalid line is /etc/liftlock/protect.d/a.conf:2"), "{error}");
             assert!(error.contains(why), "{line}: {error}");
         }
         let error = read(None, &[("a.conf", "/srv/x"), ("b.conf", "live /srv/x")]).unwrap_err();
-        assert_eq!(error, "at b.conf:1, /srv/x already has the class `sealed` in a.conf:1");
+        assert_eq!(
+            error,
+            "/srv/x already has a different protection class (`sealed`, set at a.conf:1). Note: The invalid \
+             line is b.conf:1"
+        );
     }
 
     fn limits() -> Limits {

@@ -250,8 +250,8 @@ mod tests {
             ("command = []\nstore = '/mnt'", "command"),
             ("command = ['/a']\nstore = '/mnt/../etc'", "`..`"),
             ("command = ['/a']\nstore = '/mnt'\nkeeps = ['data']", "absolute"),
-            ("command = ['/a']\nstore = '/mnt'\ntime-limit = '-5m'", "negative"),
-            ("command = ['/a']\nstore = '/mnt'\nsilence-limit = '0s'", "zero"),
+            ("command = ['/a']\nstore = '/mnt'\ntime-limit = '-5m'", "must be positive"),
+            ("command = ['/a']\nstore = '/mnt'\nsilence-limit = '0s'", "must be positive"),
             ("command = ['/a']\nstore = '/mnt'\nshell = true", "shell"),
         ] {
             let why = read(text).unwrap_err();

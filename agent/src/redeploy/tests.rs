@@ -281,7 +281,8 @@ async fn kubelet_cannot_start_before_all_saved_files_are_restored() {
     let whole = fs::read(&pack).unwrap();
     fs::write(&pack, String::from_utf8(whole.clone()).unwrap().replace("weave", "wEave")).unwrap();
     let error = bench.try_import().await.unwrap_err().to_string();
-    assert!(error.contains("var/lib/weave/last has changed or is missing"), "{error}");
+    let damaged = format!("var/lib/weave/last in {} is damaged or missing", pack.parent().unwrap());
+    assert!(error.contains(&damaged), "{error}");
     assert!(bench.at("etc/kubernetes").exists(), "a part was imported");
     assert!(!bench.at("etc/kubernetes/kubelet.conf").exists());
     fs::write(&pack, whole).unwrap();
@@ -373,13 +374,12 @@ async fn node_with_an_encryption_key_refuses_to_import_forged_files() {
     let folder = bench.export().await;
     bench.replace();
     let public = [bench.new_key().recipient()];
-    assert!(bench.try_import().await.unwrap_err().to_string().contains("not encrypted"));
+    assert!(bench.try_import().await.unwrap_err().to_string().contains("refuses unencrypted files"));
     for (name, hash) in [("index.json", &[0; 32][..]), ("content.pack", &[])] {
         let plain = [hash, &fs::read(folder.join(name)).unwrap()].concat();
         fs::write(folder.join(format!("{name}.age")), encrypt(&public, &plain).unwrap()).unwrap();
     }
-    assert!(
-        bench.try_import().await.unwrap_err().to_string().contains("not created with this node's secret key")
-    );
+    let error = bench.try_import().await.unwrap_err().to_string();
+    assert!(error.contains("not created with the key that the setting `key-file` names"), "{error}");
     assert!(!bench.at("root/authorized_keys").exists());
 }

@@ -561,7 +561,8 @@ async fn agent_stops_work_and_closes_the_journal_when_its_lease_is_revoked() {
     drop(held);
     let end = stream.lease_end().await;
     assert_eq!(end.fencing_token, 7);
-    assert!(end.failure.contains("revoked this lease before it ended"), "{}", end.failure);
+    let revoked = "revoked this node's lease (its permission to run steps) before the steps had finished";
+    assert!(end.failure.contains(revoked), "{}", end.failure);
     assert_eq!(*bench.node.permitted.lock().unwrap(), [false]);
     drop(stream);
     assert_eq!(bench.connected().await.1.held, None);
@@ -605,7 +606,7 @@ async fn revoked_lease_ends_only_after_its_running_command_exits() {
     drop(kubeadm);
     let revoked = stream.lease_end().await;
     assert_eq!(revoked.fencing_token, 7);
-    assert!(revoked.failure.contains("No step of this lease is running"), "{}", revoked.failure);
+    assert!(revoked.failure.contains("None of these steps is still running"), "{}", revoked.failure);
     let next = stream.lease_end().await;
     assert_eq!((next.fencing_token, next.failure.as_str()), (8, ""));
     agent.stop().await;
@@ -644,7 +645,8 @@ async fn new_lease_waits_for_the_previous_step_to_stop() {
     drop(held);
     let older = stream.lease_end().await;
     assert_eq!(older.fencing_token, 7);
-    assert!(older.failure.contains("revoked this lease before it ended"), "{}", older.failure);
+    let revoked = "revoked this node's lease (its permission to run steps) before the steps had finished";
+    assert!(older.failure.contains(revoked), "{}", older.failure);
     let end = stream.lease_end().await;
     assert_eq!((end.fencing_token, end.failure.as_str()), (8, ""));
     assert_eq!(*bench.node.permitted.lock().unwrap(), [false, true]);
@@ -785,7 +787,7 @@ async fn agent_reports_which_preparation_step_failed() {
     let steps = vec![Step::RefreshPackages {}.into()];
     stream.send(ToAgent::Prepare(v1::Prepare { approval: None, plan_id: PLAN.to_owned(), steps })).await;
     let failure = hear!(stream, FromAgent::PrepareReport(report) => report.failure.clone());
-    assert_eq!(failure, "step refresh-packages: the disk is too full");
+    assert_eq!(failure, "step refresh-packages did not complete. Cause: the disk is too full");
     assert_eq!(hear!(stream, FromAgent::OutputLine(line) => line.line.clone()), "fetched");
     agent.stop().await;
 }

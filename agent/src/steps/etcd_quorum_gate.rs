@@ -289,6 +289,24 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn hints_of_the_quorum_gate_depend_on_the_alarm() {
+        for (alarms, frees_space, replaces_member) in [
+            (vec!["NOSPACE on cp2"], true, false),
+            (vec!["CORRUPT on cp3"], false, true),
+            (vec!["NOSPACE on cp1", "NOSPACE on cp2", "CORRUPT on cp3"], true, true),
+            (vec!["OTHER on cp2"], false, false),
+        ] {
+            let alarms: Vec<String> = alarms.into_iter().map(str::to_owned).collect();
+            let why = judge(&members(3), &alarms, true).unwrap_err().to_string();
+            let summary = format!("etcd has an active alarm ({})", alarms.join(", "));
+            assert_eq!(message::without_hints(&why), summary);
+            assert_eq!(why.matches("`alarm disarm`").count(), usize::from(frees_space), "{why}");
+            assert_eq!(why.matches("`liftlock etcd restore").count(), usize::from(replaces_member), "{why}");
+            assert!(why.ends_with("run `liftlock retry` for the failed node"), "{why}");
+        }
+    }
+
+    #[test]
     fn etcd_members_may_differ_by_at_most_one_minor_version() {
         let versions = |versions: [&str; 3]| {
             let mut members = members(3);

@@ -120,7 +120,7 @@ fn invalid_event_is_not_written_to_the_journal() {
 
 #[test]
 fn journal_of_another_liftlock_version_is_refused_and_the_error_says_why() {
-    for (field, expected) in [("stepList", "step definitions"), ("format", "format 99")] {
+    for (field, expected) in [("stepList", "step format 99"), ("format", "in format 99")] {
         let mut value = serde_json::to_value(header()).unwrap();
         value[field] = json!(99);
         let error = open(&frame::encode(0, &serde_json::to_vec(&value).unwrap())).err().unwrap();

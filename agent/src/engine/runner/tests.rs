@@ -345,12 +345,12 @@ fn failed_step_ends_the_lease_and_no_later_step_runs() {
     let normal = Behaviour::default;
     for (behaviour, failure, effects) in [
         (Behaviour { fail: all(2), attempts: all(2), ..normal() }, "it broke", 1),
-        (Behaviour { deceive: all(1), ..normal() }, "the step ran, but is only partly complete", 1),
+        (Behaviour { deceive: all(1), ..normal() }, "the step ran without an error, but a check afterwards found only some of the expected changes", 1),
         (Behaviour { blind: all(9), attempts: all(2), ..normal() }, "the API does not answer", 0),
         (Behaviour { refuse: all(1), attempts: all(5), ..normal() }, "an operator has to act", 0),
     ] {
         let bench = Bench::new(behaviour);
-        assert_eq!(bench.ended(header(7)).failure, Some(format!("step etcd-snapshot: {failure}")));
+        assert_eq!(bench.ended(header(7)).failure, Some(format!("step etcd-snapshot did not complete. Cause: {failure}")));
         assert_eq!(bench.effects(), effects, "{failure}");
         let again = bench.journals().begin(header(7));
         assert!(matches!(again, Ok(LeaseAction::Ended(_))), "the end is not on the disk");
@@ -375,7 +375,7 @@ fn no_step_runs_while_the_disk_is_full() {
     let mut engine = bench.engine(header(7));
     bench.disk.limit(Some(20));
     let stopped = bench.twin.drive(engine.run()).done().unwrap().unwrap_err().to_string();
-    assert!(stopped.contains("the disk is full") && stopped.contains("liftlock retry"), "{stopped}");
+    assert!(stopped.contains("Free some disk space") && stopped.contains("liftlock retry"), "{stopped}");
     assert_eq!(bench.effects(), 0);
     bench.disk.limit(None);
     assert_eq!(bench.ended(header(7)).failure, None);
@@ -420,7 +420,8 @@ fn rollback_undoes_the_steps_of_an_earlier_lease_in_reverse_order() {
 #[test]
 fn undoing_a_step_uses_the_same_retry_policy_as_running_it() {
     let failure =
-        "the rollback of the node is incomplete: step restart-kubelet: another process holds the lock";
+        "the rollback of the node is incomplete. Cause: step restart-kubelet could not be undone. \
+         Cause: another process holds the lock";
     for (attempts, expected) in [(2, None), (1, Some(failure))] {
         let bench = half_upgraded();
         bench.behaviour.attempts.store(attempts, Ordering::Relaxed);
@@ -460,6 +461,6 @@ fn lease_fails_if_it_contains_a_preparation_step() {
     assert!(
         end.failure
             .unwrap()
-            .contains("only prepares a node, but the plan lists it among the steps that need a lease")
+            .contains("is in the wrong part of the plan. It must run before the node's upgrade starts")
     );
 }

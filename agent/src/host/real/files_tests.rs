@@ -170,7 +170,7 @@ async fn copying_a_folder_into_itself_is_refused() {
     let place = NodeFolder::new();
     place.put("tree/a", "x", 0o600);
     let error = copy(&place, "tree", "tree/copy").await.unwrap_err();
-    assert!(error.to_string().contains("the copy would contain itself"), "{error}");
+    assert!(error.to_string().contains("the destination is inside the source folder"), "{error}");
 }
 
 /// A symbolic link is restored as a symbolic link.

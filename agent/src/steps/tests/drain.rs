@@ -192,7 +192,7 @@ fn eviction_succeeds_soon_after_the_disruption_budget_allows_it() {
     let took = leased.since(started);
     assert!(took < Duration::from_secs(6), "{took:?}");
     leased.reported("app-budget");
-    leased.reported("waiting for 2 pods; these are terminating: default/app-w1");
+    leased.reported("waiting for 2 pods; still terminating: default/app-w1");
 }
 
 // Invariant: DRAIN-1

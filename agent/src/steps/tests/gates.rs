@@ -69,7 +69,8 @@ fn first_control_plane_must_be_upgraded_before_other_nodes() {
         leased.carry_until("kubeadm-upgrade-node");
         let changes = leased.changes();
         let why = leased.fail("kubeadm-upgrade-node");
-        assert!(why.contains("v1.30.4, the version in kubeadm-config") && why.contains("v1.31.2"), "{why}");
+        assert!(why.contains("v1.30.4 from the ConfigMap kubeadm-config"), "{why}");
+        assert!(why.contains("v1.31.2"), "{why}");
         assert_eq!(leased.changes(), changes);
     }
 }

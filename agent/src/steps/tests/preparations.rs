@@ -185,7 +185,7 @@ fn full_disk_is_detected_before_and_during_the_package_download() {
     let before = refused(&leased, &fetch);
     assert_contains_all(
         &before,
-        &["256 MiB for /var/cache/apt/archives", "255 MiB are free", "nothing was installed"],
+        &["256 MiB for /var/cache/apt/archives", "255 MiB are free", "space to download the packages"],
     );
     // There is enough space at first, but another program fills the disk during the download.
     leased.mount("/var", 256 * MIB);

@@ -76,7 +76,7 @@ fn changed_protected_file_is_restored() {
         .find(|line| line.contains("the agent has restored their earlier state"));
     assert_contains_all(
         &report.unwrap(),
-        &[backup.as_str(), "/found-", "copy these files back", CNI, "00-stray.conf (newly created)", CA],
+        &[backup.as_str(), "/found-", "copy these versions back", CNI, "00-stray.conf (newly created)", CA],
     );
 }
 
@@ -180,16 +180,17 @@ fn invalid_protection_rule_stops_the_upgrade_before_any_change() {
     let mut leased = worker();
     put(&leased, RULES, "# ours\nsrv/shop\n", 0o644);
     let why = leased.prepare(&Step::MeasureSpace { role: Role::Worker }).unwrap_err().to_string();
-    assert_contains_all(&why, &[&format!("at {RULES}:2, \"srv/shop\" is not an absolute path")]);
+    let place = format!("The invalid line is {RULES}:2. ");
+    assert_contains_all(&why, &["\"srv/shop\" is not an absolute path", &place]);
     leased.carry_until("seal-protected-paths");
-    assert_contains_all(&leased.fail("seal-protected-paths"), &[&format!("at {RULES}:2, ")]);
+    assert_contains_all(&leased.fail("seal-protected-paths"), &[&place]);
 }
 
 #[test]
 fn verification_fails_if_the_saved_state_of_protected_paths_is_missing_or_damaged() {
     let mut leased = worker();
     assert_eq!(leased.carry(&leased.step("back-up-node")), End::Done);
-    assert_contains_all(&leased.fail("verify-protected-paths"), &["has no record of the protected paths"]);
+    assert_contains_all(&leased.fail("verify-protected-paths"), &["has not saved their earlier state"]);
     assert_eq!(leased.carry(&Step::SealProtectedPaths {}), End::Done);
     let manifest = leased.backups().remove(0).join("protected.json");
     put(&leased, manifest.as_str(), "{}", 0o600);

@@ -376,7 +376,7 @@ fn damaged_backup_causes_an_error_that_names_the_damaged_file() {
         let path = leased.backups()[0].join(file);
         let damaged = leased.read(&path).unwrap().replacen('1', "2", 1);
         leased.meddle(|machine| machine.disk.put(path, damaged, 0o600));
-        let named = if file == "index.json" { "the index of the backup" } else { file };
+        let named = if file == "index.json" { "the index file of the backup" } else { file };
         assert_contains_all(&leased.fail("back-up-node"), &[named]);
     }
 }

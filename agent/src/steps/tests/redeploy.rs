@@ -169,7 +169,7 @@ fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
     assert!(
-        why.contains("the old operating system is still running") && why.contains("`liftlock retry w1`"),
+        why.contains("the old system is still running") && why.contains("`liftlock retry w1`"),
         "{why}"
     );
     assert_eq!(leased.count("start `/usr/local"), 1);
@@ -211,7 +211,7 @@ fn redeploy_is_refused_if_its_settings_are_wrong() {
         ((|it| it.command.push("--now".to_owned())) as fn(&mut Replacement), "--now"),
         (
             |it| it.store = "/mnt/elsewhere".into(),
-            "the folder /mnt/elsewhere for this node's saved files is missing",
+            "the folder /mnt/elsewhere is missing. Note: The agent saves this node's files there",
         ),
         (|it| it.keeps.clear(), "is on the root file system"),
         (
@@ -293,7 +293,7 @@ fn files_are_restored_only_once_after_a_redeploy() {
     for token in [7, 8] {
         leased.lease_again(token);
         let Ok(Imported::Nothing(why)) = bring_back(&leased, "w1") else { panic!("lease {token}") };
-        assert_contains_all(&why, &["has already received lease"]);
+        assert_contains_all(&why, &["has already been in use", "has received lease"]);
         assert_eq!(leased.read(CNI).as_deref(), Some("changed since"));
     }
     leased.meddle(|machine| machine.disk.put("/var/lib/liftlock/fence", "6 00000000\n", 0o600));
@@ -374,7 +374,7 @@ fn redeploy_fails_if_it_installs_the_wrong_kubelet_version() {
     });
     let failed = leased.run(&leased.step("redeploy")).done().unwrap();
     let Err(StepFailure::Refused(why)) = failed else { panic!("{failed:?}") };
-    assert_contains_all(&why, &["kubelet is v1.30.4"]);
+    assert_contains_all(&why, &["kubelet has version v1.30.4"]);
     leased.meddle(|machine| machine.packages.get_mut("kubelet").unwrap().version = old);
     leased.carry_all();
 }
