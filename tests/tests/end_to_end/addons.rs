@@ -71,7 +71,8 @@ async fn addons_are_applied_during_the_upgrade_of_the_last_control_plane() {
         lay(&fleet, control_plane, "v1.31", MANIFESTS);
     }
     run(&fleet, &[&PLAN[..], &["--commands"]].concat()).await.must_contain(&[
-        "Add-ons of v1.31.2, which cp2 will apply: 1 created, 1 changed, 1 pruned\n",
+        "Expected result of applying your add-on manifests for v1.31.2 on cp2: 1 created, 1 changed, 1 \
+         pruned\n",
         "  created  ConfigMap kube-system/settings\n",
         "  changed  Deployment default/metrics: spec.image\n",
         "  pruned   ConfigMap kube-system/gone\n",
@@ -95,8 +96,8 @@ async fn each_stop_of_a_path_applies_its_add_ons_and_deletes_obsolete_objects() 
     lay(&fleet, "cp1", "v1.30", &MANIFESTS.replace("metrics:2", "metrics:1").replace("settings", "earlier"));
     lay(&fleet, "cp1", "v1.31", MANIFESTS);
     run(&fleet, &PLAN).await.must_contain(&[
-        "Add-ons of v1.30.4, which cp1 will apply: 2 created\n",
-        "Add-ons of v1.31.2, which cp1 will apply: 2 created\n",
+        "Expected result of applying your add-on manifests for v1.30.4 on cp1: 2 created\n",
+        "Expected result of applying your add-on manifests for v1.31.2 on cp1: 2 created\n",
     ]);
     apply(&fleet, policy_for_one_worker()).await;
     until(&fleet, "the second stop's rollout", |rollout| rollout.stop == 2).await;
@@ -126,7 +127,7 @@ async fn plan_with_invalid_or_unsafe_add_ons_is_refused() {
     refused("addons-unreadable", "is writable by users other than root").await;
     fs::write(&file, "kind: ConfigMap\n").unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
-    refused("addons-unreadable", "all.yaml has an error in document 1. The field apiVersion must be set")
+    refused("addons-unreadable", "all.yaml has an error in YAML document 1. Cause: the field `apiVersion` is missing")
         .await;
     proofs::only_cordoned(&fleet, &[]).unwrap();
 }

@@ -147,13 +147,13 @@ async fn etcd_restore_is_refused_until_the_data_loss_is_accepted() {
 
     let refused = fleet.cli(&restore).await.unwrap();
     assert_eq!((refused.code, refused.stdout.as_str()), (3, ""), "{}", refused.stderr);
-    refused.stderr.must_contain(&["The restore loses everything", "--accept data-loss"]);
+    refused.stderr.must_contain(&["The restore discards everything", "--accept data-loss"]);
     let accepted = ["etcd", "restore", "--cluster", "--accept", "data-loss"];
     let shown = fleet.cli(&accepted).await.unwrap().success().unwrap();
     shown.stderr.must_contain(&["tested its restore with etcdctl 3.5."]);
     let snapshot = backup_of(&fleet, "cp1").join("etcd-snapshot.db");
     shown.stdout.must_contain(&[
-        "The restore loses everything",
+        "The restore discards everything",
         &format!("snapshot restore {snapshot} --data-dir=/var/lib/etcd/liftlock-restored --name=cp1"),
         " --bump-revision=1000000000 --mark-compacted",
     ]);

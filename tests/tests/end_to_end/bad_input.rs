@@ -28,7 +28,7 @@ use crate::{
 async fn upgrade_to_an_unavailable_or_older_version_is_refused_with_a_reason() {
     let fleet = small_fleet().await;
     for (version, why) in
-        [("v1.31.9", "version-not-offered"), ("v1.33.0", "must stop at v1.32"), ("v1.29.0", "downgrade")]
+        [("v1.31.9", "version-not-offered"), ("v1.33.0", "must go through v1.32"), ("v1.29.0", "downgrade")]
     {
         let refused = fails(&fleet, 3, &["plan", version, "--accept", "api-outage"]).await;
         refused.must_contain(&[why, version]);
@@ -50,10 +50,10 @@ async fn invalid_plan_file_is_refused_with_line_and_column() {
     let file = fleet.folder().join("plan.yaml");
     fs::write(&file, "apiVersion: liftlock.dev/v1\nkind: UpgradePlan\nspec:\n  toVersion: banana\n").unwrap();
     let refused = fails(&fleet, 2, &["apply", "--yes", "--file", file.as_str()]).await;
-    refused.must_contain(&["plan.yaml is not an upgrade plan: line 4, column 14"]);
+    refused.must_contain(&["plan.yaml is not a valid UpgradePlan. Cause: line 4, column 14"]);
     for verb in ["plan", "diff"] {
         let refused = fails_with(&fleet, 2, &[verb, "-f", "-"], "kind: Pod\n").await;
-        refused.must_contain(&["standard input", "UpgradePlan"]);
+        refused.must_contain(&["standard input", "expected UpgradePlan"]);
     }
     for (content, expected) in [
         (&b"kind: \xff"[..], "line 1, column 7: this is not UTF-8 text"),
@@ -283,7 +283,7 @@ async fn plan_is_refused_if_a_manifest_is_unreadable() {
     let whole = fs::read_to_string(&manifest).unwrap();
     fs::write(&manifest, whole.replace("spec:", "spec: [")).unwrap();
     let refused = fails(&fleet, 3, &[&PLAN[..], &["--accept", "drift"]].concat()).await;
-    refused.must_contain(&["unreadable-file", "on cp1", "manifests/kube-scheduler.yaml: line "]);
+    refused.must_contain(&["unreadable-file", "on cp1", "manifests/kube-scheduler.yaml. Cause: line "]);
 }
 
 // Invariant: BACKUP-2

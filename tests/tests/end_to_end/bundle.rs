@@ -81,7 +81,7 @@ async fn bundle_has_no_secrets_from_configurations_logs_or_manifests() {
         "  hooks:\n    beforeNode: [{{name: note, on: node}}]\n    afterNode: [{{url: \"{url}\"}}]\n"
     );
     apply_document(&fleet, &document(&format!("{hooks}    beforePlan: [{{name: note}}]\n"))).await;
-    until_reason(&fleet, "the hook note before the plan has failed").await;
+    until_reason(&fleet, "the hook `note` (which runs at the start of the rollout) has failed").await;
     run_with(&fleet, &["edit", "-f", "-"], &document(&hooks)).await;
     let halted = ends(&fleet, RolloutPhase::Halted).await;
     assert!(halted.reason.contains(SECRET) || halted.nodes[0].failure.contains(SECRET), "{halted:?}");

@@ -69,8 +69,8 @@ async fn doctor_reports_each_problem_and_how_to_fix_it() {
     assert_eq!(output.code, 3, "{output:?}");
     output.stdout.must_contain(&[
         "\nfailed   w1: ",
-        ". Next step: install kubeadm on w1\n",
-        "\nfailed   w2: the node has no agent. Next step: ",
+        ". Hint: Install kubeadm on w1.\n",
+        "\nfailed   w2: the node has no agent. Hint: ",
         "`liftlock token create --node w2`",
         " Solve this first: w1: ",
     ]);
@@ -84,9 +84,9 @@ async fn doctor_reports_each_problem_and_how_to_fix_it() {
     let output = on_coordinators_machine(&fleet, &["doctor"]).await;
     assert_eq!(output.code, 5, "{output:?}");
     let first =
-        format!(" Solve this first: this machine: no program listens at {}. Next step: ", fleet.url());
+        format!(" Solve this first: this machine: no program listens at {}. Hint: ", fleet.url());
     output.stdout.must_contain(&[
-        "ok       this machine: the identity in ",
+        "ok       this machine: your client certificate in ",
         &first,
         "enable --now liftlock`",
     ]);

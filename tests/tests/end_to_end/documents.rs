@@ -31,8 +31,8 @@ async fn liftlock_diff_compares_a_document_with_the_running_upgrade_or_the_clust
         "spec.toVersion",
         "v1.31.2",
         "v1.30.4",
-        "cp1, control-plane",
-        "w2, kubelet",
+        "control-plane on cp1",
+        "kubelet on w2",
     ]);
 
     let fault = pause_at(&fleet, "cp1", &Point::KubeadmStarted);
@@ -69,7 +69,7 @@ async fn exported_document_produces_the_same_plans_as_the_original() {
     // Applying the document prepares the nodes. This preparation does not affect planning, so the
     // plans must stay the same.
     apply_document(&fleet, &document).await;
-    until_reason(&fleet, "waits for the window").await;
+    until_reason(&fleet, "waits for the maintenance window").await;
     let yaml = run(&fleet, &["get", "-o", "yaml"]).await;
     let json = run(&fleet, &["get", "-o", "json"]).await;
     assert!(yaml.starts_with("apiVersion: liftlock.dev/v1\nkind: UpgradePlan\n"), "{yaml}");
@@ -82,7 +82,7 @@ async fn exported_document_produces_the_same_plans_as_the_original() {
     );
     for verb in ["status", "history"] {
         let output = run(&fleet, &[verb]).await;
-        assert!(output.contains("document autumn"), "{verb}: {output}");
+        assert!(output.contains("UpgradePlan autumn"), "{verb}: {output}");
     }
     for document in [&yaml, &json] {
         run_with(&fleet, &["diff", "-f", "-"], document).await;

@@ -38,9 +38,9 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
     fleet.cluster.add_budget("shop", 2);
     run(&fleet, &PLAN).await.must_contain(&[
         "Forecast: the rollout will halt at a drain",
-        "the drain of w2 will wait for the PodDisruptionBudget default/shop (minAvailable: 2). Of its pods, \
-         2 are healthy, 2 must stay healthy, and 0 can be evicted.",
-        "blocks the eviction of 2 pods of Deployment default/shop",
+        "the drain of w2 will be blocked by 2 pods of Deployment default/shop",
+        "Cause: the PodDisruptionBudget default/shop (minAvailable: 2) allows 0 evictions. It requires 2 \
+         healthy pods and has 2.",
     ]);
     let forecast = forecast(&fleet, &PLAN).await;
     assert_eq!(kinds_and_nodes(&forecast), [("blocked", "w2")]);
@@ -54,7 +54,7 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
     assert!(fleet.operator().await.unwrap().rollout().await.is_err(), "no rollout has started");
 
     let apply = [&APPLY[..], &["--drain-timeout", "2s"]].concat();
-    run(&fleet, &apply).await.must_contain(&["will wait for the PodDisruptionBudget default/shop"]);
+    run(&fleet, &apply).await.must_contain(&["will be blocked by", "Cause: the PodDisruptionBudget default/shop"]);
     let halted = ends(&fleet, RolloutPhase::Halted).await;
     assert_eq!(node(&halted, "w1").phase(), NodePhase::Raised);
     assert_eq!(node(&halted, "w2").phase(), NodePhase::Failed);
@@ -131,7 +131,7 @@ async fn forecast_includes_the_capacity_of_new_machines() {
     message.must_contain(&[
         "1 pod of Deployment default/shop will have no other node to run on once w2 is drained",
         "no other suitable node has more than 1.5 CPU",
-        "The drained node leaves the cluster",
+        "The plan removes the drained node from the cluster",
     ]);
     let halted_at_n2 = forecast(&fleet, &["replace", "w2", "--with", "n2", "--dry-run"]).await;
     assert_eq!(kinds_and_nodes(&halted_at_n2)[0], ("blocked", "w2"));
@@ -163,7 +163,7 @@ async fn forecast_says_that_a_pod_with_a_local_volume_is_down_until_its_node_is_
     let report = forecast(&fleet, &PLAN).await;
     assert_eq!(kinds_and_nodes(&report), [("downtime", "w2"), ("no-room", "w2")]);
     let message = report["findings"][1]["message"].as_str().unwrap();
-    message.must_contain(&["A local volume", "until the drained node accepts pods again"]);
+    message.must_contain(&["Cause: a local volume", "until the drained node accepts pods again"]);
 }
 
 fn name(pod: &Value) -> String {

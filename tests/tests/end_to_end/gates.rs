@@ -80,14 +80,14 @@ async fn node_waits_if_its_upgrade_would_overwrite_a_manual_change_to_a_manifest
     edit("cp3", command, &format!("{command}{profiling}"));
     edit("cp3", "    - --leader-elect=true\n", "");
 
-    let held = until_reason(&fleet, "cp3 is not upgraded yet").await;
+    let held = until_reason(&fleet, "cp3 must wait for its upgrade").await;
     held.reason.must_contain(&[
         "--leader-elect (removed) in /etc/kubernetes/manifests/kube-scheduler.yaml",
         "`liftlock retry cp3`",
     ]);
     assert!(!held.reason.contains("--profiling"), "the upgrade keeps this flag: {}", held.reason);
     assert_eq!(node(&held, "cp2").phase(), NodePhase::Raised);
-    run(&fleet, &["status"]).await.must_contain(&["On hold: cp3 is not upgraded yet"]);
+    run(&fleet, &["status"]).await.must_contain(&["On hold: cp3 must wait for its upgrade"]);
     run(&fleet, &["retry", "cp3"]).await;
     raised(&fleet, TO).await;
     for node in ["cp2", "cp3"] {
@@ -126,7 +126,7 @@ async fn active_rollout_blocks_a_second_upgrade() {
     // The maintenance window opens in two hours, so this rollout stays active but upgrades no node
     // during the test.
     apply_document(&fleet, &document(&window(2))).await;
-    until_reason(&fleet, "waits for the window").await;
+    until_reason(&fleet, "waits for the maintenance window").await;
     let gates = fleet.cli(&["gates", "v1.31.2"]).await.unwrap();
     assert_eq!(gates.code, 3, "{gates:?}");
     gates.stdout.must_contain(&[
@@ -279,7 +279,8 @@ async fn workers_wait_until_every_node_runs_the_new_kube_proxy() {
     apply(&fleet, policy()).await;
     until(&fleet, "cp1 to be under lease", |rollout| node(rollout, "cp1").step_number > 1).await;
     proxies(3);
-    let named = "the gate kube-proxy-rolling is closed: 3 of 5 nodes";
+    let named = "the gate kube-proxy-rolling is closed. Cause: kube-proxy is ready and up to date on only 3 \
+                 of 5 nodes";
     let held = until_reason(&fleet, named).await;
     assert_eq!(node(&held, "cp1").phase(), NodePhase::Raised, "only workers wait");
     assert_eq!(node(&held, "w1").phase(), NodePhase::Prepared);

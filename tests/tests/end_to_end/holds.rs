@@ -43,11 +43,11 @@ async fn rollout_still_waits_for_its_maintenance_window_after_a_coordinator_rest
     let document = document(&format!("  windows:\n  - {{{window}}}\n"));
     run_with(&fleet, &["plan", "-f", "-"], &document).await.must_contain(&[
         "Upgrades of nodes start only in this window: mon, tue",
-        "Maintenance windows: the upgrade of the first node starts on",
-        "fit into one window",
+        "Maintenance windows: the upgrade can start on",
+        "fits into one maintenance window",
     ]);
     apply_document(&fleet, &document).await;
-    let reason = "waits for the window that opens";
+    let reason = "the rollout waits for the maintenance window that opens";
     let held = until_reason(&fleet, reason).await;
     assert_eq!(held.phase(), RolloutPhase::Running, "{}", held.reason);
     assert!(held.nodes.iter().all(|node| node.phase() == NodePhase::Prepared), "{held:?}");
@@ -74,7 +74,7 @@ async fn invalid_maintenance_window_is_refused() {
         fails_with(&fleet, 3, verb, &window("22:30", "Europe/Berlin")).await.must_contain(&[
             "window-too-short",
             "first-control-plane",
-            "expected to take 31 min",
+            "node (about 31 min)",
             "lasts 30 min",
         ]);
         fails_with(&fleet, 2, verb, &window("04:00", "Europe/Berln")).await.must_contain(&[
@@ -121,15 +121,15 @@ async fn operator_can_start_a_waiting_rollout_by_changing_the_maintenance_window
     // during the whole test.
     let (shut, open) = (document(&window(2)), document(&window(-1)));
     apply_document(&fleet, &shut).await;
-    until_reason(&fleet, "waits for the window").await;
+    until_reason(&fleet, "waits for the maintenance window").await;
     run_with(&fleet, &["diff", "-f", "-"], &shut).await;
     let other = fleet.cli_with_input(&["diff", "-f", "-"], &open).await.unwrap();
     assert_eq!(other.code, 1, "{other:?}");
     other.stdout.must_contain(&["spec.windows"]);
     let sealed = open.replace("drainTimeoutSeconds: 60", "drainTimeoutSeconds: 61");
     fails_with(&fleet, 3, &["edit", "-f", "-"], &sealed).await.must_contain(&[
-        "spec.policy.drainTimeoutSeconds (the rollout has 60, the document has 61)",
-        "Only spec.windows",
+        "spec.policy.drainTimeoutSeconds (the rollout has 60, the UpgradePlan has 61)",
+        "Only `spec.windows`",
     ]);
     run_with(&fleet, &["edit", "-f", "-"], &open).await;
     raised(&fleet, TO).await;

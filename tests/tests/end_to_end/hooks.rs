@@ -82,11 +82,11 @@ async fn hook_interrupted_by_a_coordinator_crash_is_called_again() {
     ));
     run_with(&fleet, &["plan", "-f", "-"], &text)
         .await
-        .must_contain(&["The coordinator calls the beforeNode hooks: note"]);
+        .must_contain(&["The coordinator calls the `beforeNode` hooks: note"]);
     let hold = fleet.folder().join("hold");
     fs::write(&hold, "").unwrap();
     apply_document(&fleet, &text).await;
-    let waits = "waits for the hook note before cp1";
+    let waits = "waits for the hook `note` (which runs before the work on node cp1)";
     let waiting = until_reason(&fleet, waits).await;
     assert_eq!(
         (waiting.phase(), node(&waiting, "cp1").phase()),
@@ -148,7 +148,7 @@ async fn failed_hook_blocks_the_rollout_until_the_hook_is_removed() {
     let unknown = with_hooks("    beforeNode: [{name: note}]\n");
     fails_with(&fleet, 3, &["plan", "-f", "-"], &unknown).await.must_contain(&[
         "unknown-hook",
-        "spec.hooks.beforeNode[0].name is \"note\"",
+        "the hook `note` in `spec.hooks.beforeNode[0]` is not defined on the coordinator",
         "/etc/liftlock/coordinator.toml",
     ]);
     let webhook = Webhook::start().unwrap();
@@ -156,7 +156,7 @@ async fn failed_hook_blocks_the_rollout_until_the_hook_is_removed() {
     webhook.answer_with(503);
     let text = with_hooks(&format!("    afterNode: [{{url: \"{}\"}}]\n", webhook.url));
     apply_document(&fleet, &text).await;
-    let fails = "after cp1 has failed: ";
+    let fails = "after the work on node cp1) has failed. Cause: ";
     let held = until_reason(&fleet, fails).await;
     held.reason.must_contain(&["503 Service Unavailable instead of 2xx: as it was told."]);
     assert!(!held.reason.contains("T0"), "{}", held.reason);
@@ -175,14 +175,14 @@ async fn node_hook_keeps_running_when_the_agent_restarts() {
         with_hooks("    beforeNode: [{name: note, on: node}]\n    afterNode: [{name: note, on: node}]\n");
     fails_with(&fleet, 3, &["plan", "-f", "-"], &text).await.must_contain(&[
         "hook-refused",
-        "the hook note in spec.hooks.beforeNode cannot be run on cp1: its program",
-        "is missing. Install the program",
+        "the hook `note` in `spec.hooks.beforeNode` cannot be run on cp1. Cause: the hook's program",
+        "is missing. Hint: Install the program",
     ]);
     write_on_nodes(&fleet, &note(&fleet));
     let unknown = with_hooks("    beforeNode: [{name: other, on: node}]\n");
     fails_with(&fleet, 3, &["plan", "-f", "-"], &unknown).await.must_contain(&[
         "unknown-hook",
-        "\"other\", which is not a hook in the configuration of cp1. That node's hooks are note",
+        "`other` in `spec.hooks.beforeNode` is not defined on cp1. Note: That node has these hooks: note",
         "agent.toml",
     ]);
     let hold = fleet.folder().join("hold");

@@ -10,7 +10,7 @@ async fn first_line_of_liftlock_status_explains_a_stuck_rollout() {
     let fleet = small_fleet().await;
     run(&fleet, &[]).await.must_contain(&["Kubernetes v1.30.4 on 3 nodes", "`liftlock versions`"]);
     fails_at_the_drain_of(&fleet, "w1").await;
-    let help = "w1 failed at drain. Fix the cause and run `liftlock retry w1`.";
+    let help = "w1 failed at drain. Hint: Fix the cause and run `liftlock retry w1`.";
     for verb in [&["status"][..], &["status", "w1"], &[]] {
         let shown = run(&fleet, verb).await;
         let first = shown.lines().next().unwrap();
@@ -32,7 +32,7 @@ async fn status_and_history_commands_can_show_a_single_node() {
         assert!(!shown.contains("cp1"), "{shown}");
     }
     for verb in ["status", "history"] {
-        fails(&fleet, 1, &[verb, "w9"]).await.must_contain(&["w9", "see `liftlock "]);
+        fails(&fleet, 1, &[verb, "w9"]).await.must_contain(&["w9", "Hint: See `liftlock "]);
         fails(&fleet, 1, &[verb, "p-000000000000"])
             .await
             .must_contain(&["p-000000000000", "`liftlock history`"]);

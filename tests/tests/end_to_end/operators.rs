@@ -84,8 +84,8 @@ async fn certificate_of_a_lease_holder_can_be_revoked_only_with_the_fenced_optio
     let listed = operator.client.list_tokens(ListTokensRequest {}).await.unwrap().into_inner().tokens;
     let id = listed.into_iter().find(|token| token.name == "cp1").unwrap().id;
     fails(&fleet, 3, &["token", "revoke", &id]).await.must_contain(&[
-        "cp1 holds lease",
-        "Its agent is connected",
+        "the agent on cp1 is changing that node (lease",
+        "The agent is connected",
         "--fenced",
         "until you decide how to continue",
     ]);
