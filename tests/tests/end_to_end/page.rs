@@ -39,7 +39,7 @@ async fn web_page_lets_only_operators_pause_an_upgrade() {
     page(&operator, "/").await.must_contain(&["0 of 3 nodes upgraded", "kubeadm-upgrade-apply", "leased"]);
     page(&operator, "/forecast").await.must_contain(&["remaining nodes", "The duration is unknown"]);
     let question = page(&operator, "/orders/pause").await;
-    question.must_contain(&["Pause the rollout?", "Liftlock first finishes its work on cp1"]);
+    question.must_contain(&["Pause the rollout?", "the pause takes effect when Liftlock has finished its work on cp1"]);
     let form = hidden_fields(&question);
     let foreign = operator.post("/orders/pause", "https://other.example", form.clone()).await.unwrap();
     assert_eq!(foreign.status(), StatusCode::FORBIDDEN);
@@ -56,7 +56,7 @@ async fn web_page_lets_only_operators_pause_an_upgrade() {
     assert!(!seen.contains("/orders/"), "{seen}");
     let refused = viewer.post("/orders/pause", viewer.origin(), form.clone()).await.unwrap();
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
-    refused.body().must_contain(&["viewer vera may only view"]);
+    refused.body().must_contain(&["signed in as viewer vera and have read-only access"]);
 
     let paused = operator.post("/orders/pause", operator.origin(), form).await.unwrap();
     assert_eq!(paused.status(), StatusCode::SEE_OTHER, "{}", paused.body());
@@ -121,7 +121,7 @@ async fn web_page_works_on_a_phone_and_with_the_keyboard() {
     // reload, set a variable that a reload would erase.
     chromium.value("window.sameDocument = true").await.unwrap();
     run(&fleet, &["pause"]).await;
-    chromium.until("document.getElementById('state').textContent === 'On hold'").await.unwrap();
+    chromium.until("document.getElementById('state').textContent === 'Pause requested'").await.unwrap();
     chromium.until("sameDocument && document.getElementById('steps-cp1').open").await.unwrap();
 
     chromium.choose("resume").await.unwrap();

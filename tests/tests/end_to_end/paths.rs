@@ -135,7 +135,7 @@ async fn cluster_rollback_undoes_a_failed_etcd_upgrade_on_all_nodes() {
     let policy = Policy { on_failure: OnFailure::RollBackCluster.into(), ..accepting(&[]) };
     apply_to(&fleet, NEEDS_ETCD, policy).await;
     let rollout = ends(&fleet, RolloutPhase::RolledBack).await;
-    rollout.reason.must_contain(&["cp2: step upgrade-etcd"]);
+    rollout.reason.must_contain(&["cp2 failed: step upgrade-etcd"]);
     proofs::everything_runs(&fleet, BEFORE).unwrap();
     kubeadm_chooses_etcd(&fleet);
 }

@@ -41,7 +41,7 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     let terms = Terms { follow_plans: true, ..Terms::default() };
     let mut fleet = Fleet::start_on(&Shape::new(1, 2), terms).await.unwrap();
     mount(&fleet, "1", &[("plan.yaml", DOCUMENT)]);
-    until_status(&fleet, "plan.yaml is refused: api-outage: ", true).await;
+    until_status(&fleet, "plan.yaml is refused. Cause: api-outage: ", true).await;
 
     let fault = pause_at(&fleet, "cp1", &Point::KubeadmImagePull);
     let accepting = format!("{DOCUMENT}  policy: {{accepted: [api-outage]}}\n");
@@ -49,7 +49,7 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     reached(&fleet, &fault).await;
     assert_eq!(appliers(&fleet).await, ["plans:plan.yaml"]);
     mount(&fleet, "3", &[("plan.yaml", DOCUMENT)]);
-    until_status(&fleet, "plan.yaml is not applied until the rollout of plan p-", true).await;
+    until_status(&fleet, "plan.yaml will not be applied until the rollout of plan p-", true).await;
     mount(&fleet, "4", &[("plan.yaml", &accepting)]);
     run(&fleet, &["abort"]).await;
     fault.disarm().unwrap();

@@ -71,7 +71,7 @@ async fn rollout_halts_if_a_protected_file_has_changed_and_cannot_be_restored() 
 
     let verified = fleet.cli(&["protect", "verify", "w1"]).await.unwrap();
     assert_eq!(verified.code, 4, "{}{}", verified.stdout, verified.stderr);
-    verified.stdout.must_contain(&[DATA, "would halt"]);
+    verified.stdout.must_contain(&[DATA, "WHAT LIFTLOCK WOULD DO", "halt the rollout"]);
 
     fs::write(tree.at(RULES), "# The shop writes there at any time.\nlive /etc/default/shop\n").unwrap();
     run(&fleet, &["retry", "w1"]).await;

@@ -71,7 +71,7 @@ async fn protected_paths_survive_the_replacement_of_the_operating_system() {
     run(&fleet, &plan).await.must_contain(&[
         "redeploy",
         "$ /usr/local/sbin/replace-system",
-        "undo: impossible",
+        "(cannot be rolled back)",
     ]);
     apply(&fleet, replacing()).await;
     for name in nodes {
@@ -143,7 +143,7 @@ async fn rollout_halts_if_the_operating_system_of_a_node_cannot_be_replaced() {
     apply(&fleet, replacing()).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
     assert_eq!(node(&rollout, "cp1").phase(), NodePhase::Failed);
-    rollout.reason.must_contain(&["step redeploy: ", "no such image"]);
+    rollout.reason.must_contain(&["step redeploy did not complete. Cause: ", "no such image"]);
     assert_eq!(kubelet(&fleet, "cp1").as_deref(), Some("1.30.4-1.1"), "the node works");
     assert!(has_index(&control_plane) && !control_plane.at("/etc/os-release").exists());
     assert_eq!(
@@ -163,7 +163,7 @@ async fn rollout_halts_if_the_operating_system_of_a_node_cannot_be_replaced() {
     start_new_system(&mut fleet, "cp1").await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
     assert_eq!(node(&rollout, "w1").phase(), NodePhase::Failed);
-    rollout.reason.must_contain(&["step redeploy: "]);
+    rollout.reason.must_contain(&["step redeploy did not complete. Cause: "]);
     assert!(!has_index(&worker), "an incomplete export has no index");
     assert_eq!(kubelet(&fleet, "w1").as_deref(), Some("1.30.4-1.1"), "the node works");
 

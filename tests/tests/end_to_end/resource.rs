@@ -92,7 +92,7 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
     deliver(&fleet, "autumn", "v1.31.2", "{}");
     let why = until(&fleet, "autumn", "Accepted", "False", "ApiOutage").await;
     assert!(why.starts_with("api-outage: "), "{why}");
-    until_status(&fleet, "upgradeplan autumn is refused: api-outage: ", true).await;
+    until_status(&fleet, "the object `autumn` is refused. Cause: api-outage: ", true).await;
     deliver(&fleet, "back", "v1.29.0", ACCEPTS_OUTAGE);
     until(&fleet, "back", "Accepted", "False", "Downgrade").await;
     // An unknown field is refused, not silently dropped.
@@ -108,14 +108,14 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
     // `autumn` is edited, `autumn` must report `Waiting` too.
     deliver(&fleet, "same", "v1.31.2", ACCEPTS_OUTAGE);
     let why = until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
-    assert!(why.starts_with("the rollout of plan p-"), "{why}");
+    assert!(why.starts_with("the active rollout (plan p-"), "{why}");
     deliver(&fleet, "autumn", "v1.31.2", "{}");
     until(&fleet, "autumn", "Accepted", "Unknown", "Waiting").await;
     deliver(&fleet, "autumn", "v1.31.2", ACCEPTS_OUTAGE);
     until(&fleet, "autumn", "Accepted", "True", "Begun").await;
 
     restart_coordinator(&mut fleet).await;
-    until_status(&fleet, "upgradeplan back is refused: downgrade: ", true).await;
+    until_status(&fleet, "the object `back` is refused. Cause: downgrade: ", true).await;
     fault.disarm().unwrap();
     // The cluster has only one API server, which restarts during the upgrade. The coordinator then
     // reconnects to it.
@@ -168,7 +168,7 @@ async fn maintenance_window_added_to_a_running_upgradeplan_takes_effect_at_once(
     until(&fleet, "autumn", "Accepted", "True", "Begun").await;
     fleet.cluster.objects.remove(&key("same"));
     fault.disarm().unwrap();
-    until_status(&fleet, "waits for the window", true).await;
+    until_status(&fleet, "waits for the maintenance window", true).await;
     let edits = events(&fleet, "edited").await;
     assert_eq!(edits.iter().map(|edit| edit.operator.as_str()).collect::<Vec<_>>(), ["upgradeplan:autumn"]);
     deliver(&fleet, "autumn", "v1.31.2", ACCEPTS_OUTAGE);
@@ -208,7 +208,7 @@ async fn failure_to_write_the_status_of_an_upgradeplan_is_reported_only_once() {
         role["rules"].as_array_mut().unwrap().retain(|rule| rule["resources"][0] != "upgradeplans/status");
     });
     let fault = begin(&fleet).await;
-    let message = "the status of upgradeplan autumn cannot be written";
+    let message = "the status of the UpgradePlan `autumn` cannot be written";
     until_status(&fleet, message, true).await;
     status(&fleet).await.must_contain(&["upgradeplans/status"]);
     run(&fleet, &["abort"]).await;

@@ -70,7 +70,7 @@ async fn failed_node_is_rolled_back_if_the_policy_says_so() {
     let policy = Policy { on_failure: OnFailure::RollBackNode.into(), ..policy() };
     apply(&fleet, policy).await;
     let rollout = ends(&fleet, RolloutPhase::RolledBack).await;
-    rollout.reason.must_contain(&["cp1: step drain: ", "debug"]);
+    rollout.reason.must_contain(&["cp1 failed: step drain did not complete. Cause: ", "debug"]);
     is_back_at(&fleet, FROM);
 }
 
@@ -79,7 +79,7 @@ async fn failed_node_is_rolled_back_if_the_policy_says_so() {
 async fn cluster_is_rolled_back_from_the_last_node_to_the_first() {
     let fleet = small_fleet().await;
     fails_at_the_drain_of(&fleet, "w2").await;
-    fails(&fleet, 3, &["rollback", "cp1"]).await.must_contain(&["comes later in the plan"]);
+    fails(&fleet, 3, &["rollback", "cp1"]).await.must_contain(&["must be rolled back first"]);
     let shown = [
         "Rolls back 3 nodes, v1.31.2 → v1.30.4\n   1  w2, worker\n   2  w1, worker\n   3  cp1, first control plane\n",
         "kubeadm does not support a rollback to v1.30.",

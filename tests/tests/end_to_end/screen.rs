@@ -20,7 +20,10 @@ async fn full_screen_view_shows_the_progress_and_lets_the_operator_pause_the_rol
     terminal.press("l").unwrap();
     terminal.until_it_shows("> cp1", LIMIT).await.unwrap();
     terminal.press("p").unwrap();
-    terminal.until_it_shows("On hold: Liftlock first finishes its work on cp1", LIMIT).await.unwrap();
+    // The message is wrapped before the node's name.
+    for text in ["Pause requested: the pause takes effect when Liftlock has finished its work", "cp1 (since"] {
+        terminal.until_it_shows(text, LIMIT).await.unwrap();
+    }
     fault.disarm().unwrap();
     terminal.until_it_shows("On hold: the rollout is paused", LIMIT).await.unwrap();
     terminal.press("r").unwrap();

@@ -68,7 +68,7 @@ async fn until_soaking(fleet: &Fleet) -> Rollout {
 
 /// Waits until the rollout reports that the Node of n1 was deleted.
 async fn until_n1_is_missed(fleet: &Fleet) -> Rollout {
-    until_reason(fleet, "n1 has joined, but its Node was deleted").await
+    until_reason(fleet, "the Node object of n1 was deleted after n1 joined").await
 }
 
 /// Restarts the kubelet of n1, so that n1 registers its Node again. Then waits for the end of the
@@ -173,7 +173,7 @@ async fn rollback_is_refused_after_kubeadm_reset_has_started_on_a_worker() {
     assert_eq!(node(&halted, "w1").step, "kubeadm-reset");
     let status = run(&fleet, &["status"]).await;
     assert!(status.contains("liftlock retry w1") && !status.contains("rollback"), "{status}");
-    fails(&fleet, 3, &["rollback", "--cluster"]).await.must_contain(&["can only return by joining again"]);
+    fails(&fleet, 3, &["rollback", "--cluster"]).await.must_contain(&["cannot be undone", "add the machine to the cluster again"]);
     fault.disarm().unwrap();
     run(&fleet, &["retry", "w1"]).await;
     done(&fleet).await;
@@ -203,7 +203,7 @@ async fn blue_green_upgrade_can_be_rolled_back_until_the_old_nodes_leave() {
     until_soaking(&fleet).await;
     assert_eq!(shops_on(&fleet, "n1"), 2);
     let other = fails(&fleet, 3, &APPLY).await;
-    other.must_contain(&["the active rollout has drained w1", "`liftlock abort`"]);
+    other.must_contain(&["about to remove drained nodes from the cluster (w1", "`liftlock abort`"]);
     roll_back_cluster(&fleet).await;
     assert_eq!(names(&fleet), ["cp1", "w1"]);
     see("the pods' return", || shops_on(&fleet, "w1") == 2).await;
@@ -217,7 +217,7 @@ async fn etcd_keeps_its_quorum_while_control_planes_are_replaced_with_new_machin
     let wanted = ["v1.31.2", "--control-planes", "n2,cp1,n1", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[
         "Path: v1.30.4 → v1.31.2, 3 stops",
-        "The control planes will then be n2, cp1, n1",
+        "the control plane moves to these nodes: n2, cp1, n1",
         "n2 takes the place of cp2",
         "n1 takes the place of cp3",
     ]);

@@ -98,10 +98,10 @@ async fn upgrade_of_agents_stops_if_an_upgraded_agent_does_not_reconnect() {
     // out.
     let stopped = fleet.cli(&["upgrade-agents", "--yes", "--timeout", "2s"]).await.unwrap();
     assert_eq!(stopped.code, 1, "{stopped:?}");
-    stopped.stdout.must_contain(&["cp1: the agent did not connect", "`journalctl -u liftlock-agent` on cp1"]);
+    stopped.stdout.must_contain(&["cp1: the agent did not report the new version", "`journalctl -u liftlock-agent` on cp1"]);
     // Run the command a second time, as a cron job would. It must refuse to continue, because cp1's
     // agent has not reconnected.
-    let lost = "the agent on cp1 has not connected with version 0.2.0-1 since its upgrade";
+    let lost = "until the agent on cp1 reconnects with its new version 0.2.0-1";
     fails(&fleet, 3, &["upgrade-agents", "--yes"]).await.must_contain(&[lost]);
     assert_eq!(versions(&fleet)[1..], [OLD, OLD]);
 
@@ -120,7 +120,7 @@ async fn agents_are_not_upgraded_while_a_node_holds_a_lease() {
     let upgrade = ["upgrade-agents", "--yes"];
     fails(&fleet, 3, &upgrade).await.must_contain(&["is running", "`liftlock pause`"]);
     run(&fleet, &["pause"]).await;
-    fails(&fleet, 3, &upgrade).await.must_contain(&["w1 holds lease "]);
+    fails(&fleet, 3, &upgrade).await.must_contain(&["is still changing w1 (lease "]);
     assert_eq!(versions(&fleet), [OLD, OLD, OLD]);
     fault.disarm().unwrap();
 }

@@ -85,7 +85,7 @@ async fn rollout_continues_if_failures_stay_within_the_failure_budget() {
     assert_eq!(soaking.phase(), RolloutPhase::Running);
     assert!(is_phase(&soaking, "w2", NodePhase::Raised) && is_phase(&soaking, "w3", NodePhase::Prepared));
     let end = ends(&fleet, RolloutPhase::Halted).await;
-    assert!(end.reason.starts_with("w3: ") && end.reason.contains("default/debug"), "{}", end.reason);
+    assert!(end.reason.starts_with("w3 failed: ") && end.reason.contains("default/debug"), "{}", end.reason);
     for raised in ["cp1", "w1", "w2", "w4"] {
         assert!(is_phase(&end, raised, NodePhase::Raised), "{raised}: {end:#?}");
     }

@@ -12,7 +12,7 @@ use liftlock_tests::fleet::Fleet;
 use liftlock_tests::fleet::impostor::{Forged, Impostor, Victim};
 
 use super::{
-    approval, bootstrap_tokens, cluster_ca, drain, fleet, in_an_hour, is_member, join, reset, share, signed,
+    NO_VALID_SIGNATURE, approval, bootstrap_tokens, cluster_ca, drain, fleet, in_an_hour, is_member, join, reset, share, signed,
 };
 use crate::{Printed, TO, below, restart_agent, see, tree};
 
@@ -58,14 +58,14 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
     for (lease, why) in [
         (Forged { approval: None, ..good.clone() }, "sent no signature"),
         (Forged { steps: worse.steps.clone(), ..good.clone() }, "the list of steps does not match"),
-        (Forged { steps: worse.steps, ..with(rewritten) }, "too few valid signatures. It has 0,"),
+        (Forged { steps: worse.steps, ..with(rewritten) }, NO_VALID_SIGNATURE),
         (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan's hash does not match"),
-        (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node does not match"),
+        (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node's name does not match"),
         (signed(&share(&foreign_ca(), "w1", vec![drain()]), ALICE), "signed for a cluster with the CA"),
-        (signed(&own, &["mallory"]), "too few valid signatures. It has 0,"),
+        (signed(&own, &["mallory"]), NO_VALID_SIGNATURE),
         (with(expired), "a signature has expired"),
-        (with(extended), "too few valid signatures. It has 0,"),
-        (with(only_rollback), "too few valid signatures. It has 0,"),
+        (with(extended), NO_VALID_SIGNATURE),
+        (with(only_rollback), NO_VALID_SIGNATURE),
     ] {
         refuses(&mut w1, &lease, why).await;
         assert!(!fleet.cluster.is_cordoned("w1"), "{why}");
@@ -149,9 +149,9 @@ async fn join_credentials_work_only_for_the_machine_in_the_signed_plan() {
     let upgrade = signed(&share(&ca, "n1", vec![drain()]), ALICE).approval;
     for (invite, why) in [
         (v1::Invite { approval: None, ..good.clone() }, "sent no signature"),
-        (v1::Invite { node: "evil".to_owned(), ..good.clone() }, "the node does not match"),
-        (v1::Invite { role: Role::ControlPlane.into(), ..good.clone() }, "the role of the joining machine"),
-        (v1::Invite { approval: upgrade, ..good.clone() }, "the role of the joining machine"),
+        (v1::Invite { node: "evil".to_owned(), ..good.clone() }, "the node's name does not match"),
+        (v1::Invite { role: Role::ControlPlane.into(), ..good.clone() }, "the role of the machine that is joining"),
+        (v1::Invite { approval: upgrade, ..good.clone() }, "the role of the machine that is joining"),
     ] {
         cp1.invite(invite).await.unwrap().unwrap_err().must_contain(&[why]);
     }
@@ -178,7 +178,7 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
     let (_fleet, mut impostor, ca) = taken(1).await;
     let mut n1 = impostor.victim("n1").await.unwrap();
     let refused = n1.grant(&signed(&share(&ca, "n1", vec![join()]), ALICE), Some(&foreign)).await.unwrap();
-    refused.unwrap_err().must_contain(&["may only join the cluster with the CA"]);
+    refused.unwrap_err().must_contain(&["the credentials are for the wrong cluster"]);
 
     // After `kubeadm reset`, a node still remembers the CA of its cluster. It must refuse to join a
     // cluster with another CA, even if plans need no signature.
@@ -187,7 +187,7 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
     runs(&mut w1, &signed(&share(&ca, "w1", vec![drain(), reset()]), &[])).await;
     let again = NodeAuthorization { plan: "cd".repeat(32), ..share(&ca, "w1", vec![join()]) };
     let refused = w1.grant(&signed(&again, &[]), Some(&foreign)).await.unwrap();
-    refused.unwrap_err().must_contain(&["may only join the cluster with the CA"]);
+    refused.unwrap_err().must_contain(&["the credentials are for the wrong cluster"]);
     assert!(!is_member(&fleet, "w1"));
 }
 

@@ -125,7 +125,7 @@ async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
     let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
     run(&fleet, &["ca", "rotate", &state]).await;
     fails(&fleet, 3, &["ca", "finish", &state]).await.must_contain(&["systemctl restart liftlock"]);
-    fleet.cli(&["doctor"]).await.unwrap().stdout.must_contain(&["does not use the next CA yet"]);
+    fleet.cli(&["doctor"]).await.unwrap().stdout.must_contain(&["does not use the new CA yet"]);
     restart_coordinator(&mut fleet).await;
     see("new certificates", || before.iter().all(|(key, folder)| certificate_in(folder).key_sha256 != *key))
         .await;

@@ -26,6 +26,10 @@ use tonic::transport::Channel;
 
 use crate::{FROM, tree};
 
+/// The refusal of a node that requires one signature.
+const NO_VALID_SIGNATURE: &str =
+    "too few valid signatures. The node's agent.toml requires 1, but the plan has 0.";
+
 /// Starts a cluster with the nodes cp1, w1 and w2, and a machine n1 that has not joined the
 /// cluster. `signatures` is the number of signatures that the agents require for a plan.
 async fn fleet(signatures: usize) -> Fleet {

@@ -56,10 +56,10 @@ async fn rollout_waits_until_both_required_operators_have_signed() {
         .must_contain(&["no connected agent accepts"]);
     sign(&fleet, "alice", &APPLY).await;
     sign(&fleet, "alice", &["approve", "--yes"]).await;
-    until_reason(&fleet, "It has 1, and the node's agent.toml requires 2.").await;
+    until_reason(&fleet, "The node's agent.toml requires 2, but the plan has 1.").await;
     assert_eq!(leases_of(&fleet, "cp1").await, [0_u64; 0]);
     let shown = fleet.cli(&["approve", "--dry-run"]).await.unwrap().success().unwrap();
-    shown.stderr.must_contain(&["v1.31.2", "local has signed the plan with SHA256:"]);
+    shown.stderr.must_contain(&["v1.31.2", "local has signed the plan with the key SHA256:"]);
     sign(&fleet, "bob", &["approve", "--yes"]).await;
     ends(&fleet, RolloutPhase::Raised).await;
 }
