@@ -120,7 +120,10 @@ mod tests {
         assert_eq!(hooks.get("lb-out").unwrap(), &["/usr/local/sbin/lb", "--out; true"]);
         for (text, part) in [
             ("[x]\ncommand = ['lb']", "absolute"),
-            ("[x]\ncommand = []", "`command` under [hooks.x] is invalid. Cause: \"\" is not an absolute path"),
+            (
+                "[x]\ncommand = []",
+                "`command` under [hooks.x] is invalid. Cause: \"\" is not an absolute path",
+            ),
             ("[x]\ncommand = ['/a/../b']", "`..`"),
             ("[x]\ncommand = ['/a=b']", "has a `=`"),
             ("[X]\ncommand = ['/a']", "is not a hook name"),

@@ -87,7 +87,10 @@ mod tests {
             utf_16(&[], u16::to_le_bytes),
             utf_16(&[], u16::to_be_bytes),
         ] {
-            assert_eq!(why(&content), format!("cannot parse {PATH}. Cause: the file is UTF-16 text. Hint: Save it as UTF-8"));
+            assert_eq!(
+                why(&content),
+                format!("cannot parse {PATH}. Cause: the file is UTF-16 text. Hint: Save it as UTF-8")
+            );
         }
         assert_eq!(
             why(b"a: 1\nb: \xe4\n"),

@@ -62,10 +62,14 @@ pub(crate) enum HttpsError {
 /// can contain a secret.
 pub(crate) fn address(url: &str) -> Result<Uri, String> {
     let allowed = "Use an https:// URL without a user name. An http:// URL also works, but others on the \
-        network can then read the requests";
+                   network can then read the requests";
     let uri = url.parse::<Uri>().map_err(|error| format!("{error}. Hint: {allowed}"))?;
     let known = uri.scheme().is_some_and(|scheme| *scheme == Scheme::HTTPS || *scheme == Scheme::HTTP);
-    if known && !url.contains('@') { Ok(uri) } else { Err(format!("the URL is not allowed. Hint: {allowed}")) }
+    if known && !url.contains('@') {
+        Ok(uri)
+    } else {
+        Err(format!("the URL is not allowed. Hint: {allowed}"))
+    }
 }
 
 /// Creates a client for a URL. For https, the client trusts only the CAs in `ca_file`. If `ca_file`

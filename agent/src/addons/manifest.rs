@@ -148,7 +148,10 @@ mod tests {
             ("apiVersion: v1\nkind: Pod\nmetadata: {name: .., namespace: x}\n", "has the invalid value"),
             ("apiVersion: v1\nkind: Pod\nmetadata: {name: 'a?force=true'}\n", "has the invalid value"),
             ("apiVersion: a/b/c\nkind: Pod\nmetadata: {name: a}\n", "has the invalid value"),
-            ("apiVersion: v1\nkind: Pod\nmetadata: {name: a, labels: [x]}\n", "`metadata.labels` is not a map"),
+            (
+                "apiVersion: v1\nkind: Pod\nmetadata: {name: a, labels: [x]}\n",
+                "`metadata.labels` is not a map",
+            ),
             ("apiVersion: v1\nkind: Pod\nmetadata: {generateName: a-}\n", "`metadata.name` is missing"),
             (
                 "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: liftlock-addons, namespace: kube-system}\n",

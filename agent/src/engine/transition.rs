@@ -424,8 +424,8 @@ mod tests {
         );
         let (early, other) = (
             "an entry says that step second ran, but an earlier step was not done yet",
-            "an entry says that step first was retried, but the two attempts saved different data for \
-             a rollback",
+            "an entry says that step first was retried, but the two attempts saved different data for a \
+             rollback",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),

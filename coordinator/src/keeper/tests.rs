@@ -847,7 +847,10 @@ fn failed_node_is_not_retried_while_the_rollout_is_paused() {
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     assert_eq!(coordinator.rollout().warnings, [""; 0]);
     coordinator.order(&Order::Pause);
-    assert_has(&coordinator.rollout().warnings[0], &["the rollout is paused, so a retry", "`liftlock resume`"]);
+    assert_has(
+        &coordinator.rollout().warnings[0],
+        &["the rollout is paused, so a retry", "`liftlock resume`"],
+    );
     drop(agents[0].received());
     coordinator.order(&Order::Retry("cp1".parse().unwrap()));
     let cp1 = coordinator.node("cp1");
@@ -988,9 +991,15 @@ fn restarted_coordinator_waits_for_all_agents_before_granting_a_lease() {
     let mut cp2 = coordinator.connect_with("cp2", 2, None).unwrap();
     let _w1 = coordinator.connect("w1");
     assert!(cp2.grants().is_empty(), "cp3 holds lease 3, which the coordinator does not know yet");
-    assert_has(&coordinator.reason(), &["waiting for cp3's agent to reconnect", "should take less than 60 s"]);
+    assert_has(
+        &coordinator.reason(),
+        &["waiting for cp3's agent to reconnect", "should take less than 60 s"],
+    );
     coordinator.clock.pass(60_000);
-    assert_has(&coordinator.reason(), &["cp3's agent has not reconnected", "more than 60 s ago", "switch it off"]);
+    assert_has(
+        &coordinator.reason(),
+        &["cp3's agent has not reconnected", "more than 60 s ago", "switch it off"],
+    );
     let cp3 = coordinator.reconnect("cp3", held(3));
     assert!(cp2.grants().is_empty());
     cp3.ends(&coordinator, 3, "the lease was lost");

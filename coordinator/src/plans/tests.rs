@@ -78,7 +78,10 @@ fn plans_folder_must_contain_exactly_one_upgradeplan_document() {
     let two = [found("a.yaml", PLAN), found("b.yaml", PLAN)];
     assert_fails(only_one(&two), &["a.yaml, b.yaml", "exactly one"]);
     let unread = only_one(&[found("a.yaml", "spec: 1\n")]).unwrap_err();
-    assert!(unread.starts_with("a.yaml is not a valid UpgradePlan. Cause: line 1, column 7: spec"), "{unread}");
+    assert!(
+        unread.starts_with("a.yaml is not a valid UpgradePlan. Cause: line 1, column 7: spec"),
+        "{unread}"
+    );
 }
 
 // Invariant: PLAN-2

@@ -85,7 +85,9 @@ impl Prometheus {
             ));
         }
         let whole = format!("{}/api/v1/alerts", self.url.trim_end_matches('/'));
-        whole.parse::<Uri>().map_err(|error| format!("the URL cannot be parsed. Cause: {error}. Hint: {allowed}"))
+        whole
+            .parse::<Uri>()
+            .map_err(|error| format!("the URL cannot be parsed. Cause: {error}. Hint: {allowed}"))
     }
 
     async fn ask(&self) -> Result<Vec<Alert>, AskError> {

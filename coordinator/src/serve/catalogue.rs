@@ -114,7 +114,9 @@ mod tests {
         // The server's certificate is not signed by any CA that this machine trusts.
         assert_fails(obtain(&wanted).await, &["certificate"]);
         let client = client(&wanted.url, Some(&ca_file)).unwrap();
-        for why in ["404", "302", "does not match the setting `catalogue-sha256`", "is unreadable or larger than"] {
+        for why in
+            ["404", "302", "does not match the setting `catalogue-sha256`", "is unreadable or larger than"]
+        {
             assert_fails(fetch(&wanted, &client).await, &[why]);
             assert_eq!(wanted.read().unwrap(), None);
         }

@@ -187,7 +187,8 @@ impl Page {
         let opened = OpenedPage::open(settings.clone(), own.clone()).await;
         let opened = opened.inspect_err(|error| {
             tracing::error!(
-                "cannot serve the web page. The coordinator runs without the page, and tries again every {} s. Cause: {error}",
+                "cannot serve the web page. The coordinator runs without the page, and tries again every {} \
+                 s. Cause: {error}",
                 RETRY.as_secs()
             );
         });

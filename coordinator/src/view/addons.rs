@@ -147,11 +147,10 @@ mod tests {
             ],
             unknown: String::new(),
         });
-        let text = "Expected result of applying your add-on manifests for v1.20.2 on cp3: 1 created, \
-                    1 changed, 1 pruned, 1 unchanged\n  \
-                    created  ConfigMap kube-system/new\n  \
-                    changed  Deployment kube-system/dns: spec.template.spec.containers[0].image\n  \
-                    pruned   ConfigMap kube-system/old\n";
+        let text = "Expected result of applying your add-on manifests for v1.20.2 on cp3: 1 created, 1 \
+                    changed, 1 pruned, 1 unchanged\n  created  ConfigMap kube-system/new\n  changed  \
+                    Deployment kube-system/dns: spec.template.spec.containers[0].image\n  pruned   \
+                    ConfigMap kube-system/old\n";
         assert_eq!(view.table(Paint::OFF), text);
         let json = serde_json::to_value(&view).unwrap();
         assert_eq!(json["changes"][1]["fields"][0], "spec.template.spec.containers[0].image");

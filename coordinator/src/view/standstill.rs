@@ -318,8 +318,8 @@ mod tests {
         assert_eq!(running(at("kubeadm-upgrade-node", 29)), "");
         assert_eq!(
             running(at("kubeadm-upgrade-node", 30)),
-            "STUCK for 30 min, since 2026-01-01T02:30:00Z: w1 has not finished kubeadm-upgrade-node. Hint: \
-             `liftlock logs w1` shows the output."
+            "STUCK for 30 min, since 2026-01-01T02:30:00Z: w1 has not finished kubeadm-upgrade-node. \
+             Hint: `liftlock logs w1` shows the output."
         );
         assert_eq!(running(absent(4, at("drain", 4))), "");
         assert_eq!(
@@ -340,9 +340,9 @@ mod tests {
         assert_eq!(drain(8, "waiting for 1 pods to terminate"), "");
         assert_eq!(
             drain(8, &blocked),
-            "STUCK for 8 min, since 2026-01-01T02:52:00Z: the drain of w1 is blocked. Last state: \
-             waiting for 1 pods; these cannot be evicted yet: web/app-1: its budget allows none. Hint: \
-             `kubectl get pdb -A` shows which disruption budgets allow no eviction."
+            "STUCK for 8 min, since 2026-01-01T02:52:00Z: the drain of w1 is blocked. Last state: waiting \
+             for 1 pods; these cannot be evicted yet: web/app-1: its budget allows none. Hint: `kubectl get \
+             pdb -A` shows which disruption budgets allow no eviction."
         );
     }
 

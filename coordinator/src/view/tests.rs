@@ -547,8 +547,8 @@ fn rollout_status_suggests_only_commands_that_are_currently_allowed() {
     };
     assert_eq!(
         advice(v1::RolloutPhase::Halted, false),
-        "Upgrade the node again with `liftlock retry cp2`. Or cancel the rest of the rollout with \
-         `liftlock abort`."
+        "Upgrade the node again with `liftlock retry cp2`. Or cancel the rest of the rollout with `liftlock \
+         abort`."
     );
     assert!(advice(v1::RolloutPhase::Halted, true).contains("`liftlock rollback --cluster`"));
     assert!(advice(v1::RolloutPhase::RolledBack, false).contains("`liftlock plan v1.20.2`"));
@@ -868,7 +868,10 @@ fn node_table_marks_the_node_at_which_the_rollout_is_stuck() {
     view.mark(&rollout.into(), Timestamp::UNIX_EPOCH);
     let table = view.table(Paint::OFF);
     assert!(table.contains("ready, cordoned, upgrade stuck") && table.contains("  ready  "), "{table}");
-    assert!(table.ends_with("STUCK: w1 failed. Hint: Fix the cause and run `liftlock retry w1`.\n"), "{table}");
+    assert!(
+        table.ends_with("STUCK: w1 failed. Hint: Fix the cause and run `liftlock retry w1`.\n"),
+        "{table}"
+    );
 }
 
 #[test]

@@ -51,8 +51,9 @@ async fn listen(address: SocketAddr) -> TcpListener {
             Ok(listener) => return listener,
             Err(error) if !logged => {
                 tracing::error!(
-                    "cannot serve metrics at {address}. Cause: {error}. Note: The program continues without metrics, \
-                     and tries again every {} s. Hint: Free this port, or set metrics-listen to another address",
+                    "cannot serve metrics at {address}. Cause: {error}. Note: The program continues without \
+                     metrics, and tries again every {} s. Hint: Free this port, or set metrics-listen to \
+                     another address",
                     RETRY.as_secs()
                 );
                 logged = true;

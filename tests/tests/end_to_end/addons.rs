@@ -127,7 +127,10 @@ async fn plan_with_invalid_or_unsafe_add_ons_is_refused() {
     refused("addons-unreadable", "is writable by users other than root").await;
     fs::write(&file, "kind: ConfigMap\n").unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
-    refused("addons-unreadable", "all.yaml has an error in YAML document 1. Cause: the field `apiVersion` is missing")
-        .await;
+    refused(
+        "addons-unreadable",
+        "all.yaml has an error in YAML document 1. Cause: the field `apiVersion` is missing",
+    )
+    .await;
     proofs::only_cordoned(&fleet, &[]).unwrap();
 }

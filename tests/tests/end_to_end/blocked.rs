@@ -34,7 +34,9 @@ async fn only_w1_is_skipped(fleet: &Fleet, policy: Policy, why: &str) {
     let phases = ["cp1", "w1", "w2"].map(|name| node(&rollout, name).phase());
     let expected = [NodePhase::Raised, NodePhase::Quarantined, NodePhase::Raised];
     assert_eq!(phases, expected, "{}", fleet.end_of_logs());
-    rollout.reason.must_contain(&["upgraded, except for those that could not be drained. Cause: the drain of w1 was blocked"]);
+    rollout.reason.must_contain(&[
+        "upgraded, except for those that could not be drained. Cause: the drain of w1 was blocked",
+    ]);
     node(&rollout, "w1").failure.must_contain(&[why]);
 }
 

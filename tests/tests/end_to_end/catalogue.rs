@@ -51,8 +51,11 @@ async fn only_versions_approved_in_the_catalogue_are_installed() {
     run(&fleet, &["versions"]).await.must_contain(&["line 3, column 1"]);
 
     write(CATALOGUE);
-    refused("v1.31.1", &["off-catalogue", "v1.31.1 is not in your catalogue", "approved version. The nearest is v1.31.2"])
-        .await;
+    refused(
+        "v1.31.1",
+        &["off-catalogue", "v1.31.1 is not in your catalogue", "approved version. The nearest is v1.31.2"],
+    )
+    .await;
     refused("v1.30.4", &["known-bad", "it loses pods", "v1.30.3 and v1.31.2"]).await;
     let mut operator = fleet.operator().await.unwrap();
     let policy = Some(policy_for_one_worker());
@@ -62,7 +65,11 @@ async fn only_versions_approved_in_the_catalogue_are_installed() {
     let apply = ApplyRequest { plan: planned.plan, onward: planned.onward, ..ApplyRequest::default() };
     write(&CATALOGUE.replace("v1.30.3", "v1.30.2"));
     let status = operator.client.apply(apply.clone()).await.unwrap_err();
-    status.message().must_contain(&["must go through v1.30", "the releases that all nodes can install (v1.30.", "are not in your catalogue of approved versions"]);
+    status.message().must_contain(&[
+        "must go through v1.30",
+        "the releases that all nodes can install (v1.30.",
+        "are not in your catalogue of approved versions",
+    ]);
     write(CATALOGUE);
     let started = operator.client.apply(apply).await.unwrap().into_inner();
     assert_eq!((started.stop, started.onward.len()), (1, 1));

@@ -54,7 +54,9 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
     assert!(fleet.operator().await.unwrap().rollout().await.is_err(), "no rollout has started");
 
     let apply = [&APPLY[..], &["--drain-timeout", "2s"]].concat();
-    run(&fleet, &apply).await.must_contain(&["will be blocked by", "Cause: the PodDisruptionBudget default/shop"]);
+    run(&fleet, &apply)
+        .await
+        .must_contain(&["will be blocked by", "Cause: the PodDisruptionBudget default/shop"]);
     let halted = ends(&fleet, RolloutPhase::Halted).await;
     assert_eq!(node(&halted, "w1").phase(), NodePhase::Raised);
     assert_eq!(node(&halted, "w2").phase(), NodePhase::Failed);

@@ -122,7 +122,10 @@ async fn error_for_an_invalid_list_of_nodes_says_what_to_do() {
     let file = fleet.folder().join("nodes.txt");
     fs::write(&file, "NAME   STATUS\ncp1    Ready\n").unwrap();
     let refused = fails(&fleet, 2, &["token", "create", "--nodes-file", file.as_str()]).await;
-    refused.must_contain(&["nodes.txt is not a valid list of nodes. Cause: in line 1, ", "kubectl get nodes -o name"]);
+    refused.must_contain(&[
+        "nodes.txt is not a valid list of nodes. Cause: in line 1, ",
+        "kubectl get nodes -o name",
+    ]);
     let names: Vec<String> = (0..=5000).map(|number| format!("w{number}\n")).collect();
     fs::write(&file, names.concat()).unwrap();
     let refused = fails(&fleet, 2, &["token", "create", "--nodes-file", file.as_str()]).await;

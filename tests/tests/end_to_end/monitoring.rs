@@ -135,7 +135,9 @@ async fn prometheus_fires_an_alert_when_a_rollout_halts() {
 #[tokio::test]
 async fn webhook_gets_each_event_once_even_if_the_coordinator_crashes() {
     let mut fleet = small_fleet().await;
-    run(&fleet, &["notify"]).await.must_contain(&["No destination for notifications is configured", "[[notify]]"]);
+    run(&fleet, &["notify"])
+        .await
+        .must_contain(&["No destination for notifications is configured", "[[notify]]"]);
     let webhook = Webhook::start().unwrap();
     let config = format!("[[notify]]\nname = \"hook\"\ntype = \"webhook\"\nurl = \"{}\"\n", webhook.url);
     fleet.reconfigure_coordinator(&config).await.unwrap();

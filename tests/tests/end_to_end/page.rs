@@ -39,7 +39,10 @@ async fn web_page_lets_only_operators_pause_an_upgrade() {
     page(&operator, "/").await.must_contain(&["0 of 3 nodes upgraded", "kubeadm-upgrade-apply", "leased"]);
     page(&operator, "/forecast").await.must_contain(&["remaining nodes", "The duration is unknown"]);
     let question = page(&operator, "/orders/pause").await;
-    question.must_contain(&["Pause the rollout?", "the pause takes effect when Liftlock has finished its work on cp1"]);
+    question.must_contain(&[
+        "Pause the rollout?",
+        "the pause takes effect when Liftlock has finished its work on cp1",
+    ]);
     let form = hidden_fields(&question);
     let foreign = operator.post("/orders/pause", "https://other.example", form.clone()).await.unwrap();
     assert_eq!(foreign.status(), StatusCode::FORBIDDEN);

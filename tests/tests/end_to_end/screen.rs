@@ -21,7 +21,8 @@ async fn full_screen_view_shows_the_progress_and_lets_the_operator_pause_the_rol
     terminal.until_it_shows("> cp1", LIMIT).await.unwrap();
     terminal.press("p").unwrap();
     // The message is wrapped before the node's name.
-    for text in ["Pause requested: the pause takes effect when Liftlock has finished its work", "cp1 (since"] {
+    for text in ["Pause requested: the pause takes effect when Liftlock has finished its work", "cp1 (since"]
+    {
         terminal.until_it_shows(text, LIMIT).await.unwrap();
     }
     fault.disarm().unwrap();

@@ -173,7 +173,9 @@ async fn rollback_is_refused_after_kubeadm_reset_has_started_on_a_worker() {
     assert_eq!(node(&halted, "w1").step, "kubeadm-reset");
     let status = run(&fleet, &["status"]).await;
     assert!(status.contains("liftlock retry w1") && !status.contains("rollback"), "{status}");
-    fails(&fleet, 3, &["rollback", "--cluster"]).await.must_contain(&["cannot be undone", "add the machine to the cluster again"]);
+    fails(&fleet, 3, &["rollback", "--cluster"])
+        .await
+        .must_contain(&["cannot be undone", "add the machine to the cluster again"]);
     fault.disarm().unwrap();
     run(&fleet, &["retry", "w1"]).await;
     done(&fleet).await;

@@ -98,7 +98,10 @@ async fn upgrade_of_agents_stops_if_an_upgraded_agent_does_not_reconnect() {
     // out.
     let stopped = fleet.cli(&["upgrade-agents", "--yes", "--timeout", "2s"]).await.unwrap();
     assert_eq!(stopped.code, 1, "{stopped:?}");
-    stopped.stdout.must_contain(&["cp1: the agent did not report the new version", "`journalctl -u liftlock-agent` on cp1"]);
+    stopped.stdout.must_contain(&[
+        "cp1: the agent did not report the new version",
+        "`journalctl -u liftlock-agent` on cp1",
+    ]);
     // Run the command a second time, as a cron job would. It must refuse to continue, because cp1's
     // agent has not reconnected.
     let lost = "until the agent on cp1 reconnects with its new version 0.2.0-1";

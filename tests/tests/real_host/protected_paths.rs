@@ -266,7 +266,10 @@ async fn protected_file_is_restored_from_a_hard_link_that_still_has_the_old_cont
     fs::write(node.at("/etc/default/shop/stray"), "").unwrap();
     let why = node.verify().await.unwrap_err();
     assert!(
-        why.contains("/etc/default/shop/large (content changed, modification time changed; the protected folder was too large to back up"),
+        why.contains(
+            "/etc/default/shop/large (content changed, modification time changed; the protected folder was \
+             too large to back up"
+        ),
         "{why}"
     );
     assert!(why.contains("/etc/default/shop/stray (newly created; "), "{why}");

@@ -345,12 +345,19 @@ fn failed_step_ends_the_lease_and_no_later_step_runs() {
     let normal = Behaviour::default;
     for (behaviour, failure, effects) in [
         (Behaviour { fail: all(2), attempts: all(2), ..normal() }, "it broke", 1),
-        (Behaviour { deceive: all(1), ..normal() }, "the step ran without an error, but a check afterwards found only some of the expected changes", 1),
+        (
+            Behaviour { deceive: all(1), ..normal() },
+            "the step ran without an error, but a check afterwards found only some of the expected changes",
+            1,
+        ),
         (Behaviour { blind: all(9), attempts: all(2), ..normal() }, "the API does not answer", 0),
         (Behaviour { refuse: all(1), attempts: all(5), ..normal() }, "an operator has to act", 0),
     ] {
         let bench = Bench::new(behaviour);
-        assert_eq!(bench.ended(header(7)).failure, Some(format!("step etcd-snapshot did not complete. Cause: {failure}")));
+        assert_eq!(
+            bench.ended(header(7)).failure,
+            Some(format!("step etcd-snapshot did not complete. Cause: {failure}"))
+        );
         assert_eq!(bench.effects(), effects, "{failure}");
         let again = bench.journals().begin(header(7));
         assert!(matches!(again, Ok(LeaseAction::Ended(_))), "the end is not on the disk");
@@ -419,9 +426,8 @@ fn rollback_undoes_the_steps_of_an_earlier_lease_in_reverse_order() {
 
 #[test]
 fn undoing_a_step_uses_the_same_retry_policy_as_running_it() {
-    let failure =
-        "the rollback of the node is incomplete. Cause: step restart-kubelet could not be undone. \
-         Cause: another process holds the lock";
+    let failure = "the rollback of the node is incomplete. Cause: step restart-kubelet could not be undone. \
+                   Cause: another process holds the lock";
     for (attempts, expected) in [(2, None), (1, Some(failure))] {
         let bench = half_upgraded();
         bench.behaviour.attempts.store(attempts, Ordering::Relaxed);

@@ -168,10 +168,7 @@ fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
     let mut leased = worker();
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
-    assert!(
-        why.contains("the old system is still running") && why.contains("`liftlock retry w1`"),
-        "{why}"
-    );
+    assert!(why.contains("the old system is still running") && why.contains("`liftlock retry w1`"), "{why}");
     assert_eq!(leased.count("start `/usr/local"), 1);
     assert_contains_all(&leased.fail("redeploy"), &["the command has succeeded"]);
     assert_eq!(leased.count("start `/usr/local"), 1);

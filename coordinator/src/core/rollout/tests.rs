@@ -404,7 +404,10 @@ fn rollback_error_does_not_suggest_pausing_an_already_paused_rollout() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     for (event, expected) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),
-        (Event::Paused, "holds lease 1, so its agent may still be changing the node. Hint: Wait until the lease ends"),
+        (
+            Event::Paused,
+            "holds lease 1, so its agent may still be changing the node. Hint: Wait until the lease ends",
+        ),
     ] {
         let refused = after(&held, &[event]).after(&rollback("n0")).unwrap_err().to_string();
         assert!(refused.contains(expected) && !refused.contains("liftlock pause"), "{refused}");
@@ -416,8 +419,16 @@ fn second_rollback_of_the_same_node_is_refused() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let back = after(&ordered, &[granted_rollback("n1", 3), ended("n1", 3, None)]);
     for (rollout, event, expected) in [
-        (&ordered, rollback("n0"), "node n0 cannot be rolled back. Cause: its rollback was already requested"),
-        (&ordered, ROLL_BACK_ALL, "the cluster cannot be rolled back. Cause: its rollback was already requested"),
+        (
+            &ordered,
+            rollback("n0"),
+            "node n0 cannot be rolled back. Cause: its rollback was already requested",
+        ),
+        (
+            &ordered,
+            ROLL_BACK_ALL,
+            "the cluster cannot be rolled back. Cause: its rollback was already requested",
+        ),
         (&back, rollback("n1"), "it was already rolled back"),
     ] {
         let refused = rollout.after(&event).unwrap_err().to_string();

@@ -71,7 +71,8 @@ fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
     let (coordinator, mut agents) = running();
     let token = coordinator.enrolled("cp1");
     let refused = |coordinator: &Coordinator, heard: &str| {
-        let parts = ["cp1 is changing that node (lease 1)", heard, "--fenced", "the rollout halts", "liftlock pause"];
+        let parts =
+            ["cp1 is changing that node (lease 1)", heard, "--fenced", "the rollout halts", "liftlock pause"];
         assert_fails(coordinator.keeper.revoke_token(&token, false, "alice"), &parts);
     };
     refused(&coordinator, "The agent is connected");
@@ -93,7 +94,10 @@ fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
     coordinator.clock.pass(60_000);
     refused(&coordinator, "has not connected since this coordinator started");
     let unheard = coordinator.enrolled("cp2");
-    assert_fails(coordinator.keeper.revoke_token(&unheard, false, "alice"), &["cp2 may be changing that node"]);
+    assert_fails(
+        coordinator.keeper.revoke_token(&unheard, false, "alice"),
+        &["cp2 may be changing that node"],
+    );
     let ended = coordinator.keeper.revoke_token(&token, true, "alice").unwrap().unwrap();
     assert_has(&ended, &["cp1 failed", "held lease 1", "until you decide how to continue", "liftlock abort"]);
 }

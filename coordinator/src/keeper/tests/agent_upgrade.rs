@@ -59,7 +59,8 @@ fn next_agent_cannot_be_upgraded_until_the_previous_agent_has_reconnected() {
 
     let restarted = coordinator.restarted();
     let _w1 = restarted.connect("w1");
-    let lost = ["until the agent on cp1 reconnects with its new version 0.2.0-1", "`liftlock token revoke ID`"];
+    let lost =
+        ["until the agent on cp1 reconnects with its new version 0.2.0-1", "`liftlock token revoke ID`"];
     assert_fails(start_upgrade(&restarted, "w1"), &lost);
     assert_fails(upgrade_agent(&restarted, "w1"), &lost);
     let _cp1 = restarted.connect("cp1");

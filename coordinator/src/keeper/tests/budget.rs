@@ -56,7 +56,13 @@ fn already_unavailable_workers_count_towards_the_max_unavailable_limit() {
     };
     report(&agents, &coordinator, cordoned);
     assert!(agents[4].grants().is_empty());
-    assert_has(&coordinator.reason(), &["w2 must wait for its upgrade. Cause: w1, w3 are already unavailable", "`maxUnavailable` of this pool is 2"]);
+    assert_has(
+        &coordinator.reason(),
+        &[
+            "w2 must wait for its upgrade. Cause: w1, w3 are already unavailable",
+            "`maxUnavailable` of this pool is 2",
+        ],
+    );
     report(&agents, &coordinator, |node| node.ready = node.name != "w1");
     assert_eq!(agents[4].grants().len(), 1, "a node with a lease closes no gate");
     report(&agents, &coordinator, |_| {});
@@ -128,10 +134,7 @@ fn rollout_paused_between_pools_stays_paused_after_a_coordinator_restart() {
     assert_eq!(rollout.phase(), v1::RolloutPhase::Paused);
     assert!(rollout.reason.ends_with("paused after pool first"), "{}", rollout.reason);
     let history = coordinator.keeper.history(None);
-    assert_eq!(
-        history.last().unwrap().1.text,
-        "the rollout is paused as planned after the pool `first`"
-    );
+    assert_eq!(history.last().unwrap().1.text, "the rollout is paused as planned after the pool `first`");
     coordinator.order(&Order::Resume);
     assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Running, "{}", coordinator.reason());
 }

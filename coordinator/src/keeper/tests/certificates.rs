@@ -35,7 +35,10 @@ fn enrolment_error_mentions_the_clock_if_a_revocation_is_dated_in_the_future() {
     let coordinator = Coordinator::with_clock(&Watch::at("2027-11-28T12:00:00Z"));
     coordinator.keeper.revoke_token(&coordinator.enrolled("w1"), false, "alice").unwrap();
     coordinator.clock.set(NOON);
-    assert_fails(coordinator.enroll(&coordinator.token("w1"), "w1"), &["up to 2027-11-28", "are revoked", "clock"]);
+    assert_fails(
+        coordinator.enroll(&coordinator.token("w1"), "w1"),
+        &["up to 2027-11-28", "are revoked", "clock"],
+    );
 }
 
 #[test]

@@ -57,7 +57,10 @@ fn running_rollout_refuses_edits_that_would_change_its_plan() {
     }
     refused(&document("  alerts: {ignore: [A]}\n"), &["no Prometheus is configured"]);
     let short = SATURDAYS.replace("04:00", "22:10");
-    refused(&document(&short), &["no maintenance window is long enough", "The longest window in the field `spec.windows`"]);
+    refused(
+        &document(&short),
+        &["no maintenance window is long enough", "The longest window in the field `spec.windows`"],
+    );
     assert_eq!(coordinator.rollout(), before);
     coordinator.order(&Order::Abort);
     agents[0].ends(&coordinator, 1, "");

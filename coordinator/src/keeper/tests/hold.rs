@@ -34,7 +34,10 @@ fn node_upgrades_start_only_while_a_maintenance_window_is_open() {
     assert_eq!(agents[0].grants(), []);
     let rollout = coordinator.rollout();
     assert_eq!(rollout.phase(), v1::RolloutPhase::Running, "nodes can prepare at any time");
-    assert_eq!(rollout.reason, "the rollout waits for the maintenance window that opens Sat 2026-11-28 22:00 Europe/Berlin");
+    assert_eq!(
+        rollout.reason,
+        "the rollout waits for the maintenance window that opens Sat 2026-11-28 22:00 Europe/Berlin"
+    );
     assert_eq!(coordinator.held_until(), "2026-11-28T21:00:00Z");
 
     let coordinator = coordinator.restarted();
@@ -101,7 +104,10 @@ fn plan_is_refused_if_every_maintenance_window_is_too_short() {
     let refused = coordinator.keeper.plan_conducted(TARGET, &Policy::default(), &conduct).unwrap_err();
     assert!(refused.iter().all(|refusal| refusal.rule == "window-too-short"), "{refused:?}");
     let applied = coordinator.keeper.apply_conducted(&coordinator.plan(), &conduct, None, "alice");
-    assert_fails(applied, &["no maintenance window is long enough", "The longest window in the field `spec.windows`"]);
+    assert_fails(
+        applied,
+        &["no maintenance window is long enough", "The longest window in the field `spec.windows`"],
+    );
     assert!(coordinator.keeper.rollout(None).is_err(), "no rollout was started");
 }
 

@@ -43,12 +43,18 @@ fn ready(hooks: Hooks) -> (Coordinator, Vec<Agent>) {
 fn next_lease_waits_until_all_due_hooks_have_run() {
     let (coordinator, mut agents) = ready(before_and_after());
     assert_eq!(agents[0].grants(), []);
-    assert_eq!(coordinator.reason(), "the rollout waits for the hook `before` (which runs before the work on node cp1)");
+    assert_eq!(
+        coordinator.reason(),
+        "the rollout waits for the hook `before` (which runs before the work on node cp1)"
+    );
     coordinator.calls("the hook `before` (which runs before the work on node cp1)", None);
     assert_eq!(agents[0].grants().len(), 1);
     assert_eq!((coordinator.reason().as_str(), coordinator.keeper.wanted_hook()), ("", None));
     agents[0].ends(&coordinator, 1, "");
-    assert_eq!(coordinator.reason(), "the rollout waits for the hook `after` (which runs after the work on node cp1)");
+    assert_eq!(
+        coordinator.reason(),
+        "the rollout waits for the hook `after` (which runs after the work on node cp1)"
+    );
     coordinator.calls("the hook `after` (which runs after the work on node cp1)", None);
     assert_eq!(agents[1].grants(), []);
     coordinator.calls("the hook `before` (which runs before the work on node cp2)", None);
@@ -64,7 +70,8 @@ fn next_node_waits_until_a_failed_hook_is_retried_successfully() {
     coordinator.calls("the hook `before` (which runs before the work on node cp1)", Some("exit status 7"));
     assert_eq!(agents[0].grants(), []);
     let reason = coordinator.reason();
-    let failed = "the hook `before` (which runs before the work on node cp1) has failed. Cause: exit status 7";
+    let failed =
+        "the hook `before` (which runs before the work on node cp1) has failed. Cause: exit status 7";
     assert_has(&reason, &[failed, "every minute", "liftlock edit"]);
     assert_eq!(coordinator.keeper.wanted_hook(), None, "the hook is not called again at once");
     // After a failed call, the hook is retried only after a pause. Poll until the pause is over.
@@ -159,10 +166,17 @@ fn new_plan_is_refused_until_the_hooks_of_the_previous_plan_have_finished() {
         coordinator.order(&Order::Abort);
         assert!(coordinator.keeper.unfinished().is_some(), "followed documents wait too");
         let refused = |parts: &[&str]| assert_fails(coordinator.apply_path(&coordinator.plan()), parts);
-        refused(&["until the hooks of the previous rollout", "is waiting for the hook `after` (which runs at the end of the rollout)", "liftlock edit", "spec.hooks"]);
+        refused(&[
+            "until the hooks of the previous rollout",
+            "is waiting for the hook `after` (which runs at the end of the rollout)",
+            "liftlock edit",
+            "spec.hooks",
+        ]);
         coordinator.calls("the hook `after` (which runs at the end of the rollout)", failure);
         if failure.is_some() {
-            refused(&["retries the hook `after` (which runs at the end of the rollout). Cause: exit status 7"]);
+            refused(&[
+                "retries the hook `after` (which runs at the end of the rollout). Cause: exit status 7",
+            ]);
             coordinator.keeper.edit(&UpgradePlan::new(TARGET, Policy::default()), "alice").unwrap();
         }
         assert_eq!((coordinator.keeper.wanted_hook(), coordinator.keeper.unfinished()), (None, None));

@@ -28,7 +28,11 @@ fn changing_the_system_clock_does_not_change_the_soak_time() {
         coordinator.clock.pass(10_000);
         coordinator.look_at(time);
         assert!(agents[4].grants().is_empty(), "{time}");
-        assert_eq!(coordinator.reason(), "the canary nodes of pool others must run for another 50 s (the soak time)", "{time}");
+        assert_eq!(
+            coordinator.reason(),
+            "the canary nodes of pool others must run for another 50 s (the soak time)",
+            "{time}"
+        );
         coordinator.clock.pass(49_000);
         coordinator.keeper.recheck_rollout();
         assert!(agents[4].grants().is_empty(), "{time}");
@@ -48,7 +52,11 @@ fn coordinator_downtime_counts_towards_the_soak_time() {
         let mut agents = ["cp1", "cp2", "cp3", "w1", "w2", "w3"].map(|node| coordinator.connect(node));
         coordinator.clock.pass(left_ms - 1000);
         coordinator.keeper.recheck_rollout();
-        assert_eq!(coordinator.reason(), "the canary nodes of pool others must run for another 1 s (the soak time)", "{back}");
+        assert_eq!(
+            coordinator.reason(),
+            "the canary nodes of pool others must run for another 1 s (the soak time)",
+            "{back}"
+        );
         coordinator.clock.pass(1000);
         coordinator.keeper.recheck_rollout();
         assert_eq!(agents[4].grants().len(), 1, "{back}");

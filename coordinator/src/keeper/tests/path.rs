@@ -200,7 +200,10 @@ fn one_apply_command_upgrades_every_node_at_each_stop_of_a_path() {
 fn upgrade_continues_to_the_next_version_only_after_every_node_has_sent_new_facts() {
     let mut journey = Journey::waiting();
     assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops));
-    assert_has(&journey.coordinator.reason(), &["the upgrade to v1.31.2 has not started. Cause: cp2 has not reported"]);
+    assert_has(
+        &journey.coordinator.reason(),
+        &["the upgrade to v1.31.2 has not started. Cause: cp2 has not reported"],
+    );
     journey.time_passes(TOO_LONG);
     assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops), "the path waits for a silent agent");
 

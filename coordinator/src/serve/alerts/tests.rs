@@ -52,7 +52,10 @@ fn invalid_prometheus_urls_are_refused() {
     }
     let why = prometheus("https://me:secret@a/").checked().unwrap_err();
     assert!(why.contains("must not contain a user name") && !why.contains("secret"), "{why}");
-    assert_fails(with_token("http://prometheus.example"), &["would send the token from `bearer-token-file` unencrypted"]);
+    assert_fails(
+        with_token("http://prometheus.example"),
+        &["would send the token from `bearer-token-file` unencrypted"],
+    );
 }
 
 /// The error shows only the name of the token file, not its content.

@@ -186,7 +186,10 @@ fn invalid_hooks_in_the_coordinators_configuration_are_refused() {
         ("[x]\ncommand = ['/x']\nca-file = '/y'", "work only with `url`"),
         ("[x]\nurl = 'ftp://a/s3cret'", "Use an https://"),
         ("[x]\nurl = 'https://me:s3cret@a/'", "without a user name"),
-        ("[x]\nurl = 'http://a/s3cret'\nbearer-token-file = '/y'", "the token from `bearer-token-file` would be sent unencrypted"),
+        (
+            "[x]\nurl = 'http://a/s3cret'\nbearer-token-file = '/y'",
+            "the token from `bearer-token-file` would be sent unencrypted",
+        ),
         ("[X]\ncommand = ['/x']", "is not a hook name"),
     ] {
         let why = why(text);

@@ -12,7 +12,8 @@ use liftlock_tests::fleet::Fleet;
 use liftlock_tests::fleet::impostor::{Forged, Impostor, Victim};
 
 use super::{
-    NO_VALID_SIGNATURE, approval, bootstrap_tokens, cluster_ca, drain, fleet, in_an_hour, is_member, join, reset, share, signed,
+    NO_VALID_SIGNATURE, approval, bootstrap_tokens, cluster_ca, drain, fleet, in_an_hour, is_member, join,
+    reset, share, signed,
 };
 use crate::{Printed, TO, below, restart_agent, see, tree};
 
@@ -150,7 +151,10 @@ async fn join_credentials_work_only_for_the_machine_in_the_signed_plan() {
     for (invite, why) in [
         (v1::Invite { approval: None, ..good.clone() }, "sent no signature"),
         (v1::Invite { node: "evil".to_owned(), ..good.clone() }, "the node's name does not match"),
-        (v1::Invite { role: Role::ControlPlane.into(), ..good.clone() }, "the role of the machine that is joining"),
+        (
+            v1::Invite { role: Role::ControlPlane.into(), ..good.clone() },
+            "the role of the machine that is joining",
+        ),
         (v1::Invite { approval: upgrade, ..good.clone() }, "the role of the machine that is joining"),
     ] {
         cp1.invite(invite).await.unwrap().unwrap_err().must_contain(&[why]);

@@ -12,8 +12,8 @@ use liftlock_tests::fleet::impostor::{Impostor, Victim};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig};
 
 use super::{
-    NO_VALID_SIGNATURE, bootstrap_tokens, channel, cluster_ca, drain, fleet, identity_in, identity_of, is_member, join, log_in,
-    reset, share, signed,
+    NO_VALID_SIGNATURE, bootstrap_tokens, channel, cluster_ca, drain, fleet, identity_in, identity_of,
+    is_member, join, log_in, reset, share, signed,
 };
 use crate::{Printed, TO, kubeadm_package, policy, run, until};
 
@@ -98,7 +98,8 @@ rows! {
     signed_network_half: "the network half of that node's agent (if plans must be signed)", 1, Taken::NetworkHalf, NO_VALID_SIGNATURE;
     signed_coordinator: "the coordinator's machine (if plans must be signed)", 1, Taken::Coordinator(&["mallory"]), NO_VALID_SIGNATURE;
     one_key_of_two: "the coordinator's machine and one of two required signing keys (if plans must be signed)", 2,
-        Taken::Coordinator(&["alice", "alice"]), "too few valid signatures. The node's agent.toml requires 2, but the plan has 1.";
+        Taken::Coordinator(&["alice", "alice"]), "too few valid signatures. The node's agent.toml requires \
+            2, but the plan has 1.";
     all_keys: "the coordinator's machine and all required signing keys (if plans must be signed)", 2, Taken::Coordinator(&["alice", "bob"]), "";
 }
 

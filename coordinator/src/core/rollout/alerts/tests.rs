@@ -70,9 +70,7 @@ fn alert_delays_the_rollout_unless_it_is_filtered_out() {
 fn rollout_waits_if_alerts_cannot_be_queried() {
     let unknown = AlertFilter::default().alarm(&Err("it does not answer".to_owned())).unwrap().to_string();
     assert!(
-        unknown.contains(
-            "until the coordinator can check for alerts. Cause: it does not answer"
-        ),
+        unknown.contains("until the coordinator can check for alerts. Cause: it does not answer"),
         "{unknown}"
     );
     let all_of = |alerts: Vec<Alert>| AlertFilter::default().alarm(&Ok(alerts)).unwrap().to_string();

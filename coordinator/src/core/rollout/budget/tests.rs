@@ -51,7 +51,11 @@ fn worker_with_a_blocked_drain_is_rolled_back_before_the_next_worker_is_upgraded
     let Phase::Halted { reason } = after(&rest, &[granted("w3", 4), ended("w3", 4, None)]).phase() else {
         panic!("an operator must decide about w1 and w2");
     };
-    assert!(reason.contains("w2 failed: it broke") && reason.contains("the drain of w1 was blocked. Cause: a budget"), "{reason}");
+    assert!(
+        reason.contains("w2 failed: it broke")
+            && reason.contains("the drain of w1 was blocked. Cause: a budget"),
+        "{reason}"
+    );
 }
 
 // Invariant: WORKER-1
@@ -142,7 +146,10 @@ fn rollout_halts_if_too_many_workers_fail() {
     let narrow =
         after(&pooled(&["w1@w", "w2@w"], vec![pool("w", 1)], 1), &[granted("w1", 1), failed("w1", 1)]);
     let Phase::Halted { reason } = narrow.phase() else { panic!("{:?}", narrow.phase()) };
-    assert!(reason.contains("w1 failed: it broke") && reason.contains("`maxUnavailable` of this pool is 1"), "{reason}");
+    assert!(
+        reason.contains("w1 failed: it broke") && reason.contains("`maxUnavailable` of this pool is 1"),
+        "{reason}"
+    );
 }
 
 // Invariant: WORKER-2

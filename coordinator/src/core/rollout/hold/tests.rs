@@ -55,17 +55,15 @@ fn time_estimate_gives_the_number_of_maintenance_windows_and_the_end_time() {
     assert_eq!(fit(&saturdays("22:00", "22:30")), None);
     let estimate = fit(&saturdays("22:00", "00:15")).unwrap();
     let expected = "the upgrade can start on Sat 2026-11-28 22:00 Europe/Berlin. It fits into one \
-        maintenance window and would end around Sun 2026-11-29 00:15 Europe/Berlin";
+                    maintenance window and would end around Sun 2026-11-29 00:15 Europe/Berlin";
     assert_eq!(estimate, expected);
     let estimate = fit(&saturdays("22:00", "23:59")).unwrap();
-    assert!(estimate.contains("takes 2 maintenance windows") && estimate.contains("Sat 2026-12-05 22:45"), "{estimate}");
-    let estimate = fit(&saturdays("12:00", "12:00").also(Day::Fri)).unwrap();
     assert!(
-        estimate.starts_with(
-            "the upgrade can start now. It fits into one"
-        ),
+        estimate.contains("takes 2 maintenance windows") && estimate.contains("Sat 2026-12-05 22:45"),
         "{estimate}"
     );
+    let estimate = fit(&saturdays("12:00", "12:00").also(Day::Fri)).unwrap();
+    assert!(estimate.starts_with("the upgrade can start now. It fits into one"), "{estimate}");
 }
 
 impl Conduct {

@@ -91,7 +91,10 @@ fn each_hook_is_called_once_and_in_order() {
 fn upgrade_of_a_node_waits_until_its_hook_succeeds() {
     let rollout = ready(Hooks { before_node: vec![named("bn")], ..Hooks::default() });
     let refused = rollout.after(&granted("n0", 1)).unwrap_err().to_string();
-    assert!(refused.contains("the hook `bn` (which runs before the work on node n0) has not succeeded"), "{refused}");
+    assert!(
+        refused.contains("the hook `bn` (which runs before the work on node n0) has not succeeded"),
+        "{refused}"
+    );
     let call = rollout.hook_in_the_way(&name("n0")).unwrap();
     let under_way = rollout.after(&began(&call)).unwrap();
     assert!(under_way.after(&granted("n0", 1)).is_err());
@@ -109,7 +112,12 @@ fn message_shows_why_and_how_often_a_hook_failed() {
     assert_eq!(call.waiting(), "the rollout waits for the hook `bn` (which runs before the work on node n0)");
     let once = after(&rollout, &[began(&call), called(&call, Some("no"))]);
     let message = |rollout: &Rollout| rollout.hook_in_the_way(&name("n0")).unwrap().waiting();
-    assert!(message(&once).starts_with("the hook `bn` (which runs before the work on node n0) has failed. Cause: no."), "{}", message(&once));
+    assert!(
+        message(&once)
+            .starts_with("the hook `bn` (which runs before the work on node n0) has failed. Cause: no."),
+        "{}",
+        message(&once)
+    );
     let again = once.after(&began(&call)).unwrap();
     assert_eq!(message(&again), message(&once), "another call does not change the message");
     let cut_off = again.after(&began(&call)).unwrap();
@@ -197,7 +205,10 @@ fn hook_added_during_a_rollout_is_not_called_retroactively() {
     let (_, calls) = clear_the_way(later, "n1");
     assert_eq!(
         calls,
-        ["the hook `bq` (which runs before the work on pool others)", "the hook `bn` (which runs before the work on node n1)"],
+        [
+            "the hook `bq` (which runs before the work on pool others)",
+            "the hook `bn` (which runs before the work on node n1)"
+        ],
         "no hook is called for a moment that has passed"
     );
 }

@@ -61,13 +61,19 @@ fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
     assert_eq!(why("2026-11-28T21:00:00Z", mins(360)), None, "it just fits");
     assert_eq!(why("2026-11-29T02:15:00Z", mins(45)), None);
     let message = why("2026-11-28T20:59:59Z", mins(45)).unwrap();
-    assert_eq!(message, "the rollout waits for the maintenance window that opens Sat 2026-11-28 22:00 Europe/Berlin");
+    assert_eq!(
+        message,
+        "the rollout waits for the maintenance window that opens Sat 2026-11-28 22:00 Europe/Berlin"
+    );
     let message = why("2026-11-29T02:15:01Z", mins(45)).unwrap();
     for part in ["needs about 45 min", "closes on Sun 2026-11-29 04:00", "opens Sat 2026-12-05 22:00"] {
         assert!(message.contains(part), "{part}: {message}");
     }
     let message = why("2026-11-28T21:00:00Z", mins(361)).unwrap();
-    assert!(message.starts_with("no maintenance window is long enough") && message.contains("6 h 1 min"), "{message}");
+    assert!(
+        message.starts_with("no maintenance window is long enough") && message.contains("6 h 1 min"),
+        "{message}"
+    );
     assert_eq!(
         window_wait(&[], at("2026-11-28T21:00:00Z"), mins(9999)),
         None,

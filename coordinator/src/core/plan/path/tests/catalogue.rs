@@ -76,8 +76,8 @@ fn error_for_an_unapproved_version_lists_the_nearest_approved_versions() {
     let unseen = ClusterReport::default();
     assert_eq!(
         refused(&unseen, minor(20, 7), &[])[0].1,
-        "v1.20.7 is not in your catalogue of approved versions. Note: The catalogue approves no version \
-         at all"
+        "v1.20.7 is not in your catalogue of approved versions. Note: The catalogue approves no version at \
+         all"
     );
 }
 
