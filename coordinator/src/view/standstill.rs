@@ -353,7 +353,10 @@ mod tests {
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })
         };
         let (at_first, later) = (waits(1), waits(40));
-        assert!(at_first.starts_with("On hold: on w1, liftlock-kubeadm.service still runs"), "{at_first}");
+        assert!(
+            at_first.starts_with("On hold: on w1, the systemd unit liftlock-kubeadm.service still runs"),
+            "{at_first}"
+        );
         assert!(later.starts_with("STUCK for 40 min"), "{later}");
         assert!(later.contains("`systemctl stop liftlock-kubeadm.service`"), "{later}");
     }

@@ -161,7 +161,9 @@ async fn failed_hook_blocks_the_rollout_until_the_hook_is_removed() {
     held.reason.must_contain(&["503 Service Unavailable instead of 2xx: as it was told."]);
     assert!(!held.reason.contains("T0"), "{}", held.reason);
     assert_eq!(node(&held, "w1").phase(), NodePhase::Prepared);
-    run(&fleet, &["status"]).await.must_contain(&[fails]);
+    run(&fleet, &["status"])
+        .await
+        .must_contain(&["after the work on node cp1) has failed (since ", "). Cause: "]);
     let without = text.split("  hooks:").next().unwrap();
     run_with(&fleet, &["edit", "-f", "-"], without).await;
     raised(&fleet, TO).await;
@@ -176,7 +178,7 @@ async fn node_hook_keeps_running_when_the_agent_restarts() {
     fails_with(&fleet, 3, &["plan", "-f", "-"], &text).await.must_contain(&[
         "hook-refused",
         "the hook `note` in `spec.hooks.beforeNode` cannot be run on cp1. Cause: the hook's program",
-        "is missing. Hint: Install the program",
+        "is missing. Note: The same applies to w1, w2. Hint: Install the program",
     ]);
     write_on_nodes(&fleet, &note(&fleet));
     let unknown = with_hooks("    beforeNode: [{name: other, on: node}]\n");

@@ -154,9 +154,9 @@ impl fmt::Display for Alarm {
                 let verb = if alerts.len() == 1 { "an alert fires" } else { "alerts fire" };
                 write!(
                     f,
-                    "no node upgrade starts while {verb}: {}{more}. Hint: To ignore some alerts, add their \
-                     names to `spec.alerts.ignore` in the UpgradePlan, then run `liftlock edit -f FILE`. \
-                     Note: A rollout ignores all alerts if you start it with --accept {ALERTS_GATE}",
+                    "no node upgrade starts while {verb}: {}{more}. Hint: To ignore some alerts, add them \
+                     to `spec.alerts.ignore` with `liftlock edit`. Note: A rollout ignores all alerts if \
+                     you start it with --accept {ALERTS_GATE}",
                     listed(alerts)
                 )
             }

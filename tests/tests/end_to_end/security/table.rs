@@ -58,7 +58,7 @@ enum Taken {
 /// - what the attacker controls
 /// - a text that the error must contain if the attack is refused
 macro_rules! rows {
-    ($($name:ident: $row:literal, $signatures:literal, $taken:expr, $refusal:literal;)+) => {
+    ($($name:ident: $row:literal, $signatures:literal, $taken:expr, $refusal:expr;)+) => {
         const ROWS: &[&str] = &[$($row),+];
         $(mod $name {
             use super::{Goal, Taken, check};
@@ -95,8 +95,8 @@ rows! {
     coordinator: "the coordinator's machine", 0, Taken::Coordinator(&[]), "";
     signed_operator: "an operator's login with all rights (if plans must be signed)", 1,
         Taken::User(&["--operator", "otto"]), "too few valid signatures";
-    signed_network_half: "the network half of that node's agent (if plans must be signed)", 1, Taken::NetworkHalf, NO_VALID_SIGNATURE;
-    signed_coordinator: "the coordinator's machine (if plans must be signed)", 1, Taken::Coordinator(&["mallory"]), NO_VALID_SIGNATURE;
+    signed_network_half: "the network half of that node's agent (if plans must be signed)", 1, Taken::NetworkHalf, super::NO_VALID_SIGNATURE;
+    signed_coordinator: "the coordinator's machine (if plans must be signed)", 1, Taken::Coordinator(&["mallory"]), super::NO_VALID_SIGNATURE;
     one_key_of_two: "the coordinator's machine and one of two required signing keys (if plans must be signed)", 2,
         Taken::Coordinator(&["alice", "alice"]), "too few valid signatures. The node's agent.toml requires \
             2, but the plan has 1.";
