@@ -572,7 +572,8 @@ impl RolloutNodeView {
     pub fn failure_line(&self, paint: Paint) -> Option<String> {
         let what = if self.phase == NodePhase::Quarantined { "is quarantined" } else { "failed" };
         let who = paint.paint(Tone::Bad, &format!("{} {what}:", self.name));
-        self.failure.as_ref().map(|failure| format!("{who} {failure}"))
+        // Further lines are a command's output. Without indentation, they look like Liftlock's advice.
+        self.failure.as_ref().map(|failure| format!("{who} {}", failure.replace('\n', "\n    ")))
     }
 
     /// Whether the rollout still needs this node's agent, but the agent is disconnected.
@@ -717,6 +718,13 @@ mod tests {
         });
         let rollout = v1::Rollout { phase: phase.into(), nodes: nodes.collect(), ..v1::Rollout::default() };
         RolloutView::from(rollout).rollback_progress()
+    }
+
+    #[test]
+    fn output_lines_in_a_failure_are_indented() {
+        let node =
+            v1::RolloutNode { name: "w1".into(), failure: "a\nb".into(), ..v1::RolloutNode::default() };
+        assert_eq!(RolloutNodeView::from(node).failure_line(Paint::OFF).unwrap(), "w1 failed: a\n    b");
     }
 
     #[test]
