@@ -105,7 +105,7 @@ impl Rollout {
     fn half_joined(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         let joined = state.is_raised();
-        if !joined && !may_be_past(planned, state, |step| matches!(step, Step::KubeadmJoin { .. })) {
+        if !joined && !may_have_started_join(planned, state) {
             return None;
         }
         let of_etcd = role.is_control_plane();
@@ -149,10 +149,10 @@ impl Rollout {
     /// aborted.
     fn half_left(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
-        if state.is_raised() || !state.is_started() {
+        if state.is_raised() || !state.may_be_changed() || state.lease().is_some() {
             return None;
         }
-        if may_be_past(planned, state, |step| matches!(step, Step::KubeadmReset { .. })) {
+        if has_started_reset(planned, state) {
             return Some(format!(
                 "{name} was only partly removed from the cluster. Hint: To finish its removal, first run {}",
                 self.leave(name, *role, certificates)
@@ -230,11 +230,22 @@ fn uncordon(names: &str) -> String {
     format!("Hint: To allow scheduling again, run `kubectl uncordon {names}`")
 }
 
-/// Whether the node may have started a step that matches the predicate `wanted`.
-fn may_be_past(planned: &PlannedNode, state: &NodeState, wanted: fn(&Step) -> bool) -> bool {
-    let was_rolled_back =
-        matches!(state, NodeState::Failed { purpose: Purpose::RollBack, .. } | NodeState::ToRollBack { .. });
-    was_rolled_back || state.started_steps(planned).any(wanted)
+/// Whether a new machine may have started `kubeadm join`. The rollback of a join has its own list of
+/// steps, so its progress does not show how far the join had come.
+fn may_have_started_join(planned: &PlannedNode, state: &NodeState) -> bool {
+    state.is_rolling_back()
+        || state.started_steps(planned).any(|step| matches!(step, Step::KubeadmJoin { .. }))
+}
+
+/// Whether a leaving node has started `kubeadm reset`. Its rollback undoes the planned steps, so the
+/// progress of a rollback also counts.
+fn has_started_reset(planned: &PlannedNode, state: &NodeState) -> bool {
+    let reached = match state {
+        NodeState::ToRollBack { progress, .. } => usize::try_from(progress.index).ok(),
+        _ => state.reached(planned),
+    };
+    let reset = planned.steps.iter().position(|step| matches!(step, Step::KubeadmReset { .. }));
+    reset.zip(reached).is_some_and(|(reset, reached)| reset <= reached)
 }
 
 #[cfg(test)]
@@ -334,6 +345,25 @@ mod tests {
         let messages = half.left_behind(CERTIFICATES);
         assert!(messages.iter().any(|one| one.starts_with("cp2 was only partly removed")), "{messages:?}");
         assert_eq!(replaces_cp2(raised(), raised(), raised()).left_behind(CERTIFICATES), [] as [&str; 0]);
+    }
+
+    // Invariant: BACK-3
+    #[test]
+    fn aborted_rollback_advises_a_reset_only_if_the_node_has_started_one() {
+        let steps = leave(Role::Worker, &Policy::default());
+        let with = |state| aborted(vec![("w1", Role::Worker, steps.clone(), state)]);
+        for (step, advice) in
+            [("drain", "`kubectl uncordon w1`"), ("kubeadm-reset", "`kubeadm reset --force`")]
+        {
+            let mut failed = failed_at(&steps, step);
+            let NodeState::Failed { progress, purpose, .. } = &mut failed else { unreachable!() };
+            *purpose = Purpose::RollBack;
+            let waits = NodeState::ToRollBack { lease: lease(7), progress: *progress };
+            assert_one_message_with(&with(waits), &[advice]);
+            assert_one_message_with(&with(failed), &[advice]);
+        }
+        let back = NodeState::RolledBack { lease: lease(8), ended_at_ms: 1, timings: Timings::default() };
+        assert_eq!(with(back).left_behind(CERTIFICATES), [] as [&str; 0]);
     }
 
     // Invariant: BACK-3
