@@ -71,14 +71,16 @@ impl Cell {
     }
 
     /// Fits the text into a column of this width. If the cell is marked as `full` and `may_wrap` is
-    /// set, the text is wrapped. Otherwise a text that is too wide is shortened.
+    /// set, the text is wrapped. Otherwise it stays on one line, and is shortened if it is too wide.
     fn lines(&self, width: usize, may_wrap: bool) -> Vec<Cow<'_, str>> {
         if self.full && may_wrap {
-            in_column(&self.text, width)
-        } else if self.width() <= width {
-            vec![Cow::Borrowed(&self.text)]
+            return in_column(&self.text, width);
+        }
+        let line = self.text.replace('\n', " ");
+        if self.width() <= width {
+            vec![Cow::Owned(line)]
         } else {
-            vec![Cow::Owned(self.text.chars().take(width.saturating_sub(1)).chain(['…']).collect())]
+            vec![line.chars().take(width.saturating_sub(1)).chain(['…']).collect()]
         }
     }
 }
@@ -190,6 +192,14 @@ mod tests {
             "NO  TEXT\n1   failed\n    Hint: Retry\n"
         );
         assert_eq!(table.render(Paint::OFF), "NO  TEXT\n1   failed. Hint: Retry\n");
+    }
+
+    #[test]
+    fn text_with_line_breaks_stays_in_its_row() {
+        let mut table = Table::new(&["NO", "TEXT"]);
+        table.row(vec![Cell::plain("1"), Cell::plain("first\nsecond").full()]);
+        assert_eq!(table.render(Paint::OFF.with_columns(Some(80))), "NO  TEXT\n1   first\n    second\n");
+        assert_eq!(table.render(Paint::OFF), "NO  TEXT\n1   first second\n");
     }
 
     #[test]
