@@ -7,6 +7,7 @@ use std::mem::MaybeUninit;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use rustix::fs::fstatvfs;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::io::Errno;
 
@@ -176,6 +177,16 @@ impl UnitLog {
         Ok(())
     }
 
+    /// Adds a last line to the output if the log's file system is full. A command that fails on a
+    /// full disk cannot write its own error message to the log.
+    pub(super) fn report_full_disk(&mut self, lines: &dyn Lines) {
+        if fstatvfs(&self.file).is_ok_and(|space| space.f_bavail == 0) {
+            let folder = self.path.parent().unwrap_or(&self.path);
+            self.rest = format!("(output may be missing from {folder}: no space left on device)").into();
+            self.line(lines);
+        }
+    }
+
     pub(super) fn last_lines(&self) -> String {
         self.last.iter().map(String::as_str).collect::<Vec<_>>().join("\n")
     }
@@ -226,6 +237,17 @@ mod tests {
         log.finish(&lines).unwrap();
         assert_eq!(lines.take(), ["rest"]);
         assert_eq!(log.last_lines(), "one\ntwo\nrest");
+    }
+
+    #[tokio::test]
+    async fn full_disk_is_reported_as_the_last_line_of_the_output() {
+        let (_file, mut log, lines) = log(b"");
+        log.report_full_disk(&lines);
+        assert_eq!(log.last_lines(), "");
+        // /proc has no free blocks, like a full disk.
+        let mut log = UnitLog::open(Utf8Path::new("/proc/version")).unwrap();
+        log.report_full_disk(&lines);
+        assert_eq!(log.last_lines(), "(output may be missing from /proc: no space left on device)");
     }
 
     #[tokio::test]

@@ -234,6 +234,9 @@ impl Units {
             Followed::Ended(shown) => {
                 log.finish(lines)?;
                 let end = shown.end();
+                if end != End::Well {
+                    log.report_full_disk(lines);
+                }
                 log.ended(&end.to_string(), end == End::Well).await;
                 self.release(&unit, &shown).await?;
                 remove_unit_files(log_path).await?;
