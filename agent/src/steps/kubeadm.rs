@@ -122,12 +122,15 @@ async fn make_durable(cx: &Context) -> HostResult<()> {
 }
 
 /// Returns the probable reason why kubeadm hung without printing anything.
-async fn diagnosis(cx: &Context) -> String {
+pub(super) async fn diagnosis(cx: &Context) -> String {
     let kube = &cx.host.kube;
+    // A worker has no static pods, and its kubelet may read only its own Node.
+    if !cx.host.files.exists(&cx.host.layout.admin_kubeconfig()).await.unwrap_or(true) {
+        return probable_reason(kube.node().await.err().as_ref().map(api_failure).as_slice());
+    }
     let mut waits = Vec::new();
     match kube.nodes().await {
-        Err(error) => waits
-            .push(format!("the Kubernetes API. The agent's own request to the API failed. Cause: {error}")),
+        Err(error) => waits.push(api_failure(&error)),
         Ok(nodes) => {
             let unready = nodes.iter().filter(|node| node.control_plane && !node.ready);
             waits.extend(unready.map(|node| format!("the control plane {} to be Ready", node.name)));
@@ -142,15 +145,20 @@ async fn diagnosis(cx: &Context) -> String {
             waits.extend(findings.into_iter().map(|finding| format!("a static pod. Cause: {finding}")));
         }
         Err(error) => {
-            waits.push(format!(
-                "the container runtime. The agent's own request to the runtime failed. Cause: {error}"
-            ));
+            waits.push(format!("the container runtime, which the agent cannot use either. Cause: {error}"));
         }
     }
+    probable_reason(&waits)
+}
+
+fn api_failure(error: &HostError) -> String {
+    format!("the Kubernetes API, which the agent cannot use either. Cause: {error}")
+}
+
+/// Names everything that kubeadm may have waited for.
+fn probable_reason(waits: &[String]) -> String {
     if waits.is_empty() {
-        return "The agent cannot tell why kubeadm hung. The API, CoreDNS, the control planes and the static \
-                pods are healthy"
-            .to_owned();
+        return "The agent found no reason why kubeadm hung".to_owned();
     }
     format!("kubeadm was probably waiting for {}", waits.join(". Note: kubeadm may also have waited for "))
 }

@@ -9,6 +9,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::harness::{End, FROM, Leased, TO, assert_contains_all, one_of_each, shape, steps_of};
 use crate::host::Replicas;
+use crate::steps::kubeadm::diagnosis;
 use crate::twin::{Shape, Twin};
 
 fn first_of(control_planes: usize) -> Leased {
@@ -160,6 +161,17 @@ fn kubeadm_is_stopped_after_a_long_time_without_output() {
     assert!(why.contains("printed nothing") && why.contains("CoreDNS (0 of 2 pods are ready)"), "{why}");
     leased.twin.world().cluster.dns = Some(Replicas { wanted: 2, ready: 1 });
     assert_eq!(leased.carry(&leased.step("kubeadm-upgrade-apply")), End::Done);
+}
+
+#[test]
+fn diagnosis_of_a_hung_kubeadm_on_a_worker_checks_only_the_api() {
+    let leased = Leased::new(&Twin::new(shape(1, 1)), "w1", Role::Worker);
+    let cx = leased.context(&leased.step("kubeadm-upgrade-node"));
+    let reason = || leased.twin.drive(diagnosis(&cx)).done().unwrap();
+    leased.twin.world().cluster.dns = Some(Replicas { wanted: 2, ready: 0 });
+    assert_eq!(reason(), "The agent found no reason why kubeadm hung");
+    leased.twin.world().api_is_away_until = Duration::MAX;
+    assert_contains_all(&reason(), &["waiting for the Kubernetes API", "connection refused"]);
 }
 
 // Invariant: ETCD-3
