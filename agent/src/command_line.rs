@@ -42,8 +42,8 @@ pub enum Verb {
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Runs the agent's unprivileged network half. This process connects to the coordinator and
-    /// serves metrics. It is started by the service liftlock-agent-network.
+    /// Runs the agent's network process, which needs no privileges. It connects to the coordinator
+    /// and serves metrics. It is started by the service liftlock-agent-network.
     Network {
         /// The Unix socket to create. By default, the process listens on the socket that it gets as
         /// standard input.

@@ -90,7 +90,7 @@ pub fn parse<T: DeserializeOwned>(config_map: &str) -> HostResult<T> {
 
 /// The error for an invalid `ConfigMap`.
 pub fn malformed(why: String) -> HostError {
-    HostError::Malformed { what: NAME.to_owned(), why }
+    HostError::Malformed { what: format!("{NAME} is invalid"), why }
 }
 
 impl ClusterConfiguration {

@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `network` | the agent's network half, and its socket to the root half |
+//! | `network` | the agent's network process, and its socket to the root process |
 //! | `session` | talks to the coordinator: enrolment, orders, reports and questions |
 //! | `session::admission` | checks each order before it runs |
 //! | `engine` | runs steps, writes the journal, recovers from crashes; knows no Kubernetes |

@@ -16,7 +16,7 @@ use liftlock_agent::disk::{Disk, LocalDisk};
 use liftlock_agent::host::real::{InstanceLock, RealCommands, lock_holder, lock_instance_within};
 use liftlock_agent::host::{self, Clock};
 use liftlock_agent::identity::{Enrolled, IdentityError, IdentityStore};
-use liftlock_agent::network::half;
+use liftlock_agent::network::process;
 use liftlock_agent::network::relay::Relay;
 use liftlock_agent::redeploy::import::Imported;
 use liftlock_agent::session::enrolling;
@@ -258,11 +258,11 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     Ok(result?)
 }
 
-/// Runs the agent's network half. If `listen` is `None`, the network half gets its socket from
-/// systemd as standard input.
+/// Runs the agent's network process. If `listen` is `None`, it gets its socket from systemd as
+/// standard input.
 async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     let listener = match &listen {
-        Some(path) => half::listen(path).map_err(|error| {
+        Some(path) => process::listen(path).map_err(|error| {
             anyhow!(
                 "cannot create the socket {path}. Cause: {error}. Hint: Set --listen to an unused path in \
                  an existing folder"
@@ -276,7 +276,7 @@ async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
         )
     })?;
     listener.set_nonblocking(true)?;
-    half::serve(listener.try_into()?)
+    process::serve(listener.try_into()?)
         .await
         .context("the service liftlock-agent-network cannot accept connections")
 }

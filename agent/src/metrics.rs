@@ -25,7 +25,7 @@ pub struct Source {
     pub contact: Arc<ConnectionStatus>,
 }
 
-/// Serves the metrics at `address`. If the agent has a separate network process (the network half),
+/// Serves the metrics at `address`. If the agent has a separate network process,
 /// that process opens the port.
 pub async fn serve(address: SocketAddr, source: Source, relay: Option<Relay>) {
     let source = Arc::new(source);

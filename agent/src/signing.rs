@@ -40,7 +40,8 @@ impl TryFrom<RawSettings> for Signing {
             // as the comment of the first.
             if line.matches(" AAAA").count() > 1 {
                 return Err(format!(
-                    "entry {number} of `keys` has several keys. Hint: Put each key in its own string"
+                    "entry {number} in `keys` contains several SSH keys. Hint: Put each key in its own \
+                     string"
                 ));
             }
             let key = PublicKey::from_openssh(line.trim()).map_err(|_| {
@@ -48,7 +49,7 @@ impl TryFrom<RawSettings> for Signing {
                     .to_owned()
             });
             key.and_then(|key| fingerprint(&key))
-                .map_err(|why| format!("cannot use key {number} in `keys`. Cause: {why}"))
+                .map_err(|why| format!("entry {number} in `keys` is invalid. Cause: {why}"))
         };
         let keys: BTreeSet<String> = (1..).zip(&keys).map(read).collect::<Result<_, _>>()?;
         let required = required.unwrap_or(1);
@@ -93,11 +94,11 @@ mod tests {
         assert_eq!(read(format!("keys = [' {key} alice@laptop']")).unwrap().signers.unwrap().required, 1);
         for (text, part) in [
             ("required = 1".to_owned(), "missing field `keys`"),
-            (format!("keys = ['{key} {key}']"), "has several keys"),
+            (format!("keys = ['{key} {key}']"), "entry 1 in `keys` contains several SSH keys"),
             ("keys = []".to_owned(), "`keys` is empty"),
             (
                 format!("keys = ['{key}', '~/.ssh/id_ed25519.pub']"),
-                "key 2 in `keys`. Cause: it is not an SSH public key",
+                "entry 2 in `keys` is invalid. Cause: it is not an SSH public key",
             ),
             (format!("keys = ['{key} alice', '{key} bob']\nrequired = 2"), "between 1 and 1"),
             (format!("keys = ['{key}']\nrequired = 0"), "`required` is 0"),

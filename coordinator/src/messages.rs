@@ -143,7 +143,7 @@ fn pause_note(rollout: &Rollout) -> Option<String> {
     if names.is_empty() {
         None
     } else if rollout.finishes_despite_pause() {
-        Some(format!("Liftlock will finish its work on {names} despite the pause"))
+        Some(format!("the pause comes too late, and Liftlock will finish its work on {names}"))
     } else {
         Some(format!("the pause takes effect when Liftlock has finished its work on {names}"))
     }

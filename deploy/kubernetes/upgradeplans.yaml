@@ -402,7 +402,7 @@ spec:
                     description: |-
                       In an upgrade over several minor versions, upgrade workers directly to the final version. A
                       worker gets an intermediate version in only two cases: its kubelet would otherwise be too
-                      old for the control planes, or the catalogue of approved versions requires that version.
+                      old for the control planes, or the version catalogue requires that version.
                     type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true

@@ -35,7 +35,7 @@ pub enum DialError {
     /// The server accepts the connection and then sends nothing.
     #[error("the server accepted the connection but sent no answer within {} s", CONNECT_TIMEOUT.as_secs())]
     Silent,
-    /// The agent's network half, which is a separate process, could not connect and has reported
+    /// The agent's network process, which is a separate process, could not connect and has reported
     /// this error.
     #[error("{0}")]
     Reported(String),

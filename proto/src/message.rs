@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `Cause` | why it happened. This is often another message, with parts of its own |
 //! | `Last state` | what Liftlock saw when a wait timed out |
+//! | `Command's last output` | the last lines that a failed command printed. [`crate::secrets`] finds them by this label |
 //! | `Note` | a consequence, or a fact that helps to understand the problem |
 //! | `Hint` | what to do. Each alternative is a hint of its own |
 //! | `Also` | the next message of a list; see [`joined`] |
@@ -23,8 +24,9 @@
 
 use std::borrow::Borrow;
 
-/// The texts with which a part starts, after the full stop of the previous part.
-const LABELS: [&str; 5] = ["Cause: ", "Last state: ", "Note: ", "Hint: ", "Also: "];
+/// The labels that can start a part of a message. A full stop comes before each label.
+const LABELS: [&str; 6] =
+    ["Cause: ", "Last state: ", "Command's last output: ", "Note: ", "Hint: ", "Also: "];
 
 const FULL_STOP: &str = ". ";
 
@@ -64,7 +66,7 @@ pub fn without_hints(message: &str) -> String {
     parts.join(FULL_STOP)
 }
 
-/// Joins several messages into one, so that no message seems to continue the previous one's hint.
+/// Joins several messages into one. Each further message starts with the label `Also`.
 pub fn joined(messages: &[impl Borrow<str>]) -> String {
     messages.join(". Also: ")
 }
@@ -78,7 +80,7 @@ mod tests {
     const NESTED: &str = "w1 failed. Cause: cannot write /x. Cause: full. Hint: Free 1.5 GiB. Then retry";
 
     #[test]
-    fn message_is_split_before_each_label() {
+    fn message_is_split_before_each_cause_and_hint() {
         assert_eq!(
             parts(NESTED),
             ["w1 failed", "Cause: cannot write /x", "Cause: full", "Hint: Free 1.5 GiB. Then retry"]
@@ -86,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn text_without_labels_is_one_part() {
+    fn message_without_causes_or_hints_is_not_split() {
         for text in ["", ". ", "w1 failed: full. Free some space.", "the word Hint: is no label here"] {
             assert_eq!(parts(text), [text]);
             assert_eq!(split_summary(text), (text, ""));
@@ -94,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_ends_before_the_first_label() {
+    fn summary_is_the_text_before_the_notes_and_hints() {
         assert_eq!(split_summary("a. B. Note: c. Hint: d"), ("a. B", ". Note: c. Hint: d"));
     }
 

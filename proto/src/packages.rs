@@ -88,6 +88,12 @@ impl PackageSource {
     }
 }
 
+/// Spells out a text of [`PackageSource::describe`] for people. JSON keeps the short text, because
+/// scripts rely on it.
+pub fn in_words(description: &str) -> String {
+    description.replace(", split by minor", " (a repository per minor version)")
+}
+
 impl From<PackageSource> for v1::PackageSource {
     fn from(PackageSource { manager, directory, split_by_minor }: PackageSource) -> Self {
         Self { manager: manager.into(), directory: directory.unwrap_or_default(), split_by_minor }

@@ -341,6 +341,10 @@ mod tests {
                 "`/opt/x ***` failed: exit status 1; its last output: ***",
             ),
             (
+                "`/opt/x` failed: exit status 1. Command's last output: a",
+                "`/opt/x` failed: exit status 1. Command's last output: ***",
+            ),
+            (
                 "a.toml is invalid: TOML parse error at line 2, column 1\n2 | a = b",
                 "a.toml is invalid: TOML parse error at line 2, column 1 ***",
             ),

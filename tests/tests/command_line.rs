@@ -218,8 +218,8 @@ fn ordered(history: &str) -> String {
         })
         .map(|line| match line.split_once("  step-adopted ") {
             Some((start, end)) => {
-                let end = end.strip_suffix(" was already complete").unwrap();
-                let (node, step) = end.split_once(" found that ").unwrap();
+                let end = end.strip_suffix(", because it was already done").unwrap();
+                let (node, step) = end.split_once(" skipped the step ").unwrap();
                 format!("{start}  step-succeeded {node} completed {step}")
             }
             None => line,

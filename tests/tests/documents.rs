@@ -88,7 +88,7 @@ fn deb_and_rpm_packages_have_the_same_files() {
 /// `hooks` checks that a hook cannot read the coordinator's CA.
 // Invariant: HOOK-6, ACCESS-12
 #[test]
-fn coordinator_and_hooks_and_agent_network_process_run_as_three_different_users() {
+fn each_unprivileged_service_has_its_own_user() {
     let has = |unit: &str, line: &str| {
         let text = fs::read_to_string(top().join("deploy/systemd").join(unit)).unwrap();
         assert!(text.lines().any(|found| found.ends_with(line)), "{unit} lacks {line}");
@@ -116,7 +116,7 @@ fn readme_of_the_cluster_tests_lists_every_scenario() {
 }
 
 #[test]
-fn agent_counts_the_objects_of_each_kind_that_a_kubernetes_version_removes() {
+fn agent_counts_the_objects_of_every_removed_kind() {
     let table = liftlock::core::plan::minors::minors();
     let vanishing: BTreeSet<&str> = table
         .removed(0, u16::MAX, liftlock::core::plan::minors::Removed::Kind)

@@ -14,7 +14,7 @@ use syn::buffer::{Cursor, TokenBuffer};
 /// The placeholders for a nested message.
 const NESTED: [&str; 4] = ["{error}", "{error:#}", "{source}", "{failure}"];
 
-/// Words that look like labels, but start no line on a terminal.
+/// Labels that a message must not use, because [`parts`] does not know them.
 const UNKNOWN_LABELS: [&str; 4] = [". Reason: ", ". Error: ", ". Details: ", ". Next step: "];
 
 /// The maximum number of words in one part of a message.
@@ -95,7 +95,7 @@ fn check_finds_each_kind_of_flaw() {
 }
 
 #[test]
-fn check_reads_strings_in_attributes_and_macros() -> Result<()> {
+fn strings_are_collected_from_attributes_and_macros() -> Result<()> {
     let source = "/// Doc.\n#[error(\"a\")] struct E;\nfn f() { format!(\"b \\\n  c\"); }";
     assert_eq!(strings(source)?, ["a", "b c"]);
     Ok(())

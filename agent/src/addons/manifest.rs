@@ -107,7 +107,7 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
         if value.matches('/').count() > slashes || !value.split('/').all(is_part) {
             return Err(format!(
                 "{place}. Cause: the field `{field}` has the invalid value {value:?}. Hint: Use only \
-                 letters, digits, `-`, `.`, `_` and `:`"
+                 letters, digits, `-`, `.`, `_` and `:`. An apiVersion may also contain `/`"
             ));
         }
     }

@@ -87,7 +87,7 @@ async fn preview_object(
         let (kind, why) = if set.defines(&name.api_version, &name.kind) {
             (
                 AddonChangeKind::Created,
-                "Liftlock creates this object's CustomResourceDefinition first".to_owned(),
+                "its CustomResourceDefinition does not exist yet, and is created first".to_owned(),
             )
         } else {
             let ObjectName { kind, api_version, .. } = name;
@@ -123,7 +123,10 @@ async fn preview_object(
         Applied::Refused { code: 404, .. }
             if resource.namespace_of(name).is_some_and(|namespace| set.makes_namespace(namespace)) =>
         {
-            new_change(AddonChangeKind::Created, "Liftlock creates this object's namespace first".to_owned())
+            new_change(
+                AddonChangeKind::Created,
+                "its namespace does not exist yet, and is created first".to_owned(),
+            )
         }
         Applied::Refused { code: 400, why } if why.contains("dry run") => {
             new_change(AddonChangeKind::Unknown, why)

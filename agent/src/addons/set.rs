@@ -173,8 +173,8 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "the add-on manifests for one Kubernetes version may total at most {} MiB, and {path} takes \
-             them over this limit",
+            "the add-on manifests for this Kubernetes version exceed the size limit of {} MiB. Note: The \
+             limit was reached at {path}",
             MAX_SET_BYTES >> 20
         )));
     };

@@ -106,7 +106,7 @@ impl SnapshotVerifier {
         let Self { size, body, tail } = self;
         if size <= TRAILER as u64 || size % SECTOR != TRAILER as u64 {
             return Err(format!(
-                "the snapshot is probably truncated: a complete snapshot cannot have {size} bytes"
+                "the snapshot ends after {size} bytes without a checksum, so it is probably truncated"
             ));
         }
         let found = hex(&body.finalize());

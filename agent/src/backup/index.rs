@@ -139,10 +139,9 @@ fn malformed(folder: &Folder, why: &str) -> HostError {
         folder,
         format!(
             "{why}. Note: Without this backup, the node cannot be rolled back. Hint: Restore the backup's \
-             folder from a copy. Hint: If you have no copy and no rollback has started, move the folder \
-             away and run `liftlock retry` for this node. The upgrade then continues with a new backup. \
-             Hint: Or, if a rollback has already started, move the folder away, then run `liftlock abort` \
-             and `liftlock apply VERSION`"
+             folder from a copy. Hint: If you have no copy, move the folder away. Then run `liftlock \
+             retry` for this node, which makes a new backup. If the node was being rolled back, run \
+             `liftlock abort` and `liftlock apply VERSION` instead"
         ),
     )
 }

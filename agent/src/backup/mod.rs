@@ -216,10 +216,11 @@ impl Backup {
     pub async fn require(cx: &Context) -> Result<Self, StepFailure> {
         Self::find(cx).await?.ok_or_else(|| {
             StepFailure::Refused(format!(
-                "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. \
-                 Hint: If you have a copy of the backup, put it back and run `liftlock retry {0}`. \
-                 Hint: Without a copy, you can only finish the upgrade, not roll it back. If no rollback \
-                 has started, `liftlock retry {0}` makes a new backup and continues",
+                "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. Hint: \
+                 If you have a copy of the backup, put it back and run `liftlock retry {0}`. Hint: If you \
+                 have no copy and the node is being upgraded, run `liftlock retry {0}`. The upgrade then \
+                 continues with a new backup. Note: Without the original backup, the node cannot be rolled \
+                 back",
                 cx.node,
                 cx.plan,
                 cx.host.layout.backups()

@@ -64,13 +64,18 @@ fn surplus(backups: &[Stored], retention: Retention, now_ms: u64) -> Vec<PrunedB
         let reason = if at == newest_whole {
             None
         } else if let Some(keep) = retention.keep.filter(|keep| whole >= *keep) {
-            Some(format!("{keep} newer backups are kept"))
+            Some(if keep == 1 {
+                "a newer backup is kept".to_owned()
+            } else {
+                format!("{keep} newer backups are kept")
+            })
         } else if let Some(age) = retention.age.filter(|age| age_ms > age.0.as_millis()) {
             Some(format!("older than {age}"))
         } else {
-            retention.size.filter(|Size(most)| with_it > *most).map(|size| {
-                format!("this backup and the newer ones together exceed the size limit of {size}")
-            })
+            retention
+                .size
+                .filter(|Size(most)| with_it > *most)
+                .map(|size| format!("keeping it would exceed the size limit of {size}"))
         };
         if let Some(reason) = reason {
             surplus.push(PrunedBackup { name: backup.name.to_string(), bytes: backup.bytes, reason });

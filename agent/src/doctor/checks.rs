@@ -6,6 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use liftlock_proto::argv::systemctl_show_service;
 use liftlock_proto::name::NodeName;
+use liftlock_proto::packages::in_words;
 use liftlock_proto::plan::Role;
 use liftlock_proto::v1::{Check, Checkup};
 
@@ -140,7 +141,9 @@ async fn packages(host: &Host) -> Check {
         HostResult::Ok(source)
     };
     match read.await {
-        Ok(source) => Check::passed(NAME, format!("the source of packages is {}", source.describe())),
+        Ok(source) => {
+            Check::passed(NAME, format!("the source of packages is {}", in_words(&source.describe())))
+        }
         Err(error) => Check::failed(NAME, format!("cannot read the installed packages. Cause: {error}"), ""),
     }
 }

@@ -9,9 +9,9 @@ use super::{Compared, Patch, PatchType, edit, pod};
 /// The first Kubernetes minor version in which kubeadm can patch the `CoreDNS` Deployment.
 const FIRST_PATCHABLE_MINOR: u16 = 32;
 
-/// The fields of the `CoreDNS` pod template that the agent checks for manual edits. The agent skips
-/// this check if kubeadm is too old to patch the Deployment. Such a kubeadm writes other values
-/// than the agent expects.
+/// The fields of the `CoreDNS` pod template that the agent checks for manual edits. The agent knows
+/// their default values only for a kubeadm that can patch the Deployment. With an older kubeadm, it
+/// skips the check.
 const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologySpreadConstraints"];
 
 /// The values that kubeadm writes into the Deployment of `CoreDNS`

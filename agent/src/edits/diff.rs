@@ -48,9 +48,9 @@ pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion
 /// version `running`. Returns the differences. The installed kubeadm must have the same minor
 /// version as `running`.
 ///
-/// `kubeadm upgrade diff` skips etcd's manifest, so the agent compares that manifest itself. This
-/// function does so if kubeadm is older than [`FIRST_WITH_PATCHES`]. Otherwise
-/// [`super::Edits::find`] does so.
+/// `kubeadm upgrade diff` skips etcd's manifest, so the agent has its own comparison for it. This
+/// function includes that comparison if kubeadm is older than [`FIRST_WITH_PATCHES`]. For a newer
+/// kubeadm, see [`super::Edits::find`].
 pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Difference>> {
     let mut found = match host.commands.read(&argv::kubeadm_upgrade_diff(running), LIMIT).await {
         Err(HostError::Command { output, .. }) if output.contains(CRI_SOCKET) => {

@@ -116,7 +116,7 @@ mod tests {
     /// If the `ConfigMap` kubelet-config and a node's file both have a setting, the upgrade uses
     /// the value from the `ConfigMap`.
     #[test]
-    fn config_map_overrides_a_kubelet_setting_of_a_node_only_if_it_has_the_same_setting() {
+    fn config_map_overrides_only_the_kubelet_settings_that_it_contains() {
         let (cluster, mut node) = real();
         node["maxPods"] = json!(250);
         node["evictionHard"]["memory.available"] = json!("500Mi");

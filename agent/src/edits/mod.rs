@@ -291,11 +291,21 @@ fn parse_pod(component: &str, path: &str, manifest: &[u8]) -> HostResult<Value> 
     found
 }
 
-/// Describes an edit in human-readable form, such as `maxPods=250 is kept`.
+/// Describes an edit in human-readable form, such as `the upgrade keeps maxPods=250`.
 pub fn describe(edit: &Edit) -> String {
     let Edit { setting, value, instead, .. } = edit;
-    let now =
-        if value.is_empty() { format!("the removal of {setting}") } else { format!("{setting}={value}") };
+    // The agent reports a removed setting and a setting with an empty value in the same way.
+    if value.is_empty() {
+        let fate = match edit.fate() {
+            EditFate::Kept | EditFate::Unspecified => "The upgrade keeps this edit".to_owned(),
+            EditFate::Replaced | EditFate::Lost if instead.is_empty() => {
+                "The upgrade sets it again".to_owned()
+            }
+            EditFate::Replaced | EditFate::Lost => format!("The upgrade sets it to {instead} again"),
+        };
+        return format!("{setting} was removed or left empty. {fate}");
+    }
+    let now = format!("{setting}={value}");
     match edit.fate() {
         EditFate::Replaced if instead.is_empty() => {
             format!("{now} will be removed, because the cluster's configuration does not set it")
@@ -305,7 +315,7 @@ pub fn describe(edit: &Edit) -> String {
         }
         EditFate::Lost if instead.is_empty() => format!("{now} will be lost: kubeadm removes it"),
         EditFate::Lost => format!("{now} will be lost: kubeadm sets the value to {instead}"),
-        EditFate::Kept | EditFate::Unspecified => format!("{now} is kept"),
+        EditFate::Kept | EditFate::Unspecified => format!("the upgrade keeps {now}"),
     }
 }
 
@@ -400,6 +410,18 @@ mod tests {
             let found = parse_pod("kube-apiserver", path, manifest.as_bytes()).unwrap_err();
             let expected = StaticPod::parse("kube-apiserver", manifest.as_bytes()).unwrap_err();
             assert_eq!(found.to_string(), expected.to_string());
+        }
+    }
+
+    #[test]
+    fn removed_setting_is_described_without_an_empty_value() {
+        let removed = |fate, instead| describe(&edit("--profiling", &Value::Null, fate, &instead));
+        for (text, end) in [
+            (removed(EditFate::Kept, Value::Null), "keeps this edit"),
+            (removed(EditFate::Lost, Value::Null), "sets it again"),
+            (removed(EditFate::Replaced, json!("true")), "sets it to true again"),
+        ] {
+            assert_eq!(text, format!("--profiling was removed or left empty. The upgrade {end}"));
         }
     }
 

@@ -40,12 +40,11 @@ pub enum FenceError {
     /// The file with the highest fencing token is damaged. The node also has no journal from which
     /// the agent could recover that token.
     #[error(
-        "the agent cannot start, because the file {0} is damaged and must be reset. Note: After the reset, \
-         the agent could accept an outdated request from the coordinator. Hint: If you restored the \
-         coordinator from a backup, first check that you used the newest one. Hint: If \
-         /etc/liftlock/agent.toml names a folder in `redeploy.store`, move this node's files out of that \
-         folder. Otherwise, the agent could restore them over newer files. Hint: Then reset the file with \
-         `echo '0 f4dbdf21' > {0}` and run `systemctl start liftlock-agent`"
+        "the agent cannot start, because the file {0} is damaged. Note: The agent needs this file to \
+         recognise outdated requests and outdated saved files. Hint: If you have restored the coordinator, \
+         first check that you used its newest backup. Hint: If agent.toml sets `redeploy.store`, move this \
+         node's saved files out of that folder, so that they cannot overwrite newer files. Hint: Then \
+         reset the damaged file with `echo '0 f4dbdf21' > {0}` and run `systemctl start liftlock-agent`"
     )]
     Damaged(Utf8PathBuf),
     /// Reading or writing the file failed.

@@ -270,11 +270,10 @@ impl Journals {
     }
 }
 
-/// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
+/// Checks a plan's newest journal for a sign that an earlier journal is lost.
 ///
-/// Returns true if the step `back-up-node` found an existing backup, but no journal records the
-/// creation of that backup. Then an earlier lease must have made the backup, and that lease's
-/// journal is lost. That lease may also have run other steps, which a rollback has to undo.
+/// The sign is a backup that `back-up-node` found, although no journal records its creation. The
+/// lost journal may list steps that a rollback would have to undo.
 fn lacks_first_lease(JournalContents { header, state, .. }: &JournalContents) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })

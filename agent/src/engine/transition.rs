@@ -204,9 +204,7 @@ impl State {
                     _ => return Err(self.refuse(*index, "started, but the step was already done")),
                 };
                 if runs.started.checked_add(1) != Some(*attempt) {
-                    return Err(
-                        self.refuse(*index, "started, but with a wrong count of its earlier attempts")
-                    );
+                    return Err(self.refuse(*index, "started, but the entry has the wrong attempt number"));
                 }
                 let captured = next.captured.entry(self.step(*index)?.name.clone());
                 if captured.or_insert_with(|| pre.clone()) != pre {

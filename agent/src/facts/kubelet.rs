@@ -192,8 +192,10 @@ async fn file(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Layer>> {
 }
 
 fn layer(source: Utf8PathBuf, value: Value) -> HostResult<Layer> {
-    let malformed =
-        |error: serde_json::Error| HostError::Malformed { what: source.to_string(), why: error.to_string() };
+    let malformed = |error: serde_json::Error| HostError::Malformed {
+        what: format!("cannot parse {source}"),
+        why: error.to_string(),
+    };
     let configuration = serde_json::from_value(value).map_err(malformed)?;
     Ok(Layer { source, configuration })
 }

@@ -109,7 +109,7 @@ impl HostError {
 /// Formats the last lines that a command printed, for the end of an error message. Empty if the
 /// command printed nothing.
 fn last_output(output: &str) -> String {
-    if output.is_empty() { String::new() } else { format!("; its last output: {output}") }
+    if output.is_empty() { String::new() } else { format!(". Command's last output: {output}") }
 }
 
 #[cfg(test)]
@@ -143,6 +143,9 @@ mod tests {
             "`kubeadm` was stopped after 9s: it ran longer than its limit",
         ];
         assert_eq!(message(""), silent);
-        assert_eq!(message("no space"), silent.map(|start| format!("{start}; its last output: no space")));
+        assert_eq!(
+            message("no space"),
+            silent.map(|start| format!("{start}. Command's last output: no space"))
+        );
     }
 }

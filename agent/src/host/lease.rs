@@ -59,9 +59,8 @@ impl Lease {
         Self { token, state: Arc::new(Mutex::new(State::Held { deadline })), known: Vec::new() }
     }
 
-    /// Stores a report about the files that kubeadm will overwrite. [`Self::rewritten_files`]
-    /// returns this report. The agent made this report earlier, and the coordinator returned it
-    /// together with the lease.
+    /// Stores the earlier state of the files that kubeadm will overwrite. The coordinator sends
+    /// this state with the lease. [`Self::rewritten_files`] reads it.
     #[must_use]
     pub fn with_rewritten_files(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }

@@ -180,8 +180,10 @@ impl Kube for RealKube {
             Err(missed) => missed,
         };
         if let WatchFailure::Unasked(error) = missed {
-            last =
-                format!("{last}. Note: The Node may have changed without the agent noticing. Cause: {error}");
+            last = format!(
+                "{last}. Also: the agent lost track of the Node, so this state may be outdated. \
+                     Cause: {error}"
+            );
         }
         let version = expected.map(|expected| format!(" with kubelet {expected}")).unwrap_or_default();
         let what = format!("the Node {} to be Ready{version}", self.node);

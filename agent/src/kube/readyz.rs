@@ -11,7 +11,7 @@ pub(super) fn summarize_failed_checks(response: &str) -> String {
     match failing.as_slice() {
         [] => response.to_owned(),
         [check] => format!("its check `{check}` fails"),
-        _ => format!("its checks {} fail", failing.join(", ")),
+        _ => format!("these checks fail: {}", failing.join(", ")),
     }
 }
 
@@ -26,8 +26,8 @@ mod tests {
 
     #[test]
     fn readyz_summary_names_only_the_failing_checks() {
-        let both = "its checks poststarthook/rbac/bootstrap-roles, \
-                    poststarthook/scheduling/bootstrap-system-priority-classes fail";
+        let both = "these checks fail: poststarthook/rbac/bootstrap-roles, \
+             poststarthook/scheduling/bootstrap-system-priority-classes";
         assert_eq!(summarize_failed_checks(STARTING), both);
         assert_eq!(
             summarize_failed_checks("[+]ping ok\n[-]etcd failed: reason withheld\n"),

@@ -1,6 +1,6 @@
-//! The format of messages on the socket between the agent's root half and its network half. Each
-//! message starts with a four-byte length, followed by the protobuf data. An empty message is a
-//! heartbeat.
+//! The format of messages on the socket between the agent's root process and its network process.
+//! Each message starts with a four-byte length, followed by the protobuf data. An empty message is
+//! a heartbeat.
 
 use std::io;
 use std::pin::pin;
@@ -12,21 +12,21 @@ use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// The size limit for a message between the agent's two halves, in bytes. The largest message to or
-/// from the coordinator fits within this limit.
+/// The size limit for a message between the agent's two processes, in bytes. The largest message to
+/// or from the coordinator fits within this limit.
 const MAX_MESSAGE_BYTES: usize = 5 << 20;
 
 /// Each of the agent's two processes sends an empty heartbeat message if it has sent nothing for
 /// this long.
 const HEARTBEAT: Duration = Duration::from_secs(5);
 
-/// If one half of the agent receives nothing for this long, it assumes that the other half hangs.
-/// Without this limit, the network half would stay connected to the coordinator while the root half
-/// hangs.
+/// If one process of the agent receives nothing for this long, it assumes that the other process
+/// hangs. Without this limit, the network process would stay connected to the coordinator while the
+/// root process hangs.
 const SILENCE: Duration = Duration::from_secs(15);
 
-/// Sends `messages` to the agent's other half. Returns when the stream of messages ends or the
-/// other half closes the socket.
+/// Sends `messages` to the agent's other process. Returns when the stream of messages ends or the
+/// other process closes the socket.
 pub(super) async fn send<M: Message>(mut socket: impl AsyncWrite + Unpin, messages: impl Stream<Item = M>) {
     let mut messages = pin!(messages);
     loop {

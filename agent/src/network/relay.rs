@@ -1,5 +1,5 @@
-//! Connects the agent's root half to other machines. All traffic goes through the socket of the
-//! agent's network half.
+//! Connects the agent's root process to other machines. All traffic goes through the socket of the
+//! agent's network process.
 
 use std::future::ready;
 use std::net::SocketAddr;
@@ -28,22 +28,23 @@ use super::frames;
 use crate::identity::Issuer;
 use crate::session::{IncomingMessages, Transport, TransportError, jitter};
 
-/// The error message if a connection ends and the network half reports no reason.
+/// The error message if a connection ends and the network process reports no reason.
 const NO_REASON_ERROR: &str = "the service liftlock-agent-network, which connects this agent to the \
                                coordinator, has stopped answering. Hint: See `systemctl status \
                                liftlock-agent-network`";
 
-/// How long the agent's root half waits before it asks the network half again to serve metrics. The
-/// root half must ask again if, for example, the network half has restarted.
+/// How long the agent's root process waits before it asks the network process again to serve
+/// metrics. The root process must ask again if, for example, the network process has restarted.
 const METRICS_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The socket of the network half.
+/// The socket of the network process.
 #[derive(Debug, Clone)]
 pub struct Relay(pub Utf8PathBuf);
 
 impl Relay {
-    /// Opens a connection to the network half, and returns the stream of answers. Sends the request
-    /// `first`, which states the purpose of the connection. Then sends the requests in `rest`.
+    /// Opens a connection to the network process, and returns the stream of answers. Sends the
+    /// request `first`, which states the purpose of the connection. Then sends the requests in
+    /// `rest`.
     async fn call(
         &self,
         first: Request,
@@ -62,7 +63,7 @@ impl Relay {
         Ok(frames::receive(from_network).filter_map(|message: FromNetwork| ready(message.kind)).boxed())
     }
 
-    /// Asks the network half to serve metrics at this address. Calls `metrics` for each scrape.
+    /// Asks the network process to serve metrics at this address. Calls `metrics` for each scrape.
     /// Never returns.
     pub async fn serve_metrics<F: Future<Output = String>>(
         &self,

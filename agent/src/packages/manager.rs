@@ -166,7 +166,7 @@ impl Machine {
         match self.refresh(unit, argv, lines).await {
             Err(error) if error.is_command_failure() => {
                 lines.line(&format!(
-                    "the package repository for v1.{minor} does not answer, so the agent lists only older \
+                    "the agent cannot read the package repository for v1.{minor}, so it lists only older \
                      versions. Cause: {error}"
                 ));
                 Ok(false)

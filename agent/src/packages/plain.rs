@@ -61,9 +61,9 @@ impl PlainFiles {
                 return Err(HostError::Malformed {
                     what: format!("cannot replace the program {place}"),
                     why: format!(
-                        "it is a symbolic link to {target}, and the agent does not replace links. \
-                         Hint: List the folder of the link's target first in the setting `path` in \
-                         /etc/liftlock/agent.toml. Then restart liftlock-agent"
+                        "it is a symbolic link to {target}, and the agent does not replace links. Hint: In \
+                         /etc/liftlock/agent.toml, put the target's folder at the start of the setting \
+                         `path`. Then restart liftlock-agent"
                     ),
                 });
             }
@@ -263,9 +263,12 @@ mod tests {
         let host =
             Host { layout: place.layout.clone(), files: place.files.clone(), trees, ..twin.host("cp1") };
         let refused = programs(&twin, &host).download(TO, &Silent).await.unwrap_err().to_string();
-        for part in
-            ["usr/bin/kubelet", "symbolic link to ../../v1.30.4", "`path` in /etc/liftlock/agent.toml"]
-        {
+        for part in [
+            "usr/bin/kubelet",
+            "symbolic link to ../../v1.30.4",
+            "/etc/liftlock/agent.toml",
+            "the setting `path`",
+        ] {
             assert!(refused.contains(part), "{part}: {refused}");
         }
     }

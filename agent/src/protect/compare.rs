@@ -294,7 +294,7 @@ mod tests {
     /// If a protected path has the class `live`, its content may change. But the path must not be
     /// removed, replaced, or moved to another mount.
     #[test]
-    fn replacing_or_removing_a_protected_path_of_the_live_class_counts_as_a_change() {
+    fn replacing_or_removing_a_folder_of_a_running_program_is_detected() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),

@@ -54,9 +54,8 @@ pub enum RepairAction {
     Left,
 }
 
-const TOO_LARGE: &str = "the protected folder was too large to back up";
-const NEW_FILE_NOT_REMOVED: &str =
-    "the agent does not remove new files from a folder that it has not backed up";
+const TOO_LARGE: &str = "the agent has no copy, because the folder was too large";
+const NEW_FILE_NOT_REMOVED: &str = "the agent removes new files only from folders that it has backed up";
 
 /// Describes a difference for a message. `Difference` itself displays a shorter name, which is used
 /// in tables and in JSON.
@@ -74,22 +73,27 @@ fn in_words(difference: Difference) -> &'static str {
         Difference::Links => "hard links changed",
         Difference::Mount => "now on a different mount",
         Difference::Replaced => "replaced by another folder",
-        Difference::Rewritten => "existing content of the log was changed",
+        Difference::Rewritten => "old log entries were changed",
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let differences: Vec<&str> = self.differences.iter().copied().map(in_words).collect();
-        write!(f, "{} ({}", self.path, differences.join(", "))?;
-        if let RepairAction::None(why) = self.cure {
-            write!(f, "; {why}")?;
-        }
-        write!(f, ")")
+        write!(f, "{} ({})", self.path, differences.join(", "))
     }
 }
 
 impl Finding {
+    /// The message for a change that the agent could not undo. It gives the cause, if one is known.
+    pub fn failure(&self) -> String {
+        let failure = format!("cannot undo a change to the protected path {self}");
+        match self.cure {
+            RepairAction::None(why) => format!("{failure}. Cause: {why}"),
+            _ => failure,
+        }
+    }
+
     /// Whether Liftlock can restore the file or folder.
     pub fn is_repairable(&self) -> bool {
         !matches!(self.cure, RepairAction::Follows | RepairAction::None(_) | RepairAction::Left)
@@ -199,7 +203,7 @@ async fn check_live(
         path: tree.path.clone(),
         place,
         differences: [difference].into(),
-        cure: RepairAction::None("it was not backed up, because running programs write to it"),
+        cure: RepairAction::None("the agent has no copy, because running programs write to this path"),
     }))
 }
 
@@ -216,9 +220,7 @@ impl RepairPlanner<'_> {
         let Some(entry) = self.tree.tree.entry(path) else {
             let is_ours = path.split().is_some_and(|(_, name)| name.as_bytes() == PART.as_bytes());
             return match path.as_bytes() {
-                [] => {
-                    RepairAction::None("undoing this would delete the whole path, which the agent never does")
-                }
+                [] => RepairAction::None("the agent never deletes a path that is named in a protection rule"),
                 _ if self.tree.kept || is_ours => RepairAction::Aside,
                 _ => RepairAction::None(NEW_FILE_NOT_REMOVED),
             };

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_proto::message;
 
 use super::compare::Difference;
 use super::copies::Contents;
@@ -31,6 +32,10 @@ const ROUNDS: usize = 3;
 
 /// The maximum number of paths that an error message lists. The log has the complete list.
 const NAMED: usize = 20;
+
+/// The maximum number of changes that a failure explains. The coordinator shortens a long message,
+/// and would cut off the hints.
+const EXPLAINED: usize = 5;
 
 /// Restores the protected paths that have changed. Does nothing if the backup has no record of
 /// their earlier state. If some paths cannot be restored, returns an error that lists them.
@@ -82,16 +87,21 @@ fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
     if left.is_empty() {
         return Ok(());
     }
-    for finding in &left {
-        tracing::error!(%finding, "a protected path changed and cannot be restored");
-        cx.reporter.line(cx.step, &format!("a protected path changed and cannot be restored: {finding}"));
+    let mut failures: Vec<String> = left.iter().map(|finding| finding.failure()).collect();
+    for failure in &failures {
+        tracing::error!("{failure}");
+        cx.reporter.line(cx.step, failure);
+    }
+    if failures.len() > EXPLAINED {
+        failures.truncate(EXPLAINED);
+        failures.push(format!("the agent's log lists {} more", left.len() - EXPLAINED));
     }
     Err(StepFailure::Unproven(format!(
-        "protected paths of {0} changed and cannot be restored: {1}. Hint: Correct them by hand, then run \
-         `liftlock retry {0}`. Hint: Or, if another program is allowed to change a path, add the line \
-         `except PATH` to a .conf file in /etc/liftlock/protect.d on {0}. Then run `liftlock retry {0}`",
-        cx.node,
-        named(&left)
+        "{0}. Hint: Restore each path by hand, then run `liftlock retry {1}`. Hint: Or, if another program \
+         is allowed to change a path, add the line `except PATH` to a .conf file in /etc/liftlock/protect.d \
+         on {1}. Then run `liftlock retry {1}`",
+        message::joined(&failures),
+        cx.node
     )))
 }
 
@@ -102,11 +112,10 @@ pub fn report_others(cx: &Context, findings: &[Finding]) {
         return;
     }
     for finding in &theirs {
-        tracing::warn!(%finding, "something other than the upgrade changed a protected path; the agent \
-            does not undo this change");
+        tracing::warn!(%finding, "the agent keeps a change to a protected path, because the upgrade did \
+             not cause the change");
     }
-    let what = "something other than the upgrade changed protected paths, and the agent does not undo these \
-         changes";
+    let what = "the agent keeps these changes to protected paths, because the upgrade did not cause them";
     cx.reporter.remark(cx.step, &format!("{what}: {}", named(&theirs)));
 }
 

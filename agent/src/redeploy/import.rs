@@ -1,8 +1,7 @@
 //! An import restores the files that were saved before a node's operating system was replaced.
 //!
-//! The import changes nothing if the system was not actually replaced. It detects this case as
-//! follows: the system still has a record of the lease under which the files were saved, or of a
-//! newer lease.
+//! The import runs only on a new system. An old system still knows the lease under which the files
+//! were saved, or a newer lease. On such a system, the import changes nothing.
 //!
 //! The import writes the fencing token last. After an interruption the token is still missing, so
 //! the import starts again from the beginning.
@@ -40,8 +39,8 @@ const FOUND: &str = ".liftlock-found";
 /// Proof that this node's operating system is freshly installed. A fresh system has no newer data
 /// that an import could overwrite.
 ///
-/// The node's files were exported under a lease. A system counts as fresh if it has no record of
-/// that lease or of a newer one.
+/// The old system knew the lease under which the files were saved. So a system is fresh if it knows
+/// neither that lease nor a newer one.
 struct FreshSystem(());
 
 impl Clearance for FreshSystem {}
@@ -170,8 +169,8 @@ pub async fn import(
     };
     if let Some(seen) = seen_since(host, export, fence.as_deref()).await? {
         return Ok(Imported::Nothing(format!(
-            "the files in {} are only for a newly installed operating system, but this system has already \
-             been in use. Note: The files are from lease {}, and this system has received lease {seen}",
+            "the agent restores saved files only on a newly installed system, and this system is not new. \
+             Note: The files in {} were saved under lease {}. This system has already received lease {seen}",
             export.folder, export.token
         )));
     }
@@ -185,8 +184,8 @@ pub async fn import(
     let index = Index::read(host, &export.folder, key.as_ref()).await?;
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
-            "the folder's index belongs to another backup (number {} of node {}). Hint: Replace the folder \
-             with an intact copy",
+            "the folder's index lists other files (saved under lease {} on node {}). Hint: Replace the \
+             folder with an intact copy",
             index.token, index.node
         );
         return Err(HostError::Malformed {

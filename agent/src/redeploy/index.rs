@@ -111,8 +111,9 @@ impl Index {
                  `key-file` is set. It refuses unencrypted files, because anybody could have written them"
             }
             None => {
-                "the index is missing. Note: An encrypted index has another name. Hint: If the saved files \
-                 are encrypted, set `key-file` under [redeploy] in /etc/liftlock/agent.toml"
+                "the index is missing. Note: The agent looks only for an unencrypted index, because \
+                 `key-file` is not set. Hint: If the saved files are encrypted, set `key-file` under \
+                 [redeploy] in /etc/liftlock/agent.toml"
             }
         };
         let mut json = host.files.read(&path).await?.ok_or_else(|| malformed(missing.to_owned()))?;

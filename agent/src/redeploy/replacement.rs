@@ -169,10 +169,10 @@ impl Replacement {
         let state = host.layout.on_node(&host.layout.state_dir);
         if self.outlives(host, &state).await? {
             return Ok(Some(format!(
-                "the agent's state folder {state} would survive the replacement of the operating system. \
-                 Note: The agent recognises a new system only if this folder was erased. Hint: If the \
-                 setting `keeps` in /etc/liftlock/agent.toml lists {state}, remove that entry. Hint: If the \
-                 state folder is on the same mount as {store}, put {store} on a separate file system"
+                "the agent's state folder {state} would not be erased with the old operating system. Note: \
+                 The agent would then mistake the new system for the old one. Hint: In \
+                 /etc/liftlock/agent.toml, remove {state} and its parent folders from `keeps`. Hint: If \
+                 the state folder is on the same mount as {store}, put {store} on a separate file system"
             )));
         }
         Ok(None)
@@ -194,13 +194,12 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Compares the source folders of two mounts. Returns true if the first mount's source folder
-/// equals the second mount's, or is inside it. The caller must check that both mounts belong to the
-/// same file system.
+/// Whether `mount` shows a part of the files that `of` shows, as a bind mount of a subfolder does.
+/// The caller must check that both mounts belong to the same file system.
 ///
-/// This check is needed because a replacement of the operating system may keep one mount of a file
-/// system and lose another. For example, a node in a container mounts many folders of its host's
-/// file system, and only some of them survive.
+/// Sharing a file system is not enough to survive a replacement of the operating system. For
+/// example, a node in a container mounts many folders of its host's file system, and only some of
+/// them survive.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }

@@ -40,14 +40,14 @@ pub(crate) enum Refused {
     #[error("{0}")]
     Unsigned(#[from] SignatureError),
     #[error(
-        "this node refuses the coordinator's request, because it differs from the signed plan. Cause: {0}. \
+        "the coordinator's request differs from the signed plan, so the agent refuses it. Cause: {0}. \
          Hint: Check whether somebody has tampered with the coordinator"
     )]
     Differs(String),
     #[error(
-        "this plan is outdated: the node has already run a plan with a newer signature. Hint: Run `liftlock \
-         abort` and apply your plan again. Hint: If that signature has a wrong date, first remove {LAST} \
-         from the agent's state folder (/var/lib/liftlock)"
+        "this plan is outdated. The node has already run a plan that was signed later. Hint: Run `liftlock \
+         abort` and apply your plan again. Hint: If the plan that already ran has a signature date in the \
+         future, also remove the file {LAST} from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
     #[error(
@@ -60,7 +60,8 @@ pub(crate) enum Refused {
          whether somebody has tampered with the coordinator"
     )]
     BareReset(&'static str),
-    #[error("the new machine's agent sent an invalid encryption key. Cause: {}", liftlock_proto::message::without_hints(.0))]
+    #[error("the control plane cannot encrypt the credentials, because the joining machine's public key is \
+         invalid. Cause: {}", liftlock_proto::message::without_hints(.0))]
     InvitationKey(&'static str),
     #[error("cannot use {path}. Cause: {source}")]
     File { path: Utf8PathBuf, source: io::Error },
@@ -70,7 +71,7 @@ pub(crate) enum Refused {
     Journal(#[from] JournalError),
 }
 
-/// The restrictions on the steps of a lease that this node has accepted.
+/// The restrictions that apply while this node runs an accepted lease.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Admitted {
     /// The SHA-256 of each package that may be installed. If the list is empty, any package is

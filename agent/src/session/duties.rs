@@ -403,7 +403,7 @@ impl Duties {
                 Ok(())
             }
             Some(Held { token: held, stage: Stage::Ended(_), .. }) if *held == token => {
-                tracing::info!(%token, why, "the coordinator confirmed the end of the lease, so the agent closes the lease's journal");
+                tracing::info!(%token, "the coordinator has confirmed the end of the lease");
                 self.close_lease().await
             }
             _ => Ok(()),

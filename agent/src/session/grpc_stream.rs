@@ -39,7 +39,7 @@ const CERTIFICATE_RETRY: Duration = Duration::from_mins(10);
 pub(crate) enum Broken {
     #[error("cannot reach the coordinator at {coordinator}. Cause: {why}")]
     Unreachable { coordinator: CoordinatorUrl, why: String },
-    #[error("the coordinator at {coordinator} ended the connection. Cause: {why}")]
+    #[error("the connection to the coordinator at {coordinator} has ended. Cause: {why}")]
     Ended { coordinator: CoordinatorUrl, why: String },
     #[error("the coordinator at {0} accepted the connection but did not answer within {WELCOME:?}")]
     NoWelcome(CoordinatorUrl),
@@ -230,9 +230,7 @@ impl Agent {
             }
             Order::LeaseEndRecorded(recorded) => {
                 let token = FencingToken(recorded.fencing_token);
-                self.duties
-                    .handle_lease_over(token, "the coordinator has recorded the end of the lease")
-                    .await?;
+                self.duties.handle_lease_over(token, "the lease has ended").await?;
             }
             Order::LeaseRefused(refused) => {
                 self.duties.handle_lease_over(FencingToken(refused.fencing_token), &refused.reason).await?;

@@ -79,8 +79,8 @@ async fn prepare(
     for step in &steps {
         let preparation = (place.preparations)(step).ok_or_else(|| {
             format!(
-                "the agent refuses to run the step {} in advance. Cause: this step needs a lease \
-                 (permission to change the node)",
+                "the agent refuses to run the step `{}` while it prepares the node. Cause: this step needs \
+                 a lease (permission to change the node)",
                 step.name()
             )
         })?;

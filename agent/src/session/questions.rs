@@ -87,9 +87,9 @@ impl Questions {
         let node = &place.node;
         let asked = match question.asked.and_then(|asked| asked.kind) {
             None => Err(NoReply::Refused(format!(
-                "the agent on {node} cannot answer the coordinator, because the agent {UNKNOWN_QUESTION}. \
-                 Note: The agent's version is probably too old. Hint: Install the same version of Liftlock \
-                 on {node} and on the coordinator"
+                "the agent on {node} is probably too old for this command. Cause: the coordinator asked \
+                 for information, but the agent {UNKNOWN_QUESTION}. Hint: Install the same version of \
+                 Liftlock on {node} and on the coordinator"
             ))),
             // The limit `MAX_CONCURRENT_QUESTIONS` does not apply to a request for join
             // credentials. A joining machine must not have to wait until the agent has answered
@@ -280,8 +280,8 @@ fn refused(error: &dyn std::error::Error) -> NoReply {
 
 fn idleness(idle: Option<Idleness>) -> Result<Idle, NoReply> {
     let asked = idle.unwrap_or_else(|| {
-        Err("internal error: the agent has not checked whether it holds a lease, so it refuses this \
-             request. Hint: Please report this bug"
+        Err("internal error: the agent refuses this request, because it does not know whether the node is \
+             being upgraded. Hint: Please report this bug"
             .to_owned())
     });
     asked.map_err(NoReply::Refused)

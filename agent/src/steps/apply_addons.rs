@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use liftlock_proto::message::without_hints;
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
@@ -120,17 +121,16 @@ impl ApplyAddons {
     async fn set(&self, cx: &Context) -> Result<Set, StepFailure> {
         let why = match Set::of_version(&cx.host, &self.addons, self.version).await? {
             Some(Ok(set)) if set.digest == self.digest => return Ok(set),
-            Some(Ok(set)) => changed_since(&set, &self.digest),
+            Some(Ok(set)) => without_hints(&changed_since(&set, &self.digest)),
             Some(Err(why)) => why,
             None => format!(
-                "the plan needs the add-on manifests for {}, but there are none in {}. Hint: To upgrade \
-                 without them, make a new plan",
+                "the plan needs the add-on manifests for {}, but there are none in {}",
                 self.version, self.addons.directory
             ),
         };
         Err(StepFailure::Refused(format!(
             "no add-on was applied. Cause: {why}. Hint: To keep the current plan, restore its add-on \
-             manifests and run `liftlock retry {}`",
+             manifests and run `liftlock retry {}`. Hint: Or run `liftlock abort` and make a new plan",
             cx.node
         )))
     }

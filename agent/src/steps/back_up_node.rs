@@ -4,6 +4,7 @@
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use futures::future::{try_join_all, try_join5};
+use liftlock_proto::message::without_hints;
 use liftlock_proto::plan::Role;
 use liftlock_proto::v1::EditedFile;
 use liftlock_proto::version::KubernetesVersion;
@@ -164,9 +165,11 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         cx.reporter.remark(
             cx.step,
             &format!(
-                "cannot check whether the static pod manifests on {} were edited. Cause: {why}. \
-                 Note: kubeadm will overwrite any edits",
-                cx.node
+                "kubeadm will overwrite any edits of the static pod manifests on {}, because the agent \
+                 cannot check for edits. Cause: {}. Hint: Check /etc/kubernetes/manifests on this node for \
+                 edits yourself",
+                cx.node,
+                without_hints(&why)
             ),
         );
         return Ok(Vec::new());
@@ -212,7 +215,7 @@ impl StepRunner for BackUpNode {
         if index.late {
             let lost = format!(
                 "{0} can no longer be rolled back, because its backup from before the upgrade is missing. \
-                 Note: The agent now backs up the partly upgraded node",
+                 Note: The new backup will contain the partly upgraded node",
                 cx.node
             );
             cx.reporter.warn(cx.step, &lost);

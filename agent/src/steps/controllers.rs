@@ -62,12 +62,11 @@ async fn wait_for_leaders_within(cx: &Context, limit: Duration) -> HostResult<()
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// If the cluster has more nodes than this limit, a drain does not wait for the new kube-proxy
-/// pods. This limit applies only if all evicted pods are in `kube-system`, as is usual on a control
-/// plane. Other drains use the higher limit [`MAX_NODES_TO_WAIT_FOR`].
+/// Like [`MAX_NODES_TO_WAIT_FOR`], but for a drain that evicts only pods of `kube-system`, as is
+/// usual on a control plane.
 ///
-/// The limit is lower for `kube-system`, because its important pods have a second replica, and DNS
-/// clients retry.
+/// Such a drain needs the wait less. The important pods of `kube-system` have a second replica, and
+/// DNS clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by

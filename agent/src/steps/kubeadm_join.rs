@@ -206,8 +206,8 @@ impl StepRunner for KubeadmJoin {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "{} has joined the cluster, and a join cannot be rolled back. Hint: Run `liftlock abort`. \
-             `liftlock status` then shows how to remove the node from the cluster",
+            "{} has started to join the cluster, and a join cannot be rolled back. Hint: Run `liftlock \
+             abort`. `liftlock status` then shows how to remove the node from the cluster",
             cx.node
         )))
     }

@@ -99,8 +99,8 @@ pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Re
     }
     Err(StepFailure::Refused(format!(
         "kubeadm would overwrite these settings, which somebody changed on {} during the upgrade: {}. \
-         Hint: To keep these settings, add them to the ConfigMap kubeadm-config or kubelet-config. Then run \
-         `liftlock retry {}`. Note: Settings that you do not add will be lost",
+         Hint: To keep these settings, add them to the ConfigMap kubeadm-config or kubelet-config. Then \
+         run `liftlock retry {}`. Note: If you do not add these settings, the retry overwrites them",
         cx.node,
         lost.join(", "),
         cx.node

@@ -68,9 +68,8 @@ pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
 
 /// Records the state of the running static pods before kubeadm replaces their manifests.
 ///
-/// The function first finds the pods, and then reads their manifests. If kubeadm replaces a
-/// manifest in between, the function records the new manifest as the old one. The agent then never
-/// notices the replacement, and the kubelet has to delete the old mirror pod itself.
+/// There is a harmless race: kubeadm may replace a manifest while this function runs. The agent
+/// then misses the replacement, and leaves the old mirror pod for the kubelet to delete.
 async fn find(cx: &Context) -> HostResult<Vec<Old>> {
     let mirrors = cx.host.kube.pods().await?;
     let running = cx.host.runtime.running().await?;

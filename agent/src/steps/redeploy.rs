@@ -123,8 +123,8 @@ impl Redeploy {
     async fn replacement(&self, cx: &Context) -> Result<Replacement, StepFailure> {
         let refused = |why: String| {
             Err(StepFailure::Refused(format!(
-                "the operating system of {0} was not replaced. Cause: {why}. Hint: To keep the current \
-                 plan, fix the cause and run `liftlock retry {0}`",
+                "the operating system of {0} was not replaced. Cause: {why}. Hint: After the fix, run \
+                 `liftlock retry {0}`",
                 cx.node
             )))
         };
@@ -138,8 +138,9 @@ impl Redeploy {
         if replacement.command != self.command {
             return refused(format!(
                 "the section [redeploy] in agent.toml has the command `{}`, but the plan was made with \
-                 `{}`. Hint: To use the new command, run `liftlock abort` and make a new plan. Hint: Or \
-                 restore the earlier command in agent.toml and restart liftlock-agent",
+                 `{}`. Note: The new command needs a new plan. To make one, run `liftlock abort` first. \
+                 Hint: To keep this plan, restore the earlier command in agent.toml and restart \
+                 liftlock-agent",
                 replacement.command.join(" "),
                 self.command.join(" ")
             ));

@@ -9,8 +9,8 @@ use crate::engine::step::{Preparation, StepFailure};
 use crate::host::HostError;
 
 /// How long the step retries the update of the package lists if another package manager process is
-/// running. A single attempt (a call of `refresh`) has a much shorter timeout. The reason is that
-/// `liftlock plan` also calls `refresh`, and can wait only one minute.
+/// running. The step must retry, because `refresh` gives up quickly. `liftlock plan` also calls
+/// `refresh`, and can wait only one minute.
 const RETRY_TIMEOUT: Duration = Duration::from_mins(15);
 
 pub(super) struct RefreshPackages;

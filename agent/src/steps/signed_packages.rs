@@ -44,12 +44,11 @@ pub(super) async fn check(
 }
 
 /// Checks the downloaded packages against `digests`. The check happens before the agent runs any
-/// program from these packages. Does nothing if `digests` is empty.
+/// program from these packages. It happens only if `step`, which has just ended, is
+/// `fetch-packages` and `digests` is not empty.
 ///
-/// `step` is the preparation step that has just ended. The function does nothing unless this step
-/// is `fetch-packages`. `all` lists all preparation steps of the node. One of them may be
-/// `pull-images`, which runs the downloaded kubeadm. In that case, the function checks the kubeadm
-/// package even if the same version is already installed.
+/// `all` lists the node's preparation steps. If they include `pull-images`, the kubeadm package is
+/// always checked, because that step runs the downloaded kubeadm.
 pub(crate) async fn after_preparation(
     host: &Host,
     step: &Step,

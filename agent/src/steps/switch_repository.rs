@@ -5,8 +5,8 @@
 //! edited copies of the package sources to find the new version. The agent keeps these copies in
 //! its own folder.
 //!
-//! A rollback undoes the steps in reverse order, so it reinstalls the earlier packages before it
-//! reaches this step. The reinstallation therefore switches the repositories back itself.
+//! A rollback reinstalls the earlier packages before it reaches this step. These packages are in
+//! the earlier repositories, so the reinstallation already switches back to them.
 
 use async_trait::async_trait;
 use camino::Utf8PathBuf;

@@ -112,8 +112,8 @@ impl StepRunner for UpgradeEtcd {
         }
         let manifest = Manifest::read(cx, "etcd").await?;
         Err(StepFailure::Unproven(format!(
-            "kubeadm succeeded, but the image in etcd's manifest on {0} is {1} instead of {2}. Hint: See \
-             kubeadm's output with `liftlock logs {0}`",
+            "kubeadm succeeded, but {0} does not run etcd {2}. Note: The image in etcd's manifest is {1}. \
+             Hint: See kubeadm's output with `liftlock logs {0}`",
             cx.node,
             manifest.map_or_else(|| "missing".to_owned(), |manifest| manifest.image),
             self.release

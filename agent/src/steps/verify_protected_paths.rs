@@ -20,9 +20,8 @@ impl StepRunner for VerifyProtectedPaths {
         let backup = Backup::require(cx).await?;
         let Some(manifest) = Manifest::of(&cx.host, &backup).await? else {
             return Err(StepFailure::Refused(format!(
-                "cannot check the protected paths (files that the upgrade must not change). Cause: the step \
-                 `seal-protected-paths` has not saved their earlier state in the backup {}. Hint: To run \
-                 that step, use `liftlock retry {}`",
+                "cannot check whether the upgrade has changed protected files. Cause: the backup {} has no \
+                 record of these files. Hint: To record them now, run `liftlock retry {}`",
                 backup.folder.path(),
                 cx.node
             )));

@@ -50,7 +50,7 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
         text: format!("{text}, because the coordinator was restored from a backup"),
     };
     let fence = FencingToken(saved.fence.0.saturating_add(SKIPPED_TOKENS));
-    let skipped = format!("the numbers of new leases (fencing tokens) now start above {fence}");
+    let skipped = format!("new leases are now numbered above {fence}");
     let history = vec![record(HistoryKind::FenceRaised, &skipped)];
     let mut change = Change { fence: Some(fence), history, ..Change::default() };
     let mut stopped = None;

@@ -212,9 +212,9 @@ impl Signer {
         Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
     }
 
-    /// Signs the rollback of the current rollout. The caller does not need to call [`review`].
-    /// Agents roll back an upgrade only if it was signed, and its signer has already reviewed the
-    /// plans.
+    /// Signs the rollback of the current rollout. The caller does not need to call [`review`],
+    /// because the first signer has reviewed the plans. Agents refuse to roll back a plan that
+    /// nobody has signed.
     pub(super) async fn approve_rollback(
         &self,
         desk: &CliContext,

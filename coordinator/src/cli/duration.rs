@@ -5,8 +5,8 @@ use jiff::{Span, SpanRelativeTo};
 /// The text is not a valid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{text}\" is not a valid duration. Hint: Write a number with a unit, such as 90s, 10m or 1h. The \
-     minimum is 1s"
+    "\"{text}\" is not a valid duration. Hint: Write a whole number with a unit, such as 90s, 10m or 1h. \
+     The minimum is 1s"
 )]
 pub struct DurationError {
     text: String,

@@ -200,7 +200,7 @@ pub enum CliError {
 }
 
 impl CliError {
-    /// The text to quote in another message, which has its own label and its own advice.
+    /// The error without its hints and its prefix, for use inside another message.
     pub(super) fn quotable(&self) -> String {
         message::without_hints(&self.unlabelled())
     }

@@ -108,7 +108,7 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
         if args.from.is_some() || args.backup.is_some() || !args.accept.is_empty() {
             return Err(CliError::Refused(format!("cannot restore {node} from a snapshot. Cause: {why}")));
         }
-        output::note(&format!("No snapshot is needed. Cause: {why}"));
+        output::note(&format!("You need no snapshot, because {why}"));
         return Ok(Exit::Done);
     }
     let backup = choose(&mut client, &situation, &args).await?;
@@ -137,8 +137,8 @@ fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {
         ),
         Loss::AnotherHistory => format!(
             "The restore discards all data of the running etcd. The snapshot (revision {revision}, \
-             {taken_at}) has a higher revision than the running etcd, so it is not an earlier state of this \
-             data."
+             {taken_at}) has a higher revision than the running etcd. It may be from another cluster, or \
+             from before an earlier restore."
         ),
         Loss::RestoredSince => format!(
             "The restore discards everything that was written after the snapshot (revision {revision}, \

@@ -70,14 +70,13 @@ impl Exit {
                  target version"
             }
             Self::Error | Self::Different => {
-                "the command failed, and no other exit code applies. Exception: `liftlock diff` exits with \
-                 this code only if it finds differences"
+                "the command failed. For `liftlock diff`, this code means that it found differences"
             }
             Self::Usage => "the command line, the UpgradePlan or the configuration is invalid",
             Self::Refused => {
                 "the command was refused and changed nothing, for example because a pre-upgrade check \
-                 failed. `liftlock doctor` also exits with this code if it finds a problem other than an \
-                 unreachable coordinator"
+                 failed. For `liftlock doctor`, this code means that the coordinator answered, but a check \
+                 failed"
             }
             Self::NotRaised => {
                 "the rollout halted, was aborted or was rolled back. `liftlock backups verify` and \
@@ -86,7 +85,10 @@ impl Exit {
             Self::Unreachable => "the coordinator does not answer",
             Self::NotPermitted => "your certificate has expired or does not permit this command",
             Self::NotCompared => "`liftlock diff` failed, and no other exit code applies",
-            Self::StoppedFollowing => "you pressed Ctrl-C while watching a rollout; the rollout continues",
+            Self::StoppedFollowing => {
+                "you stopped watching a rollout or its logs, for example with \
+                 Ctrl-C. The rollout continues"
+            }
         }
     }
 }

@@ -30,6 +30,9 @@ fn stopped(phase: RolloutPhase) -> String {
             "Stopped watching. The rollout is still {}. `liftlock status` shows how to continue it.",
             phase.name()
         ),
+        RolloutPhase::Aborting => {
+            "Stopped watching. The rollout ends when its current nodes have finished.".to_owned()
+        }
         RolloutPhase::RollingBack => {
             "Stopped watching. The rollback continues. To watch it again, run `liftlock status --watch`."
                 .to_owned()

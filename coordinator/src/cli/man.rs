@@ -48,7 +48,7 @@ pub const FILES: [(&str, &str); 5] = [
     ("/etc/liftlock/coordinator.toml", "configuration of `liftlock serve`"),
     (
         "/etc/liftlock/catalogue.toml",
-        "list of approved versions; applies when coordinator.toml refers to \
+        "version catalogue; applies when coordinator.toml refers to \
          this file",
     ),
     (

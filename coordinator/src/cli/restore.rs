@@ -110,8 +110,7 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
         let _ = write!(text, " The state that was there before is now in {}.", earlier.display());
     }
     text.push_str(
-        "\nEverything that the coordinator stored after that time is lost: history, join tokens and \
-         revocations of certificates. If you revoked certificates after that time, revoke them again.\nThe \
+        "\nEverything that the coordinator stored after the backup is lost: history, join tokens and revocations of certificates. If you revoked certificates after the backup, revoke them again.\nThe \
          agents connect again by themselves. If an agent is still changing its node, Liftlock waits for it \
          before upgrading other nodes.",
     );

@@ -101,8 +101,8 @@ struct RevokeArgs {
     #[arg(value_name = "ID")]
     id: String,
     /// Confirm that the token's node is switched off or isolated from the cluster. This option is
-    /// required if the node may still hold a lease. If the node holds a lease, the node's upgrade
-    /// is marked as failed, and the rollout halts.
+    /// required while Liftlock may be changing that node. Liftlock then marks the node's unfinished
+    /// upgrade as failed, and halts the rollout.
     #[arg(long)]
     fenced: bool,
 }

@@ -82,7 +82,7 @@ pub(crate) async fn run(desk: &CliContext, args: UpgradeAgentsArgs) -> Result<Ex
     if due > 0 && !args.confirm.dry_run {
         output::note(AgentsView::from(agents.as_slice()).table(desk.error_paint).trim_end());
         if !args.confirm.yes {
-            confirm(format!("Upgrade {}, one after the other? [y/N] ", counted(due, "agent"))).await?;
+            confirm(format!("Upgrade {}? [y/N] ", counted(due, "agent"))).await?;
         }
         upgrade_all(&mut client, &mut agents, Duration::from_secs(args.timeout.into())).await;
     }

@@ -68,7 +68,7 @@ struct PolicyArgs {
     #[arg(long, help_heading = "Policy")]
     workers_skip_stops: bool,
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout.
-    /// `pause` stops the worker's upgrade and marks it as failed; --on-failure then applies. `skip`
+    /// With `pause`, the worker counts as failed, which by default halts the rollout. `skip`
     /// rolls the worker back and upgrades the others. `force` deletes the pods that cannot be
     /// evicted. To set the action for one worker, put its name first, as in `w3=force`. Repeatable.
     /// [default: pause]

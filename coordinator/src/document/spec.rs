@@ -73,7 +73,7 @@ pub struct PolicySpec {
     pub redeploy: bool,
     /// In an upgrade over several minor versions, upgrade workers directly to the final version. A
     /// worker gets an intermediate version in only two cases: its kubelet would otherwise be too
-    /// old for the control planes, or the catalogue of approved versions requires that version.
+    /// old for the control planes, or the version catalogue requires that version.
     #[serde(deserialize_with = "values::true_or_false")]
     pub workers_skip_stops: bool,
     /// What to do when disruption budgets block the drain of a worker. Pools and single workers can

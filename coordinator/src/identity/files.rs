@@ -104,8 +104,8 @@ pub fn untrusted_reason(path: &Path) -> Result<Option<String>, FileError> {
             let writable = found.mode() & 0o022 != 0 && !sticky && !found.is_symlink();
             if writable || (found.uid() != 0 && found.uid() != own) {
                 return Ok(Some(format!(
-                    "{0} is writable by users other than root, who could change the commands that the \
-                     coordinator runs. Hint: Run `chown root {0}` and `chmod go-w {0}`",
+                    "users other than root can change {0}, and could make the coordinator run their own \
+                     commands. Hint: Run `chown root {0}` and `chmod go-w {0}`",
                     part.display()
                 )));
             }

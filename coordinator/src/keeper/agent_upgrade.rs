@@ -127,8 +127,8 @@ impl State {
         Some(format!(
             "no other agent can be upgraded until the agent on {node} reconnects with its new version \
              {version}. Hint: To find the cause, run `journalctl -u liftlock-agent` on {node}. Repair the \
-             agent on {node}, then try again. Hint: If {node} is lost, revoke its join token (`liftlock \
-             token list`, `liftlock token revoke ID`)"
+             agent on {node}, then try again. Hint: If {node} is lost, revoke its access with `liftlock \
+             token revoke ID`. `liftlock token list` shows the ID"
         ))
     }
 

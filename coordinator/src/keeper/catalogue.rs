@@ -104,9 +104,9 @@ impl Fetched {
 /// because the catalogue might list the target version as bad.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the catalogue of allowed Kubernetes versions ({source_name}) cannot be read. Cause: {why}. Note: Every \
-     plan is refused until the catalogue can be read. Hint: To plan without a catalogue, remove the setting \
-     `catalogue` from the coordinator's configuration"
+    "the version catalogue ({source_name}) cannot be read. Cause: {why}. Note: Every plan is refused until \
+     the catalogue can be read. Hint: To plan without a catalogue, remove the setting `catalogue` from the \
+     coordinator's configuration"
 )]
 pub(super) struct CatalogueUnread {
     source_name: String,

@@ -199,10 +199,9 @@ impl Keeper {
             let revoked =
                 format_timestamp(from_unix_ms(after_revocation.unsigned_abs().saturating_mul(1000)));
             return Err(KeeperError::NotNow(format!(
-                "{subject} cannot get a new certificate yet. Cause: all certificates issued for this name \
-                 up to {revoked} are revoked. The coordinator's clock has not passed that time yet. \
-                 Hint: If the clock is wrong, correct it. Otherwise wait until {revoked}, or create a token \
-                 for a different name"
+                "{subject} cannot get a new certificate yet. Cause: the certificates for this name were \
+                 revoked, and the revocation also covers new certificates until {revoked}. Hint: Check the \
+                 coordinator's clock. If the clock is right, try again after that time"
             )));
         }
         let from_s = now_s.max(after_revocation);

@@ -59,9 +59,9 @@ impl Keeper {
         }
         checks.push(match self.catalogue() {
             Ok(_) if self.catalogue.is_none() => {
-                Check::passed("catalogue", "no catalogue of allowed Kubernetes versions is configured")
+                Check::passed("catalogue", "no version catalogue is configured")
             }
-            Ok(_) => Check::passed("catalogue", "the catalogue of allowed Kubernetes versions can be read"),
+            Ok(_) => Check::passed("catalogue", "the version catalogue can be read"),
             Err(unread) => Check::failed("catalogue", unread.to_string(), ""),
         });
         checks.extend(self.check_plans());

@@ -73,9 +73,8 @@ impl Keeper {
             if acted_on.is_none() {
                 return Ok(());
             }
-            let why = "the active rollout already has the settings of this UpgradePlan, so there is nothing \
-                       to change. Note: The coordinator checks the UpgradePlan again when the rollout has \
-                       ended";
+            let why = "the active rollout already uses the same settings. Note: When the rollout has \
+                 ended, the coordinator checks whether this UpgradePlan needs another upgrade";
             return Err(KeeperError::NotNow(why.to_owned()));
         }
         let conduct = document.conduct();

@@ -39,16 +39,16 @@ impl State {
     ) -> Result<(), String> {
         let role = self.joins_as(node, token).ok_or_else(|| {
             let why = if self.holds(node, token) {
-                format!("the plan has no step kubeadm-join for {node}")
+                format!("the current plan does not add {node}")
             } else {
                 format!("the agent's permission to change {node} (lease {token}) is no longer valid")
             };
             format!("{node} is not allowed to join the cluster, because {why}. Hint: See `liftlock status`")
         })?;
         let host = self.choose_credential_issuer(node).ok_or(
-            "no control plane can create the credentials for `kubeadm join`. Note: Liftlock needs a control \
-             plane with a connected agent and a working API server. It does not use one that the plan \
-             removes. Hint: See `liftlock nodes`",
+            "no control plane can create the credentials for `kubeadm join`. Note: The control plane needs \
+             a connected agent and a working API server, and must stay in the cluster. Hint: See `liftlock \
+             nodes`",
         )?;
         let invite = v1::Invite {
             node: node.to_string(),

@@ -118,9 +118,8 @@ struct State {
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The request for new facts that the keeper sent when the last lease ended.
     after_leases: facts::PendingFactsRequest,
-    /// The keeper rechecks the gates before each node's upgrade, and needs new facts for this. This
-    /// field holds its last request for these facts. `None` if the gates are checked only before
-    /// the rollout.
+    /// The last request for new facts. The coordinator needs them to check the gates again before
+    /// each node's upgrade. `None` if the gates are checked only before the rollout.
     between: Option<gate_recheck::GateRecheck>,
     /// The machine that the coordinator runs on, if it is known.
     machine: Option<CoordinatorHost>,

@@ -82,8 +82,8 @@ impl Keeper {
         make_path(&self.lock().report(), target, policy, &catalogue)
     }
 
-    /// Starts the rollout of the first plan in `path`. The keeper first recomputes the plans from
-    /// the current facts. If the result differs from `path`, this method fails.
+    /// Starts the rollout of the first plan in `path`. First recomputes the plans from the current
+    /// facts. If the result differs from `path`, this method fails.
     ///
     /// `conduct` holds the maintenance windows, alerts and hooks. `name` is the name of the
     /// `UpgradePlan` document.
@@ -153,9 +153,10 @@ impl Keeper {
             }
             if let Some(emptied) = present.nodes_that_wait_emptied() {
                 return Err(KeeperError::NotNow(format!(
-                    "cannot apply another plan now, because the active rollout is about to remove drained \
-                     nodes from the cluster ({emptied}). Hint: First undo the drain with `liftlock rollback \
-                     --cluster`, or end the rollout with `liftlock abort`. Then apply the other plan"
+                    "cannot apply another plan now, because the active rollout has drained {emptied}. \
+                     Note: Another plan would leave the drained nodes cordoned. Hint: First undo the drain \
+                     with `liftlock rollback --cluster`, or end the rollout with `liftlock abort`. Then \
+                     apply the other plan"
                 )));
             }
             // The current upgrade is waiting between two stops, so an operator may apply a new

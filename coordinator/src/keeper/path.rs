@@ -117,7 +117,7 @@ impl Keeper {
         let lost = joined.iter().find_map(|with| replacement::lost(&state.report(), with));
         let against = lost.or_else(|| match &now {
             Ok(plan) => next.difference(plan, &state.gone(&next)).map(|difference| {
-                format!("the plan for the next stop has changed since the upgrade started ({difference})")
+                format!("the plan for the next stop has changed since you applied it ({difference})")
             }),
             Err(refusals) => Some(reasons(refusals)),
         });

@@ -26,8 +26,8 @@ pub(super) type Unanswered = BTreeMap<u64, Waiting>;
 
 /// Who is waiting for an agent's answer to a question.
 pub(super) enum Waiting {
-    /// The answer goes to the caller of [`Keeper::ask`]. Either an operator has asked the question
-    /// directly, or the coordinator has asked it to handle an operator's request.
+    /// The answer goes to the caller of [`Keeper::ask`]. The question comes from an operator, or
+    /// from the coordinator on an operator's behalf.
     Caller(oneshot::Sender<Outcome>),
     /// The answer goes to the operator who requested the upgrade of this agent. The upgrade
     /// continues even if the operator stops waiting.

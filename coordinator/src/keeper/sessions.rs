@@ -350,9 +350,10 @@ impl Keeper {
         let again = if report.attempt > 1 { format!(", attempt {}", report.attempt) } else { String::new() };
         let (kind, text) = match report.state() {
             v1::StepState::Started => (HistoryKind::StepStarted, format!("{node} started {step}{again}")),
-            v1::StepState::Adopted => {
-                (HistoryKind::StepAdopted, format!("{node} found that {step} was already complete"))
-            }
+            v1::StepState::Adopted => (
+                HistoryKind::StepAdopted,
+                format!("{node} skipped the step {step}, because it was already done"),
+            ),
             v1::StepState::Succeeded => (HistoryKind::StepSucceeded, format!("{node} completed {step}")),
             v1::StepState::Failed => (HistoryKind::StepFailed, format!("{node} failed at {step}: {failure}")),
             v1::StepState::Undone => (HistoryKind::StepUndone, format!("{node} undid {step}")),

@@ -710,7 +710,7 @@ fn disconnected_node_keeps_its_lease_and_blocks_the_other_nodes() {
 }
 
 #[test]
-fn agent_is_shown_as_last_seen_when_it_disconnected() {
+fn last_seen_time_of_an_agent_is_the_time_of_its_disconnect() {
     let clock = Watch::at("2026-11-28T12:00:00Z");
     let coordinator = Coordinator::with_clock(&clock);
     coordinator.enrolled("w1");
@@ -810,7 +810,7 @@ fn retried_node_gets_a_new_lease_with_a_higher_token() {
 }
 
 #[test]
-fn pause_warns_that_the_upgrade_will_finish_if_the_last_node_is_already_being_upgraded() {
+fn pause_warns_when_it_comes_too_late_to_stop_the_upgrade() {
     let (coordinator, agents) = running();
     let (last, others) = agents.split_last().unwrap();
     for (token, agent) in (1..).zip(others) {

@@ -88,8 +88,8 @@ impl Keeper {
             }
             _ => {
                 return Err(KeeperError::Invalid(format!(
-                    "the token for {subject} cannot have the scope \"{scope}\". Note: Node roles (such as \
-                     `worker`) are only for nodes. Rights (such as `rollouts`) are only for operators"
+                    "the token for {subject} cannot have the scope \"{scope}\". Note: A node's scope is a \
+                     role, such as `worker`. An operator's scope is a list of rights, such as `rollouts`"
                 )));
             }
         };
@@ -205,9 +205,9 @@ impl Keeper {
         }
     }
 
-    /// Revokes the unused tokens that `user` has created, so that `user` cannot log in again with
-    /// one of them. Exception: users who revoke their own access keep these tokens, so that they
-    /// can log in again.
+    /// Revokes the unused tokens of a revoked user, who could otherwise log in again with them.
+    /// This covers the tokens that `user` has created. Operators who revoke their own certificates
+    /// keep these tokens.
     ///
     /// Returns a message that lists the revoked tokens, and any tokens that may still give `user`
     /// access.
@@ -232,11 +232,11 @@ impl Keeper {
             }
         }
         let revoked = listed_if_any(revoked)
-            .map(|ids| format!("These unused tokens are revoked too, because {user} created them: {ids}."));
+            .map(|ids| format!("Liftlock also revoked the unused tokens that {user} created: {ids}."));
         let valid = listed_if_any(valid).map(|ids| {
             format!(
-                "These tokens were created by or for {user}, and still give access: {ids}. Check them with \
-                 `liftlock token list`, and revoke those that you do not trust."
+                "Other tokens by or for {user} still give access: {ids}. Check them with `liftlock token \
+                 list`, and revoke those that you do not trust."
             )
         });
         revoked.into_iter().chain(valid).reduce(|first, second| format!("{first} {second}"))
@@ -272,7 +272,7 @@ impl State {
         let holds = if let Some(lease) = self.lease_of(node) {
             format!("is changing that node (lease {})", lease.token)
         } else if let Some(token) = self.unknown_leases.get(node) {
-            format!("is changing that node (lease {token}, missing from the coordinator's database)")
+            format!("is changing that node (lease {token})")
         } else if goes_on && self.awaits_first_connection(node) {
             "may be changing that node".to_owned()
         } else {
@@ -293,13 +293,12 @@ impl State {
             None => "The agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token, because the agent on {node} {holds}. {heard}. \
-             Note: Revoking the token would lock the agent out, so Liftlock would not know when its work \
-             ends. The next node's upgrade could then start while kubeadm still runs on {node}. Hint: If \
-             the machine is healthy, run `liftlock pause` and wait until the work on {node} has ended. \
-             Hint: Otherwise switch the machine off or isolate it from the cluster, and confirm this with \
-             `liftlock token revoke {id} --fenced`. The node then counts as failed, and the rollout halts \
-             until you decide how to continue"
+            "cannot revoke the token while the agent on {node} {holds}. Note: {heard}. Note: A revoked \
+             agent cannot report when its work ends. The next node's upgrade could then start while \
+             kubeadm still runs on {node}. Hint: If the machine is healthy, run `liftlock pause` and wait \
+             until the work on {node} has ended. Hint: Otherwise switch the machine off or isolate it from \
+             the cluster, and confirm this with `liftlock token revoke {id} --fenced`. The node then \
+             counts as failed, and the rollout halts until you decide how to continue"
         )))
     }
 }

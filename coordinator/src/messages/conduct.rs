@@ -32,7 +32,12 @@ impl TryFrom<v1::Hook> for Hook {
         let target = match target {
             Some(v1::hook::Target::Name(name)) => Target::Name(name),
             Some(v1::hook::Target::Url(url)) => Target::Url(url),
-            None => return Err(MessageError::of("one of the hooks needs a newer version of Liftlock")),
+            None => {
+                return Err(MessageError::of(
+                    "the message contains a kind of hook that this version of \
+                 Liftlock does not know",
+                ));
+            }
         };
         Ok(Self { target, timeout_seconds })
     }

@@ -26,7 +26,7 @@ pub(super) enum DeliveryError {
     Https { url: String, source: HttpsError },
     #[error("{} answered {status} instead of 2xx: {body}", origin(.url))]
     Status { url: String, status: StatusCode, body: String },
-    #[error("the mail server {server} did not accept the message. Cause: {why}")]
+    #[error("cannot send the message through the mail server {server}. Cause: {why}")]
     Mail { server: String, why: String },
     #[error("the mail server {server} did not answer within {seconds} s")]
     MailTimeout { server: String, seconds: u64 },

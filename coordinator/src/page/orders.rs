@@ -65,7 +65,8 @@ fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), Keeper
         // The page reuses the CLI's confirmation prompts. Pausing needs its own prompt here,
         // because `liftlock pause` has none.
         Order::Pause => {
-            let effect = format!("No other node is upgraded until you resume the rollout.\n{}", after.reason);
+            let effect =
+                format!("No new node upgrade starts until you resume the rollout.\n{}", after.reason);
             return Ok(("Pause the rollout?".to_owned(), effect));
         }
         Order::Resume => Asked::Resume(ResumeRequest {}),

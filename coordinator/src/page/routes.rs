@@ -284,14 +284,14 @@ async fn drains(State(site): State<Arc<Site>>, visitor: Visitor) -> Result<Html<
         Ok((path, conduct)) => {
             let workloads = site.keeper.workloads().await;
             let forecast = blocking(move || site.keeper.forecast(&path, &conduct, workloads)).await;
-            ForecastView::from(forecast).table(Paint::OFF)
+            let forecast = ForecastView::from(forecast).table(Paint::OFF);
+            format!("What will happen when the remaining nodes are drained:\n{forecast}")
         }
         Err(KeeperError::NotFound(why) | KeeperError::NotNow(why)) => why,
         Err(error) => return Err(error.into()),
     };
     let content = html! {
         h1 { "Forecast" }
-        p { "What will happen when the remaining nodes are drained:" }
         p { (prose(&text)) }
     };
     Ok(static_page(&visitor, "Forecast", content))

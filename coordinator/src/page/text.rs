@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_part_of_a_message_starts_a_line() {
+    fn each_cause_and_hint_starts_on_a_new_line() {
         assert_eq!(prose("`a` failed. Hint: Retry").into_string(), "<code>a</code> failed\nHint: Retry");
     }
 

@@ -219,7 +219,7 @@ impl Upgrade {
             ("UpgradePlan", plans.clone()),
             ("Taint", taint.clone()),
             ("No longer in the cluster", some(gone.join(", "))),
-            ("Left unfinished", some(left_behind.join("\n"))),
+            ("Unfinished", some(left_behind.join("\n"))),
             ("Warnings", some(warnings.join("\n"))),
             ("What you can do", advice),
         ];

@@ -36,8 +36,8 @@ pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -
     }
     let allowed: Vec<&str> = roles.iter().map(|role| role.name()).collect();
     Err(Status::permission_denied(format!(
-        "permission denied for {}: this action requires the {} role. Hint: Ask an operator for a token with \
-         that role",
+        "permission denied for {}: this action requires the {} role. Hint: Ask an operator for a token \
+         with the required role",
         peer.subject,
         allowed.join(" or "),
     )))

@@ -49,8 +49,8 @@ pub(super) async fn fetch_with_retries(source: Option<CatalogueSource>) {
         match obtain(&fetched).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::warn!(url = %fetched.url, %error, "could not fetch the catalogue of approved \
-                    versions; trying again in a minute");
+                tracing::warn!(url = %fetched.url, %error, "could not fetch the version catalogue; trying \
+                     again in a minute");
             }
         }
         tokio::time::sleep(RETRY).await;

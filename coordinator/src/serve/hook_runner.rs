@@ -131,7 +131,7 @@ pub(super) enum HookError {
 }
 
 fn output_suffix(output: &str) -> String {
-    if output.is_empty() { String::new() } else { format!("; its last output: {output}") }
+    if output.is_empty() { String::new() } else { format!(". Command's last output: {output}") }
 }
 
 impl HookTargets {

@@ -75,7 +75,7 @@ const GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The configuration file is invalid.
-    #[error("the coordinator's configuration {} is invalid. Cause: {why}", path.display())]
+    #[error("cannot use the coordinator's configuration {}. Cause: {why}", path.display())]
     Config {
         /// The path of the configuration file.
         path: PathBuf,
@@ -94,7 +94,7 @@ pub enum ServeError {
     /// The setting `catalogue-sha256` is set, but `catalogue` is not.
     #[error(
         "the setting `catalogue-sha256` needs the setting `catalogue`, which is missing. Hint: Set \
-         `catalogue` to the https URL of your list of allowed versions, or remove `catalogue-sha256`"
+         `catalogue` to the https URL of your version catalogue, or remove `catalogue-sha256`"
     )]
     NoCatalogue,
     /// Both a folder and a cluster are set as the source of `UpgradePlan`s.

@@ -70,7 +70,8 @@ pub(super) enum PageError {
     Listen { address: SocketAddr, source: io::Error },
     #[error(
         "cannot use the web page's certificate. Cause: {0}. Hint: Provide a valid PEM file at that path. \
-         Hint: Or set `page-certificate` to another file and run `systemctl restart liftlock`"
+         Hint: Or set `page-certificate` and `page-key` to other files, and run `systemctl restart \
+         liftlock`"
     )]
     Certificate(String),
 }

@@ -325,10 +325,7 @@ fn store_error(folder: &Path, error: sled::Error) -> StoreError {
             let source = if wrapped { source.kind().into() } else { source };
             StoreError::Io { path, what: "read or written", source }
         }
-        sled::Error::Corruption { at, .. } => {
-            let place = at.map(|at| format!(" at {at:?}")).unwrap_or_default();
-            StoreError::Corrupt { path, why: format!("a checksum is wrong{place}") }
-        }
+        sled::Error::Corruption { .. } => StoreError::Corrupt { path, why: "a checksum is wrong".to_owned() },
         other => StoreError::Corrupt { path, why: other.to_string() },
     }
 }

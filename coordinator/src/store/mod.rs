@@ -109,9 +109,9 @@ pub enum StoreError {
     },
     /// A record cannot be parsed.
     #[error(
-        "the entry {key} in the coordinator's database cannot be read. Cause: {why}. Hint: Install the \
-         version of Liftlock that last used this database. Hint: Or restore a backup with `liftlock restore \
-         FILE --replace`"
+        "the entry `{key}` in the coordinator's database cannot be read. Cause: {why}. Hint: Install the \
+         version of Liftlock that last used this database. Hint: Or restore a backup with `liftlock \
+         restore FILE --replace`"
     )]
     Unreadable {
         /// The record's key.

@@ -66,7 +66,7 @@ impl AgentsView {
 
 impl View for AgentsView {
     fn table(&self, paint: Paint) -> String {
-        let mut table = Table::new(&["NODE", "VERSION", "OFFERED", "UPGRADE"]);
+        let mut table = Table::new(&["NODE", "VERSION", "NEW VERSION", "UPGRADE"]);
         for agent in &self.0 {
             table.row(vec![
                 Cell::plain(&agent.node),
@@ -109,11 +109,11 @@ mod tests {
         });
         assert_eq!(
             AgentsView::from(agents.as_slice()).table(Paint::OFF),
-            "NODE  VERSION  OFFERED  UPGRADE\n\
-             w1    0.1.0-1  -        not necessary\n\
-             w2    0.1.0-1  0.2.0-1  to be upgraded\n\
-             w3    0.1.0-1  -        skipped\n\
-             w4    0.1.0-1  -        skipped\n\
+            "NODE  VERSION  NEW VERSION  UPGRADE\n\
+             w1    0.1.0-1  -            not necessary\n\
+             w2    0.1.0-1  0.2.0-1      to be upgraded\n\
+             w3    0.1.0-1  -            skipped\n\
+             w4    0.1.0-1  -            skipped\n\
              w3, w4: it is too old\n"
         );
     }

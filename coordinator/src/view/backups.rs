@@ -194,8 +194,8 @@ impl View for BackupsView {
         if !self.kubeadm_leftovers.is_empty() {
             let _ = writeln!(
                 text,
-                "kubeadm itself has left {} on this node ({} in total). To delete these folders, run \
-                 `liftlock backups prune {} --kubeadm-leftovers`.",
+                "kubeadm itself has left {} on this node ({} in total). To free this space, run `liftlock \
+                 backups prune {} --kubeadm-leftovers`.",
                 counted(self.kubeadm_leftovers.len(), "backup folder"),
                 size(self.kubeadm_leftovers_bytes),
                 self.node

@@ -157,7 +157,7 @@ fn phase(now: &RolloutView) -> Change {
             format!("done: etcd {} runs on every control plane", now.etcd.as_deref().unwrap_or_default())
         }
         _ if is_intermediate_stop_done(now) => {
-            format!("reached an intermediate version: every node runs {}", now.to_version)
+            format!("reached an intermediate version: the control planes run {}", now.to_version)
         }
         (RolloutPhase::Raised, _) => format!("upgraded: every node runs {}", now.to_version),
         (RolloutPhase::Halted, Some(reason)) if repeats_a_failure(reason, now) => state,

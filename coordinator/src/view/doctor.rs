@@ -124,10 +124,9 @@ impl DoctorView {
             }
             None => format!("No check failed, but the checks reported {warnings}.\n"),
             Some(first) => format!(
-                "{} failed, {warnings}. {} {}: {}\n",
+                "{} failed, {warnings}. {} {}\n",
                 counted(count(State::Failed), "check"),
-                paint.paint(Tone::Bad, "Solve this first:"),
-                first.place,
+                paint.paint(Tone::Bad, &format!("Solve this first ({}):", first.place)),
                 first.text()
             ),
         }
@@ -174,7 +173,7 @@ mod tests {
              warning  w1: its clock is 20 s behind. Hint: Set it.\n\
              failed   w1: the agent is not connected. Hint: Start it.\n\
              failed   coordinator: the disk is full\n\n\
-             2 checks failed, 1 warning. Solve this first: w1: the agent is not connected. Hint: Start it.\n"
+             2 checks failed, 1 warning. Solve this first (w1): the agent is not connected. Hint: Start it.\n"
         );
     }
 

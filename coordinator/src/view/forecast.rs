@@ -164,13 +164,13 @@ impl From<&v1::RoleDuration> for RoleDurationView {
 
 impl RoleDurationView {
     fn what(&self) -> String {
-        let role = self.role;
+        let role = self.role.to_string().replace('-', " ");
         match self.part.as_deref() {
             None => format!("upgrading a {role}"),
             Some("join") => format!("adding a {role}"),
             Some("empty") => format!("draining a {role}"),
             Some("leave") => format!("removing a {role}"),
-            Some(_) => format!("the cleanup on a {role}"),
+            Some(_) => format!("deleting the old Nodes from a {role}"),
         }
     }
 }
@@ -246,7 +246,7 @@ impl ForecastView {
         }
         match will.as_slice() {
             [] => "every drain succeeds, but workloads are affected".to_owned(),
-            will => format!("the rollout will {}", will.join(", and ")),
+            will => format!("the rollout will {}", will.join(". It will also ")),
         }
     }
 
@@ -266,7 +266,7 @@ impl ForecastView {
         if known.is_empty() {
             "The duration is unknown, because Liftlock has no timings from a comparable upgrade".to_owned()
         } else {
-            format!("The total duration is unknown. Based on earlier rollouts, {}", known.join(", "))
+            format!("The total duration is unknown. Based on earlier rollouts, {}", known.join(", and "))
         }
     }
 }

@@ -120,7 +120,7 @@ impl View for GatesView {
                 Cell::new(gate.tone(), &gate.state),
                 Cell::plain(match gate.consent {
                     "always" => "yes",
-                    "unknown" => "only if the result is unknown",
+                    "unknown" => "only if unknown",
                     _ => "no",
                 }),
                 Cell::plain(if gate.between_nodes {

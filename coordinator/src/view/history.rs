@@ -77,7 +77,8 @@ impl HistoryEventView {
     pub(crate) fn sentence(&self) -> Cow<'_, str> {
         match self.kind.as_str() {
             "plan-applied" => format!("started an upgrade: {}", self.text).into(),
-            "token-created" => format!("created {}", self.text).into(),
+            // Earlier releases stored this event's text without its verb.
+            "token-created" if !self.text.starts_with("created ") => format!("created {}", self.text).into(),
             _ => self.text.as_str().into(),
         }
     }

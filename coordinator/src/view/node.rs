@@ -47,7 +47,11 @@ impl RolloutNodeDetails {
         let mut text = standstill.map(|found| found.line(now, paint) + "\n").unwrap_or_default();
         let agent = if node.connected { "" } else { "agent not connected" };
         let time = node.lease_seconds(now).map(format_duration).unwrap_or_default();
-        let facts = [node.phase.shown(), node.progress(), time, agent.to_owned()];
+        let step = node
+            .step
+            .as_ref()
+            .map(|step| format!("step {} of {} ({step})", node.step_number, node.steps_total));
+        let facts = [node.phase.shown(), step.unwrap_or_default(), time, agent.to_owned()];
         let facts: Vec<String> = facts.into_iter().filter(|fact| !fact.is_empty()).collect();
         let _ = writeln!(text, "{} ({}): {}", node.name, node.role, facts.join(", "));
         if let Some(failure) = node.failure_line(paint) {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
-use liftlock_proto::packages::PackageSource;
+use liftlock_proto::packages::{PackageSource, in_words};
 use liftlock_proto::v1;
 use serde::Serialize;
 
@@ -187,7 +187,7 @@ impl View for NodesView {
                 cell(&node.kubelet_version),
                 cell(&node.control_plane_version),
                 node.agent(),
-                cell(&node.packages),
+                cell(&node.packages.as_deref().map(in_words)),
             ]);
         }
         let mut text = table.render(paint);

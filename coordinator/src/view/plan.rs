@@ -356,7 +356,7 @@ impl PlanAnswerView {
     fn conduct(&self) -> String {
         let mut text = String::new();
         for window in &self.conduct.windows {
-            let _ = writeln!(text, "Upgrades of nodes start only in this window: {window}");
+            let _ = writeln!(text, "Maintenance window for node upgrades: {window}");
         }
         for (field, hooks) in self.conduct.hooks.lists().into_iter().filter(|(_, hooks)| !hooks.is_empty()) {
             let each: Vec<String> = hooks.iter().map(|hook| hook.target.to_string()).collect();
@@ -478,15 +478,17 @@ impl PlanView {
     }
 
     fn heading(&self, paint: Paint) -> String {
-        let what = match (&self.membership, self.etcd) {
-            (Some(membership), _) => format!("{membership} at {}", self.to_version),
-            (None, Some(etcd)) => format!("etcd upgrade to {etcd} on Kubernetes {}", self.to_version),
-            (None, None) => format!("{} → {}", self.from_version, self.to_version),
-        };
         let nodes = counted(self.nodes.len(), "node");
         let order =
             if self.pools.is_empty() { "one after the other" } else { "control planes one after the other" };
-        let line = format!("Plan {}: {what}, {nodes}, {order}", self.id);
+        let (id, from, to) = (&self.id, self.from_version, self.to_version);
+        let line = match (&self.membership, self.etcd) {
+            (Some(membership), _) => format!("Plan {id} (Kubernetes {to}): {membership}"),
+            (None, Some(etcd)) => {
+                format!("Plan {id} (Kubernetes {to}): upgrade etcd to {etcd} on {nodes}, {order}")
+            }
+            (None, None) => format!("Plan {id}: {from} → {to}, {nodes}, {order}"),
+        };
         let mut text = format!("{}\n", paint.paint(Tone::Strong, &line));
         if let Some(etcd) = self.etcd {
             text.push_str(&why_etcd(etcd));
@@ -536,8 +538,7 @@ impl PlanView {
             None if group.len() > 1 => ", one after the other",
             None => "",
         };
-        let heading =
-            format!("{positions}. {}, {}, under a lease{one_by_one}:", names(group), title(first.role));
+        let heading = format!("{positions}. {} ({}){one_by_one}:", names(group), title(first.role));
         let _ = writeln!(text, "\n{}", paint.paint(Tone::Strong, &heading));
         for (number, step) in (1..).zip(&first.steps) {
             let here = matches!(&self.way_back, PointOfNoReturn::At { node, step: at, .. }
@@ -573,7 +574,7 @@ impl PlanView {
     pub(super) fn rollback_limit_text(&self, paint: Paint) -> String {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
-                let line = format!("Point of no return: {} on {}.", end.step, end.node);
+                let line = format!("Point of no return: the step {} on {}.", end.step, end.node);
                 // Usually no node can be rolled back after the point of no return.
                 // `Cause::ApiMinor` is an exception: individual nodes can still be rolled back, as
                 // long as some node is not upgraded yet.
@@ -611,7 +612,7 @@ impl PlanView {
 fn why_etcd(release: EtcdRelease) -> String {
     let why = EtcdMinor::after(release).map_or_else(String::new, |next| {
         format!(
-            "The next minor version of Kubernetes installs etcd {}. Before that upgrade, every etcd member \
+            "The next minor version of Kubernetes installs etcd {}. To prepare for this, every etcd member \
              must run {} or later. Otherwise, {}.\n",
             next.name(),
             next.wants,
@@ -731,8 +732,8 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             format!("pulls the image of etcd {release} ({}) with the container runtime", release.image_tag())
         }
         Step::UpgradeEtcd { release, .. } => format!(
-            "sets etcd's image tag to {} in kubeadm-config, waits until etcd runs this image, and then \
-             undoes the change to kubeadm-config",
+            "upgrades etcd to the image tag {}. It sets this tag in kubeadm-config only for the duration \
+             of the step",
             release.image_tag()
         ),
         Step::SwitchRepository { version } => format!(
@@ -742,9 +743,10 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         Step::MeasureSpace { .. } => "checks that there is enough free space for packages and backups".to_owned(),
         Step::EtcdQuorumGate { allow_api_outage } => {
             let may_be_missed = if *allow_api_outage {
-                "This plan allows a Kubernetes API outage while this node's member is down"
+                "If etcd has only 1 or 2 members, this plan accepts an API outage while this node's member \
+                 is down"
             } else {
-                "The other members must have a quorum without this node's member"
+                "etcd must keep its quorum while this node's member is down"
             };
             format!("checks that every etcd member is healthy and can vote, and that there is no alarm. {may_be_missed}")
         }
@@ -758,7 +760,7 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             "copies kubeconfigs, kubelet files and package versions into the backup folder".to_owned()
         }
         Step::SealProtectedPaths {} => {
-            "records the state of the protected files, to detect changes later. It also backs up small \
+            "records the state of the protected paths, to detect changes later. It also backs up small \
              files that the upgrade must not change".to_owned()
         }
         Step::VerifyControlPlane { version } => {
@@ -789,9 +791,9 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         Step::KubeadmJoin { role, .. } => {
             let also = if role.is_control_plane() { " and a key that decrypts the cluster's certificates" } else { "" };
             format!(
-                "joins the node to the cluster with a bootstrap token{also}. A control plane creates these \
-                 credentials for this join. They are never shown. Their private file exists only while \
-                 kubeadm runs"
+                "joins the node to the cluster with a bootstrap token{also}. A control plane creates new \
+                 credentials for this join. Liftlock never shows them, and deletes them from the node when \
+                 kubeadm ends"
             )
         }
         Step::KubeadmReset { role: Role::Worker } => {

@@ -120,8 +120,8 @@ impl Preview {
         }
         match point_of_no_return(&self.plan) {
             PointOfNoReturn::At { node, step, cause: Cause::ApiMinor } if self.is_past(&node, step) => {
-                "`liftlock rollback --cluster` still works until the last node is upgraded, but kubeadm \
-                 does not support such a rollback."
+                "You can still run `liftlock rollback --cluster` until the last node is upgraded. This is \
+                 risky, because kubeadm does not support a downgrade."
                     .to_owned()
             }
             _ => PlanView::from(self.plan.clone()).rollback_limit_text(paint),
@@ -217,7 +217,7 @@ impl Preview {
             }
         }
         for left in &self.rollout.left_behind {
-            let _ = writeln!(text, "{} {left}", paint.paint(Tone::Notice, "Left unfinished:"));
+            let _ = writeln!(text, "{} {left}", paint.paint(Tone::Notice, "Unfinished:"));
         }
         let warning = paint.paint(Tone::Notice, "This cannot be undone.");
         let _ = writeln!(text, "{warning} After the abort, this rollout cannot be resumed or rolled back.");
@@ -241,7 +241,7 @@ impl Preview {
     fn heading(&self, verb: &str, count: usize, from: KubernetesVersion, to: KubernetesVersion) -> String {
         let nodes = counted(count, "node");
         match (&self.rollout.membership, &self.rollout.etcd) {
-            (Some(membership), _) => format!("{verb} {nodes}: {membership}"),
+            (Some(membership), _) => format!("{verb} {nodes} of the plan in which {membership}"),
             (None, Some(_)) => format!("{verb} etcd on {nodes}"),
             (None, None) => format!("{verb} {nodes}, {from} → {to}"),
         }
@@ -329,8 +329,7 @@ mod tests {
         assert!(begins.contains("\n   3  w2, worker\nPoint of no return: "), "{begins}");
         let mut running = preview(RolloutPhase::Running, [Raised, Prepared, Prepared]);
         let text = "Continues with 2 nodes, v1.30.4 → v1.31.2\n   1  w1, worker\n   2  w2, worker\n\
-                    `liftlock rollback --cluster` still works until the last node is upgraded, but kubeadm does \
-                    not support such a rollback.\n";
+                    You can still run `liftlock rollback --cluster` until the last node is upgraded. This is risky, because kubeadm does not support a downgrade.\n";
         assert_eq!(running.continuation(Paint::OFF), text);
         running.rollout.warnings =
             vec!["w1 will be upgraded, and these settings will be lost: maxPods=250".to_owned()];

@@ -125,7 +125,7 @@ impl ProtectedPathView {
                 Cell::plain(format!("{} ({}), {copied}", counted(files, "file"), size(bytes)))
             }
             _ if sealed && matches!(self.class.as_str(), "sealed" | "managed") => {
-                Cell::plain("not recorded until the next upgrade")
+                Cell::plain("none until the next upgrade")
             }
             _ => Cell::plain(""),
         }
@@ -198,9 +198,10 @@ impl View for ProtectionVerdictView {
             let cure = match &finding.why_not {
                 None if finding.curable => Cell::plain("restore the path"),
                 None => Cell::plain("keep the change, because the upgrade did not cause it"),
-                Some(why) => Cell::new(Tone::Bad, format!("halt the rollout. Cause: {why}")),
+                Some(why) => Cell::new(Tone::Bad, format!("halt the rollout ({why})")),
             };
-            let differences = Cell::plain(finding.differences.join(", "));
+            let differences =
+                Cell::plain(finding.differences.join(", ").replace("of another type", "file type"));
             table.row(vec![Cell::plain(&finding.path).full(), differences.full(), cure.full()]);
         }
         let mut text = table.render(paint);

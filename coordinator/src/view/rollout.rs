@@ -366,7 +366,7 @@ impl RolloutView {
     /// One line with the plan, the phase and the number of finished nodes.
     pub fn headline(&self, paint: Paint) -> String {
         let (what, done) = match (&self.membership, &self.etcd) {
-            (Some(membership), _) => (format!("{membership} at {}", self.to_version), "done"),
+            (Some(membership), _) => (format!("{membership} ({})", self.to_version), "done"),
             (None, Some(etcd)) => {
                 (format!("etcd upgrade to {etcd} on Kubernetes {}", self.to_version), "done")
             }
@@ -406,7 +406,7 @@ impl RolloutView {
     /// several stops, the text gives the end of the current stop.
     pub fn expected_end_text(&self, now: Timestamp) -> Option<String> {
         let end = self.expected_end?;
-        let what = if self.stops > 1 { "expected end of this stop" } else { "expected end" };
+        let what = if self.stops > 1 { "expected end of the current plan" } else { "expected end" };
         let left = end.duration_since(now);
         let left = match left.as_secs() {
             _ if !left.is_positive() => " (late)".to_owned(),
@@ -450,10 +450,15 @@ impl RolloutView {
             RolloutPhase::Aborted if self.is_raised() => {
                 let target = self.onward.last().map_or(&self.to_version, |stop| &stop.to_version);
                 format!(
-                    "Every node runs {}. `liftlock plan {target}` shows how to continue.",
+                    "The control planes run {}. `liftlock plan {target}` shows how to continue.",
                     self.to_version
                 )
             }
+            RolloutPhase::Aborted if self.etcd.is_some() && self.raised() > 0 => format!(
+                "At least {} of {} etcd members are upgraded. `liftlock plan VERSION` shows how to continue.",
+                self.raised(),
+                self.total()
+            ),
             // The message says "At least" because nodes with an incomplete upgrade or rollback may
             // also run the new version.
             RolloutPhase::Aborted if self.raised() > 0 => format!(
@@ -491,7 +496,7 @@ impl RolloutView {
         } else if !quarantined.is_empty() {
             ways.push(format!("fix what blocks the drain and run {quarantined}"));
         } else if !rolled_back.is_empty() {
-            ways.push(format!("upgrade the node again with {rolled_back}"));
+            ways.push(format!("repeat the upgrade with {rolled_back}"));
         }
         if *resume {
             let what =
@@ -690,7 +695,7 @@ impl RolloutView {
             let _ = writeln!(text, "\n{} {gone}", paint.paint(Tone::Notice, "No longer in the cluster:"));
         }
         for left in &self.left_behind {
-            let _ = writeln!(text, "\n{} {left}", paint.paint(Tone::Notice, "Left unfinished:"));
+            let _ = writeln!(text, "\n{} {left}", paint.paint(Tone::Notice, "Unfinished:"));
         }
         let advice = self.advice();
         if !advice.is_empty() && standstill.is_none_or(|first| first.help != advice) {

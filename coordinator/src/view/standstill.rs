@@ -132,7 +132,10 @@ impl RolloutView {
             None => format!("{name} failed"),
         };
         let help = if node.revoked {
-            sentence(&format!("{}, then run `liftlock retry {name}`", enrol_again(name)))
+            format!(
+                "To enrol the revoked agent again, {}. Then run `liftlock retry {name}`.",
+                enrol_again(name)
+            )
         } else {
             format!("Fix the cause and run `liftlock retry {name}`.")
         };
@@ -411,14 +414,14 @@ mod tests {
     #[test]
     fn status_explains_how_to_enrol_again_after_a_certificate_is_revoked() {
         let revoked = |phase| v1::RolloutNode { revoked: true, ..absent(6, node("w1", phase)) };
-        let enrols = "Run `liftlock token create --nodes w1` and run the printed command on w1";
+        let enrols = "`liftlock token create --nodes w1` and run the printed command on w1";
         let next = line(v1::RolloutPhase::Running, "", revoked(v1::NodePhase::Prepared));
         assert!(
             next.contains("w1 is next, but its certificate was revoked") && next.contains(enrols),
             "{next}"
         );
         let failed = line(v1::RolloutPhase::Halted, "", revoked(v1::NodePhase::Failed));
-        assert!(failed.ends_with(&format!("{enrols}, then run `liftlock retry w1`.")), "{failed}");
+        assert!(failed.ends_with(&format!("{enrols}. Then run `liftlock retry w1`.")), "{failed}");
     }
 
     /// The status line of a halted rollout says that the rollout is stuck, and what an operator can

@@ -71,7 +71,8 @@ impl Cell {
     }
 
     /// Fits the text into a column of this width. If the cell is marked as `full` and `may_wrap` is
-    /// set, the text is wrapped. Otherwise it stays on one line, and is shortened if it is too wide.
+    /// set, the text is wrapped. Otherwise it stays on one line, and is shortened if it is too
+    /// wide.
     fn lines(&self, width: usize, may_wrap: bool) -> Vec<Cow<'_, str>> {
         if self.full && may_wrap {
             return in_column(&self.text, width);
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn message_has_one_line_per_part_on_a_terminal_and_one_line_in_a_pipe() {
+    fn hint_gets_its_own_line_on_a_terminal_but_not_in_a_pipe() {
         let mut table = Table::new(&["NO", "TEXT"]);
         table.row(vec![Cell::plain("1"), Cell::plain("failed. Hint: Retry").full()]);
         assert_eq!(

@@ -434,14 +434,14 @@ fn forecast_summary_says_how_a_blocked_drain_is_handled() {
             |action: &v1::OnBlocked| v1::ForecastFinding { on_blocked: (*action).into(), ..blocked.clone() };
         let forecast = v1::Forecast { findings: actions.iter().map(of).collect(), ..v1::Forecast::default() };
         let table = ForecastView::from(forecast).table(Paint::OFF);
-        table.split([':', '.']).nth(1).unwrap().trim().to_owned()
+        table.split_once(": ").unwrap().1.split_once(". The duration").unwrap().0.to_owned()
     };
     let (pause, skip, force) = (v1::OnBlocked::Pause, v1::OnBlocked::Skip, v1::OnBlocked::Force);
     assert_eq!(verdict(&[skip]), "the rollout will skip w2");
     assert_eq!(verdict(&[force]), "the rollout will delete pods despite their disruption budgets");
     assert_eq!(
         verdict(&[skip, force]),
-        "the rollout will skip w2, and delete pods despite their disruption budgets"
+        "the rollout will skip w2. It will also delete pods despite their disruption budgets"
     );
     assert_eq!(verdict(&[skip, pause]), "the rollout will halt at a drain");
 }
@@ -495,7 +495,7 @@ fn progress_log_reports_each_stop_of_an_upgrade_path() {
     next.nodes = vec![node("cp1", v1::Role::FirstControlPlane, v1::NodePhase::Pending)];
     assert_eq!(
         texts(None, &reached).last().unwrap(),
-        "reached an intermediate version: every node runs v1.20.2"
+        "reached an intermediate version: the control planes run v1.20.2"
     );
     let left = RolloutView::from(on_the_way(v1::RolloutPhase::Raised, ""));
     assert_eq!(texts(None, &left), texts(None, &reached));
@@ -547,7 +547,7 @@ fn rollout_status_suggests_only_commands_that_are_currently_allowed() {
     };
     assert_eq!(
         advice(v1::RolloutPhase::Halted, false),
-        "Upgrade the node again with `liftlock retry cp2`. Or cancel the rest of the rollout with `liftlock \
+        "Repeat the upgrade with `liftlock retry cp2`. Or cancel the rest of the rollout with `liftlock \
          abort`."
     );
     assert!(advice(v1::RolloutPhase::Halted, true).contains("`liftlock rollback --cluster`"));
@@ -703,7 +703,7 @@ fn plan_shows_whether_the_upgrade_fits_into_the_maintenance_windows() {
     let answer = PlanAnswerView { conduct: saturday_nights(), forecast: Some(forecast.into()), ..path() };
     let text = answer.table(Paint::OFF);
     assert!(
-        text.contains("\nUpgrades of nodes start only in this window: sat, sun 22:00–04:00 Europe/Berlin\n"),
+        text.contains("\nMaintenance window for node upgrades: sat, sun 22:00–04:00 Europe/Berlin\n"),
         "{text}"
     );
     assert!(text.contains(&format!("\n  Maintenance windows: {windows}\n")), "{text}");
@@ -953,6 +953,19 @@ fn history_lists_events_from_the_oldest_to_the_newest() {
     let view = HistoryView::from(v1::HistoryResponse { events });
     assert_snapshot!(view.table(Paint::OFF));
     assert_snapshot!(render(&view, Format::Json, Paint::OFF).unwrap());
+}
+
+#[test]
+fn event_about_a_new_token_has_its_verb_only_once() {
+    for text in ["a join token for node w3", "created a join token for node w3"] {
+        let event = v1::HistoryEvent {
+            kind: "token-created".to_owned(),
+            text: text.to_owned(),
+            ..Default::default()
+        };
+        let view = HistoryView::from(v1::HistoryResponse { events: vec![event] });
+        assert_eq!(view.0[0].sentence(), "created a join token for node w3");
+    }
 }
 
 #[test]

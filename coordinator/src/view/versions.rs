@@ -121,17 +121,13 @@ impl View for VersionsView {
         let mut text = table.render(paint);
         let _ = match (&self.catalogue, &self.catalogue_flaw) {
             (None, _) => {
-                writeln!(
-                    text,
-                    "\nNo catalogue (a list of allowed versions) is configured, so every version that all \
-                     nodes can install is allowed."
-                )
+                writeln!(text, "\nNo version catalogue is configured, so no version needs approval.")
             }
-            (Some(path), None) => writeln!(text, "\nThe catalogue of allowed versions is {path}."),
+            (Some(path), None) => writeln!(text, "\nThe version catalogue is {path}."),
             (Some(path), Some(flaw)) => writeln!(
                 text,
-                "\n{} no upgrade can be planned, because the list of allowed versions {path} cannot be \
-                 read. Cause: {flaw}",
+                "\n{} no upgrade can be planned, because the version catalogue {path} cannot be read. \
+                 Cause: {flaw}",
                 paint.paint(Tone::Bad, "catalogue-unread:")
             ),
         };

@@ -83,9 +83,9 @@ pub enum Work {
 impl Work {
     /// Returns the kind of rollback.
     ///
-    /// Set `undoes_finished` to true if the rollback undoes a finished upgrade. There are two such
-    /// cases: the node has completed all its steps, or the rollback runs
-    /// [`NodeAuthorization::rollback_steps`].
+    /// Set `undoes_finished` if the node has completed all its steps. Also set it if the rollback
+    /// has its own steps ([`NodeAuthorization::rollback_steps`]), such as the removal of a new
+    /// node.
     ///
     /// `on_failure` is true if the plan's failure policy is to roll back the whole cluster.
     pub fn rollback(undoes_finished: bool, on_failure: bool) -> Self {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_upgrade_signatures_still_count_for_a_rollback_but_missing_ones_prevent_it() {
+    fn rollback_needs_the_plan_signatures_but_accepts_expired_ones() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

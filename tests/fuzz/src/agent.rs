@@ -40,12 +40,12 @@ const POLLS: usize = 2000;
 /// agent gets the message at once.
 const POLLS_BETWEEN_MESSAGES: usize = 100;
 
-/// Sends a series of messages to an agent's root half, as the network half would. Each message is
-/// prefixed with its length. If the first byte of the input is odd, the agent requires signed
-/// plans. No input can contain a valid signature.
+/// Sends a series of messages to an agent's root process, as the network process would. Each
+/// message is prefixed with its length. If the first byte of the input is odd, the agent requires
+/// signed plans. No input can contain a valid signature.
 ///
-/// Returns `Some` if the agent reports the end of a lease. If the agent accepts unsigned plans,
-/// that lease must also have succeeded.
+/// Returns `Some` if the agent reports the end of a lease. For an agent that accepts unsigned
+/// plans, only a successful lease counts.
 ///
 /// # Panics
 ///
@@ -54,7 +54,7 @@ pub fn to_agent(bytes: &[u8]) -> Option<()> {
     static KEY: LazyLock<SecretKey> = LazyLock::new(SecretKey::generate);
     let (first, mut bytes) = bytes.split_first()?;
     let needs_signature = first % 2 == 1;
-    to_network_half(bytes);
+    to_network_process(bytes);
     let mut messages = VecDeque::new();
     while let Ok(v1::FromNetwork { kind: Some(from_network::Kind::Message(message)) }) =
         v1::FromNetwork::decode_length_delimited(&mut bytes)
@@ -76,9 +76,9 @@ pub fn to_agent(bytes: &[u8]) -> Option<()> {
     sent.iter().any(is_end).then_some(())
 }
 
-/// Decodes a message from the agent's root half, just as the network half would. Opens no
+/// Decodes a message from the agent's root process, just as the network process would. Opens no
 /// connection.
-fn to_network_half(bytes: &[u8]) -> Option<()> {
+fn to_network_process(bytes: &[u8]) -> Option<()> {
     let to_network::Kind::OpenSession(open) = v1::ToNetwork::decode(bytes).ok()?.kind? else { return None };
     let v1::OpenSession { coordinator, key_pem, certificate_pem, ca_pem } = open;
     Identity { key_pem, certificate_pem, ca_pem }.endpoint(&coordinator.parse().ok()?).ok().map(drop)

@@ -1,5 +1,5 @@
 //! The fuzz target for the messages that the coordinator receives. The target passes these messages
-//! to a real keeper and to the real gRPC service for operators.
+//! to the real `Keeper` and to the real gRPC service for operators.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};

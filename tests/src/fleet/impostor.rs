@@ -123,10 +123,10 @@ impl Victim {
         (Self { orders, reports, hello: v1::Hello::default(), token: 0 }, sent.boxed())
     }
 
-    /// Simulates an attacker who kills the network half of a node's agent and takes its place.
-    /// Opens a session with the agent's root half.
-    pub async fn of_network_half(fleet: &mut Fleet, node: &str) -> Result<Self> {
-        let listener = fleet.network_half(node)?.take_over()?;
+    /// Simulates an attacker who kills the network process of a node's agent and takes its place.
+    /// Opens a session with the agent's root process.
+    pub async fn of_network_process(fleet: &mut Fleet, node: &str) -> Result<Self> {
+        let listener = fleet.network_process(node)?.take_over()?;
         listener.set_nonblocking(true)?;
         let listener = tokio::net::UnixListener::from_std(listener)?;
         let (socket, _) = tokio::time::timeout(LIMIT, listener.accept()).await??;
@@ -142,8 +142,8 @@ impl Victim {
             stream::iter([from_network::Kind::Opened(true)]).chain(orders.map(from_network::Kind::Message));
         tokio::spawn(async move {
             loop {
-                // An empty message is a heartbeat: it tells the root half that the network half is
-                // alive.
+                // An empty message is a heartbeat: it tells the root process that the network
+                // process is alive.
                 let kind = match tokio::time::timeout(Duration::from_secs(1), answers.next()).await {
                     Ok(None) => return anyhow::Ok(()),
                     next => next.ok().flatten(),
@@ -241,7 +241,7 @@ impl Victim {
     }
 }
 
-/// Reads one message from the agent's root half.
+/// Reads one message from the agent's root process.
 async fn frame(socket: &mut OwnedReadHalf) -> Result<v1::ToNetwork> {
     let mut bytes = vec![0; socket.read_u32().await?.try_into()?];
     socket.read_exact(&mut bytes).await?;

@@ -5,7 +5,7 @@ pub mod binaries;
 pub mod impostor;
 pub mod journals;
 pub mod keys;
-pub mod network_half;
+pub mod network_process;
 pub mod operator;
 pub mod process;
 pub mod proofs;
@@ -21,7 +21,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use tempfile::TempDir;
 
 use crate::fleet::binaries::Binaries;
-use crate::fleet::network_half::NetworkHalf;
+use crate::fleet::network_process::NetworkProcess;
 use crate::fleet::operator::Operator;
 use crate::fleet::process::{Output, Process};
 use crate::fleet::terminal::OnTerminal;
@@ -63,7 +63,7 @@ pub struct Fleet {
     // The order of the fields matters, because they are dropped in this order: first Liftlock's
     // processes, then the cluster, and last the folder with their files.
     agents: BTreeMap<String, Process>,
-    network_halves: BTreeMap<String, NetworkHalf>,
+    network_processes: BTreeMap<String, NetworkProcess>,
     coordinator: Option<Process>,
     terms: Terms,
     /// The stand-in cluster.
@@ -165,7 +165,7 @@ impl Fleet {
         fs::create_dir_all(path.join("log"))?;
         let mut fleet = Self {
             agents: BTreeMap::new(),
-            network_halves: BTreeMap::new(),
+            network_processes: BTreeMap::new(),
             coordinator: None,
             terms,
             cluster,
@@ -377,12 +377,13 @@ impl Fleet {
         let log = self.log(node);
         let agent = self.terms.agent.unwrap_or(&self.binaries.agent);
         let socket = self.folder().join(format!("{node}.sock"));
-        if !self.network_halves.contains_key(node)
-            && let Some(half) = NetworkHalf::start(self.binaries, agent, &socket, &log)?
+        if !self.network_processes.contains_key(node)
+            && let Some(network) = NetworkProcess::start(self.binaries, agent, &socket, &log)?
         {
-            self.network_halves.insert(node.to_owned(), half);
+            self.network_processes.insert(node.to_owned(), network);
         }
-        let split = self.network_halves.contains_key(node).then_some(["--network-socket", socket.as_str()]);
+        let split =
+            self.network_processes.contains_key(node).then_some(["--network-socket", socket.as_str()]);
         let arguments: Vec<&str> = arguments.iter().copied().chain(split.into_iter().flatten()).collect();
         let process = Process::start(self.binaries, agent, &arguments, &environment, &log)?;
         let tree = &self.cluster.machine(node)?.tree;
@@ -438,7 +439,7 @@ impl Fleet {
 
     /// Restarts every agent that has ended, as systemd does.
     pub fn restart_ended_agents(&mut self) -> Result<()> {
-        self.network_halves.values_mut().try_for_each(NetworkHalf::restart_if_ended)?;
+        self.network_processes.values_mut().try_for_each(NetworkProcess::restart_if_ended)?;
         let ended = self.agents.iter_mut().filter_map(|(node, agent)| (!agent.runs()).then(|| node.clone()));
         ended.collect::<Vec<String>>().iter().try_for_each(|node| self.start_configured_agent(node))
     }
@@ -475,12 +476,14 @@ impl Fleet {
         Ok(file.into_string())
     }
 
-    /// The network half of a node's agent.
-    pub fn network_half(&mut self, node: &str) -> Result<&mut NetworkHalf> {
-        self.network_halves.get_mut(node).with_context(|| format!("the agent on {node} has no network half"))
+    /// The network process of a node's agent.
+    pub fn network_process(&mut self, node: &str) -> Result<&mut NetworkProcess> {
+        self.network_processes
+            .get_mut(node)
+            .with_context(|| format!("the agent on {node} has no network process"))
     }
 
-    /// The process of the root half of a node's agent.
+    /// The root process of a node's agent.
     pub fn agent(&mut self, node: &str) -> Result<&mut Process> {
         self.agents.get_mut(node).with_context(|| format!("no agent runs on {node}"))
     }
@@ -500,8 +503,8 @@ impl Fleet {
             let units = machine.systemd.running_units();
             units.into_iter().filter_map(|unit| machine.systemd.main_pid(&unit)).collect::<Vec<_>>()
         });
-        let halves = self.network_halves.values().filter_map(NetworkHalf::process);
-        self.agents.values().chain(halves).chain(&self.coordinator).map(Process::id).chain(units).collect()
+        let networks = self.network_processes.values().filter_map(NetworkProcess::process);
+        self.agents.values().chain(networks).chain(&self.coordinator).map(Process::id).chain(units).collect()
     }
 
     /// Runs `liftlock-agent` with these arguments and waits until it exits.
@@ -547,7 +550,7 @@ impl Fleet {
 impl Drop for Fleet {
     fn drop(&mut self) {
         self.agents.clear();
-        self.network_halves.clear();
+        self.network_processes.clear();
         self.coordinator = None;
         // Stop the commands on every node. Otherwise a running kubeadm could write into the fleet's
         // folder while the folder is being removed.

@@ -57,8 +57,8 @@ pub struct Kubelet {
     /// The time at which the kubelet will stop the containers that the previous kubelet version
     /// started. `None` unless the kubelet's minor version has changed.
     ///
-    /// The `u32` counts the kubelet's starts, and identifies the start to which this time belongs.
-    /// Each restart of the kubelet sets a new time.
+    /// Each restart of the kubelet sets a new time. The `u32` is the number of the restart that has
+    /// set it.
     looks_at: Option<(u32, Instant)>,
 }
 

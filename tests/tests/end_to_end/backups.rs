@@ -182,7 +182,7 @@ async fn single_etcd_member_can_be_restored_without_a_snapshot() {
     assert_eq!(refused.code, 3, "{}", refused.stderr);
     refused.stderr.must_contain(&["have newer data"]);
     let shown = fleet.cli(&replace).await.unwrap().success().unwrap();
-    shown.stderr.must_contain(&["No snapshot is needed"]);
+    shown.stderr.must_contain(&["You need no snapshot"]);
     assert_eq!(shown.stdout, refused.stdout);
     refused.stdout.must_contain(&[
         "member remove ",

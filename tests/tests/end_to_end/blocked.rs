@@ -35,7 +35,7 @@ async fn only_w1_is_skipped(fleet: &Fleet, policy: Policy, why: &str) {
     let expected = [NodePhase::Raised, NodePhase::Quarantined, NodePhase::Raised];
     assert_eq!(phases, expected, "{}", fleet.end_of_logs());
     rollout.reason.must_contain(&[
-        "upgraded, except for those that could not be drained. Cause: the drain of w1 was blocked",
+        "some nodes are not upgraded, because they could not be drained. Cause: the drain of w1 was blocked",
     ]);
     node(&rollout, "w1").failure.must_contain(&[why]);
 }

@@ -53,7 +53,11 @@ async fn only_versions_approved_in_the_catalogue_are_installed() {
     write(CATALOGUE);
     refused(
         "v1.31.1",
-        &["off-catalogue", "v1.31.1 is not in your catalogue", "approved version. The nearest is v1.31.2"],
+        &[
+            "off-catalogue",
+            "v1.31.1 is not approved in the version catalogue",
+            "approved version. The nearest is v1.31.2",
+        ],
     )
     .await;
     refused("v1.30.4", &["known-bad", "it loses pods", "v1.30.3 and v1.31.2"]).await;
@@ -68,7 +72,7 @@ async fn only_versions_approved_in_the_catalogue_are_installed() {
     status.message().must_contain(&[
         "must go through v1.30",
         "the releases that all nodes can install (v1.30.",
-        "are not in your catalogue of approved versions",
+        "are not approved in the version catalogue",
     ]);
     write(CATALOGUE);
     let started = operator.client.apply(apply).await.unwrap().into_inner();

@@ -72,7 +72,7 @@ async fn doctor_reports_each_problem_and_how_to_fix_it() {
         ". Hint: Install kubeadm on w1.\n",
         "\nfailed   w2: the node has no agent. Hint: ",
         "`liftlock token create --node w2`",
-        " Solve this first: w1: ",
+        " Solve this first (w1): ",
     ]);
     let only_w1 = on_coordinators_machine(&fleet, &["doctor", "w1"]).await;
     assert!(only_w1.code == 3 && !only_w1.stdout.contains("w2"), "{only_w1:?}");
@@ -83,7 +83,7 @@ async fn doctor_reports_each_problem_and_how_to_fix_it() {
     fleet.kill_coordinator().unwrap();
     let output = on_coordinators_machine(&fleet, &["doctor"]).await;
     assert_eq!(output.code, 5, "{output:?}");
-    let first = format!(" Solve this first: this machine: no program listens at {}. Hint: ", fleet.url());
+    let first = format!(" Solve this first (this machine): no program listens at {}. Hint: ", fleet.url());
     output.stdout.must_contain(&[
         "ok       this machine: your client certificate in ",
         &first,

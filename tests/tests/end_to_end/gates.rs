@@ -50,7 +50,7 @@ async fn operator_must_accept_that_the_upgrade_overwrites_an_edited_manifest() {
     fails(&fleet, 3, &PLAN).await.must_contain(&[
         "cp1",
         "kube-scheduler.yaml",
-        "--leader-elect (removed)",
+        "You removed --leader-elect",
         "--accept drift",
     ]);
     run(&fleet, &[&APPLY[..], &["--accept", "drift"]].concat()).await;

@@ -42,7 +42,7 @@ async fn rollout_still_waits_for_its_maintenance_window_after_a_coordinator_rest
     let window = format!("{EVERY_DAY}, from: \"{}\", to: \"{closes}\", timeZone: UTC", time(opens));
     let document = document(&format!("  windows:\n  - {{{window}}}\n"));
     run_with(&fleet, &["plan", "-f", "-"], &document).await.must_contain(&[
-        "Upgrades of nodes start only in this window: mon, tue",
+        "Maintenance window for node upgrades: mon, tue",
         "Maintenance windows: the upgrade can start on",
         "fits into one maintenance window",
     ]);

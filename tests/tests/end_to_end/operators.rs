@@ -97,7 +97,7 @@ async fn certificate_of_a_lease_holder_can_be_revoked_only_with_the_fenced_optio
     assert!(leases_of(&fleet, "w1").await.is_empty() && leases_of(&fleet, "cp1").await.len() == 1);
     run(&fleet, &["abort"])
         .await
-        .must_contain(&["Left unfinished: cp1 was only partly upgraded", "`kubectl uncordon cp1`"]);
+        .must_contain(&["Unfinished: cp1 was only partly upgraded", "`kubectl uncordon cp1`"]);
     fault.disarm().unwrap();
 }
 

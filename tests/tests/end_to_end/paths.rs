@@ -83,7 +83,7 @@ async fn liftlock_apply_shows_the_progress_of_every_stop_of_a_path() {
     run(&fleet, &["apply", "v1.31.2", "--yes", "--accept", "api-outage"]).await.must_contain(&[
         "Path: v1.29.9 → v1.30.4 → v1.31.2, 2 stops",
         "v1.29.9 → v1.30.4, stop 1 of 2, 3 nodes",
-        "reached an intermediate version: every node runs v1.30.4",
+        "reached an intermediate version: the control planes run v1.30.4",
         "v1.30.4 → v1.31.2, stop 2 of 2, 3 nodes",
         "upgraded: every node runs v1.31.2",
     ]);

@@ -205,7 +205,7 @@ async fn blue_green_upgrade_can_be_rolled_back_until_the_old_nodes_leave() {
     until_soaking(&fleet).await;
     assert_eq!(shops_on(&fleet, "n1"), 2);
     let other = fails(&fleet, 3, &APPLY).await;
-    other.must_contain(&["about to remove drained nodes from the cluster (w1", "`liftlock abort`"]);
+    other.must_contain(&["the active rollout has drained w1", "`liftlock abort`"]);
     roll_back_cluster(&fleet).await;
     assert_eq!(names(&fleet), ["cp1", "w1"]);
     see("the pods' return", || shops_on(&fleet, "w1") == 2).await;

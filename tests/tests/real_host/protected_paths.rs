@@ -267,12 +267,12 @@ async fn protected_file_is_restored_from_a_hard_link_that_still_has_the_old_cont
     let why = node.verify().await.unwrap_err();
     assert!(
         why.contains(
-            "/etc/default/shop/large (content changed, modification time changed; the protected folder was \
-             too large to back up"
+            "/etc/default/shop/large (content changed, modification time changed). Cause: the agent has no \
+             copy, because the folder was too large"
         ),
         "{why}"
     );
-    assert!(why.contains("/etc/default/shop/stray (newly created; "), "{why}");
+    assert!(why.contains("/etc/default/shop/stray (newly created). Cause: "), "{why}");
     assert_eq!(
         fs::read_to_string(node.at("/etc/default/shop/large")).unwrap(),
         "less",
@@ -292,7 +292,7 @@ async fn verification_fails_if_a_protected_folder_was_replaced() {
     fs::rename(node.at("/var/lib/cni"), node.at("/var/lib/cni-old")).unwrap();
     fs::create_dir(node.at("/var/lib/cni")).unwrap();
     let why = node.verify().await.unwrap_err();
-    assert!(why.contains("/var/lib/cni (replaced by another folder; "), "{why}");
+    assert!(why.contains("/var/lib/cni (replaced by another folder). Cause: "), "{why}");
 }
 
 #[tokio::test]

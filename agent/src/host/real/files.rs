@@ -71,9 +71,10 @@ impl RealFiles {
 
 /// The error for a path that is not below `folder`.
 pub(super) fn outside(path: &Utf8Path, folder: &Utf8Path) -> HostError {
+    let why = if path.is_absolute() { format!("inside the folder {folder}") } else { "absolute".to_owned() };
     HostError::Malformed {
         what: format!("the agent refuses to use the path {path}"),
-        why: format!("the path is not inside the folder {folder}. Note: Nothing was changed"),
+        why: format!("the path is not {why}. Note: Nothing was changed"),
     }
 }
 

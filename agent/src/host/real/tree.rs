@@ -171,8 +171,7 @@ type Visit<'a> = dyn FnMut(&Entry<'_>) -> HostResult<()> + 'a;
 
 /// Calls `visit` for every file and folder at or below `path`. A folder is visited after its
 /// content. Does nothing if the path does not exist. With [`Mounts::Crossed`], `path` itself may be
-/// a mount point. In this mode, the walk also enters a mount point below `path` if it is on the
-/// same file system as `path`.
+/// a mount point. In this mode, the walk also enters bind mounts from the same file system.
 fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
     if !exists(path)? {
         return Ok(());

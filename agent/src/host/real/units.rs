@@ -525,7 +525,7 @@ impl UnitProperties {
             ("inactive", ..) => End::Forgotten,
             ("active", nix::libc::CLD_EXITED, 0) => End::Well,
             (_, nix::libc::CLD_EXITED, 0) => End::Badly(format!(
-                "systemd reports a failure ({}), although the exit status was 0",
+                "systemd reports the result `{}`, although the exit status was 0",
                 self.result
             )),
             (_, nix::libc::CLD_EXITED, status) => End::Badly(format!("exit status {status}")),
@@ -533,7 +533,7 @@ impl UnitProperties {
             (_, nix::libc::CLD_DUMPED, signal) => {
                 End::Killed(format!("{}, core dumped", signal_name(signal)))
             }
-            _ => End::Badly(format!("systemd reports the result {}", self.result)),
+            _ => End::Badly(format!("systemd reports the result `{}`", self.result)),
         }
     }
 

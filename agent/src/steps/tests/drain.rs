@@ -125,10 +125,9 @@ fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Dur
     leased.since(restarted)
 }
 
-/// Returns the two steps that must wait for the Service proxy after a restart of the API server.
-/// Without this wait, pods would be evicted too early. The first step is `drain` on a control
-/// plane. The second step is `verify-node`, which evicts no pods itself, but may be followed at
-/// once by the next node's drain.
+/// Returns `drain` and `verify-node`. After a restart of the API server, both steps must wait until
+/// the Service proxy has reconnected. Otherwise Services could send traffic to evicted pods.
+/// `verify-node` evicts no pods, but the next node's drain may follow at once.
 fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }

@@ -122,8 +122,8 @@ fn every_step_can_safely_be_undone_twice() {
     }
 }
 
-/// Runs the steps many times, and injects one fault per run. There is one run for each combination
-/// of a fault in `faults` and a change to the node. The fault happens just before that change.
+/// Runs the steps many times, with one fault per run. Each fault in `faults` is injected before
+/// each change that the steps make to the node.
 ///
 /// After each run, calls the closure `then` with the interrupted node, the step's index and a
 /// description of the fault.

@@ -44,7 +44,7 @@ fn upgrade_keeps_a_manifest_edit_made_after_the_backup() {
         &leased.read(SCHEDULER).unwrap(),
         &["--profiling=false", "--leader-elect=true", ":v1.31.2"],
     );
-    leased.reported("was edited after the node was backed up. Note: --profiling=false is kept");
+    leased.reported("was edited after the node was backed up. Note: the upgrade keeps --profiling=false");
 }
 
 #[test]

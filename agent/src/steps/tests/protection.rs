@@ -94,7 +94,7 @@ fn changes_unrelated_to_the_upgrade_are_reported_but_not_undone() {
         .log
         .lines()
         .into_iter()
-        .filter(|line| line.contains("the agent does not undo these changes"))
+        .filter(|line| line.contains("the agent keeps these changes"))
         .collect();
     let [report] = reports.as_slice() else { panic!("{reports:#?}") };
     assert_contains_all(report, &["/root/.ssh/authorized_keys (content", "/etc/machine-id (deleted"]);
@@ -114,8 +114,8 @@ fn verification_fails_if_a_protected_file_cannot_be_restored() {
     assert_contains_all(
         &why,
         &[
-            "/etc/default/shop/small (content changed; ",
-            "/etc/default/shop/new (newly created; ",
+            "/etc/default/shop/small (content changed). Cause: the agent has no copy",
+            "/etc/default/shop/new (newly created). Cause: the agent removes new files only",
             "`liftlock retry w1`",
         ],
     );
@@ -158,7 +158,7 @@ fn protected_log_may_grow_and_rotate_but_not_be_rewritten() {
     remove(&leased, &format!("{log}.1"));
     assert_contains_all(
         &leased.fail("verify-protected-paths"),
-        &[&format!("{log} (existing content of the log was changed")],
+        &[&format!("{log} (old log entries were changed")],
     );
     remove(&leased, log);
     assert_contains_all(&leased.fail("verify-protected-paths"), &[&format!("{log} (deleted")]);
@@ -190,7 +190,7 @@ fn invalid_protection_rule_stops_the_upgrade_before_any_change() {
 fn verification_fails_if_the_saved_state_of_protected_paths_is_missing_or_damaged() {
     let mut leased = worker();
     assert_eq!(leased.carry(&leased.step("back-up-node")), End::Done);
-    assert_contains_all(&leased.fail("verify-protected-paths"), &["has not saved their earlier state"]);
+    assert_contains_all(&leased.fail("verify-protected-paths"), &["has no record of these files"]);
     assert_eq!(leased.carry(&Step::SealProtectedPaths {}), End::Done);
     let manifest = leased.backups().remove(0).join("protected.json");
     put(&leased, manifest.as_str(), "{}", 0o600);

@@ -213,7 +213,7 @@ fn redeploy_is_refused_if_its_settings_are_wrong() {
         (|it| it.keeps.clear(), "is on the root file system"),
         (
             |it| it.keeps.push("/var/lib".into()),
-            "the agent's state folder /var/lib/liftlock would survive the replacement",
+            "the agent's state folder /var/lib/liftlock would not be erased",
         ),
         (|it| it.command[0] = "/opt/none".to_owned(), "/opt/none"),
     ] {
@@ -290,7 +290,7 @@ fn files_are_restored_only_once_after_a_redeploy() {
     for token in [7, 8] {
         leased.lease_again(token);
         let Ok(Imported::Nothing(why)) = bring_back(&leased, "w1") else { panic!("lease {token}") };
-        assert_contains_all(&why, &["has already been in use", "has received lease"]);
+        assert_contains_all(&why, &["this system is not new", "has already received lease"]);
         assert_eq!(leased.read(CNI).as_deref(), Some("changed since"));
     }
     leased.meddle(|machine| machine.disk.put("/var/lib/liftlock/fence", "6 00000000\n", 0o600));
@@ -301,7 +301,7 @@ fn files_are_restored_only_once_after_a_redeploy() {
 /// After a redeploy, the agent restores its exported files only if the new system has not been used
 /// yet. A system counts as used if it already has journals.
 #[test]
-fn import_is_skipped_if_the_new_operating_system_has_already_been_used() {
+fn saved_files_are_restored_only_on_a_fresh_operating_system() {
     let leased = bare();
     bring_back(&leased, "w1").unwrap();
     let state = Utf8Path::new("/var/lib/liftlock");

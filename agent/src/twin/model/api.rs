@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_side_apply_removes_fields_that_it_no_longer_applies_and_keeps_fields_set_by_others() {
+    fn server_side_apply_removes_omitted_fields_but_keeps_fields_of_other_managers() {
         let made = apply(None, &json!({"data": {"a": "1", "b": "2"}}), false).unwrap();
         let mut foreign = made;
         foreign.object["data"]["c"] = json!("3");

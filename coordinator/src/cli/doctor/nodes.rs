@@ -69,7 +69,9 @@ pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<
         )
     };
     let found = facts.map_or("", |facts| facts.agent_version.as_str());
-    let version = if found == version || found.is_empty() {
+    let version = if found.is_empty() {
+        Check::passed("version", "the agent has not reported its version yet")
+    } else if found == version {
         Check::passed("version", "the agent and the coordinator have the same version")
     } else {
         Check::warning(

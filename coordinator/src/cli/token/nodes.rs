@@ -177,7 +177,7 @@ pub(super) async fn without_agent(desk: &CliContext, kubeconfig: &Path) -> Resul
         nodes.into_iter().partition(|node| enrolled.contains(node.as_str()));
     if !done.is_empty() {
         output::note(&format!(
-            "Skipped {} whose agent already has a certificate from the coordinator.",
+            "Skipped {} with an agent that is already enrolled.",
             counted(done.len(), "node")
         ));
     }

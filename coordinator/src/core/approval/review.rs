@@ -16,7 +16,7 @@ use super::Proposal;
 use crate::core::plan::planning::is_sealed;
 use crate::core::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
 
-/// The advice for a plan that a coordinator of the same version never makes.
+/// The advice if the coordinator has sent an inconsistent plan.
 const NOT_TRUSTED: &str = "Hint: Check that this machine and the coordinator run the same version of \
                            Liftlock. If they do, the coordinator is faulty or was tampered with";
 
@@ -48,7 +48,7 @@ impl Proposal {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
                 if let Some(step) = steps.find(|step| !is_step_allowed(step, planned, plan)) {
                     return Some(format!(
-                        "the step {} on {} contradicts the target version or the options of plan {}. \
+                        "the step {} on {} does not fit the target version and the options of plan {}. \
                          {NOT_TRUSTED}",
                         step.name(),
                         planned.name,

@@ -110,9 +110,8 @@ impl RewrittenFile {
     /// the settings that the upgrade would overwrite. Returns the settings that are new in this
     /// report.
     ///
-    /// Returns an empty list if the file has not changed since `earlier`. `self.lost` can still
-    /// have new entries in that case, but they come from a change in the cluster's configuration,
-    /// not from an operator's edit of the file.
+    /// Only edits of the file count. If the file has not changed since `earlier`, the result is
+    /// empty, even if the cluster's configuration has changed.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

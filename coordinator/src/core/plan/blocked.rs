@@ -6,7 +6,7 @@ use liftlock_proto::blocked::{NodePolicy, ON_BLOCKED, OnBlocked};
 use liftlock_proto::plan::{PlannedNode, Policy};
 use liftlock_proto::step::Step;
 
-use crate::core::lists::listed;
+use crate::core::lists::listed_or_none;
 use crate::core::plan::gates;
 use crate::core::plan::refusal::Refusal;
 use crate::core::plan::situation::{Candidate, Situation};
@@ -60,7 +60,7 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
     for NodePolicy { name, .. } in &policy.workers.nodes {
         let why = match situation.nodes().find(|node| node.name.as_str() == name) {
             _ if !seen.insert(name) => {
-                "has two entries in the field `workers.nodes`. Hint: Remove one of them".to_owned()
+                "is listed twice in `workers.nodes`. Hint: Remove one of the two entries".to_owned()
             }
             Some(node) if !node.control_plane() => continue,
             Some(_) => {
@@ -72,7 +72,7 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
                 let workers = situation.nodes().filter(|node| !node.control_plane());
                 format!(
                     "is not a node of this cluster. Note: The cluster's workers are {}",
-                    listed(workers.map(|node| node.name))
+                    listed_or_none(workers.map(|node| node.name))
                 )
             }
         };

@@ -194,8 +194,8 @@ impl Catalogue {
                     text,
                     release.span(),
                     &format!(
-                        "this [[etcd]] section has no effect, because Liftlock knows no upgrade from etcd \
-                         {chosen} to a later minor version. Hint: Remove the section"
+                        "this [[etcd]] section is invalid. Liftlock never installs etcd {chosen} to \
+                         prepare an upgrade. Hint: Remove the section"
                     ),
                 )),
             }
@@ -277,16 +277,16 @@ impl Catalogue {
     }
 
     /// Returns the closest approved version below `version` and the closest approved version above
-    /// it. Each is returned only if it is newer than `present`, the cluster's current version.
+    /// it. Only versions that are newer than `present`, the cluster's current version, count.
     pub fn nearest(
         &self,
         version: KubernetesVersion,
         present: Option<KubernetesVersion>,
     ) -> Vec<KubernetesVersion> {
-        let before = self.approved().rfind(|approved| *approved < version);
-        let after = self.approved().find(|approved| *approved > version);
         let newer = |version: &KubernetesVersion| present.is_none_or(|present| *version > present);
-        before.into_iter().chain(after).filter(newer).collect()
+        let before = self.approved().rfind(|approved| *approved < version && newer(approved));
+        let after = self.approved().find(|approved| *approved > version && newer(approved));
+        before.into_iter().chain(after).collect()
     }
 }
 
@@ -394,5 +394,7 @@ mod tests {
         assert_eq!(nearest(None), [version("v1.20.3"), version("v1.20.9")]);
         assert_eq!(nearest(Some("v1.20.3")), [version("v1.20.9")]);
         assert_eq!(nearest(Some("v1.20.9")), []);
+        let older = catalogue.nearest(version("v1.20.1"), Some(version("v1.20.3")));
+        assert_eq!(older, [version("v1.20.9")]);
     }
 }

@@ -206,13 +206,11 @@ pub fn make_etcd_stop(
 /// Checks every gate at every stop on the way to a target. Returns each gate with its worst verdict
 /// and its findings.
 ///
-/// This function reports every closed gate that [`make_path`] reports. The two functions differ if
-/// a stop is impossible, for example because its release is not available. `make_path` then reports
-/// only why the stop is impossible. This function also checks the gates at that stop, so it may
-/// report more closed gates.
+/// Unlike [`make_path`], this function also checks the gates at an impossible stop, such as one
+/// whose release is not available. So it may report more closed gates.
 ///
-/// `make_path` may refuse a path before it has checked every gate, for example if no control plane
-/// has sent a report. An unchecked gate can then have the verdict `Unknown` and no findings.
+/// Some gates cannot be checked, for example if no control plane has sent a report. Such a gate can
+/// have the verdict `Unknown` and no findings.
 pub fn gates_on_the_way(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -300,12 +298,11 @@ impl PredictedStop<'_> {
         if self.number == 1 { situation } else { situation.predicted() }
     }
 
-    /// If this stop cannot be planned, returns a [`Situation`] for a direct upgrade to `target`,
-    /// the path's final version. Otherwise returns `None`.
+    /// Lets the gate `unknown-minor` check the final version, `target`, when planning has failed at
+    /// this stop. Returns the gate's input as if the cluster were upgraded directly to `target`.
+    /// Returns `None` if this stop can be planned.
     ///
-    /// The gate `unknown-minor` uses this `Situation` to check `target`, although planning never
-    /// reached that version. The other gates cannot use it, because they depend on the intermediate
-    /// stops.
+    /// The other gates cannot use this input, because they depend on the intermediate stops.
     fn direct_upgrade_situation(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
         self.missing.as_ref().map(|_| Situation::new(&self.report, target))
     }
@@ -543,7 +540,7 @@ fn not_approved(
         }
     };
     format!(
-        "the releases that all nodes can install ({}) are not in your catalogue of approved versions. \
+        "the releases that all nodes can install ({}) are not approved in the version catalogue. \
          {what_to_do}",
         listed(for_all)
     )

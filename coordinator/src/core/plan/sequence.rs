@@ -199,10 +199,9 @@ pub fn keep_a_snapshot() -> Vec<Step> {
 /// Returns the steps that delete the Node objects of `leavers`, the machines that have left the
 /// cluster. One of the remaining control planes runs these steps.
 ///
-/// If a control plane has left, it is the only entry in `leavers`, and the steps also remove its
-/// etcd member. `answered` is true if the agent of the removed control plane was still reachable,
-/// and made a backup before the node left. If `answered` is false, the steps first take a snapshot
-/// of etcd.
+/// Control planes leave one at a time, and the steps also remove their etcd member. `answered` says
+/// whether the leaving control plane could still make a backup. If it could not, the steps first
+/// take a snapshot of etcd.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

@@ -31,9 +31,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,
-        "the workers would skip {version}, but your catalogue of Kubernetes versions marks it as required. \
-         Cause: the strategy `{}` replaces the workers with machines that start at the target version. \
-         Hint: Upgrade the cluster to {version} first",
+        "the workers would skip {version}, but the version catalogue marks it as required. Cause: the \
+         strategy `{}` replaces the workers with machines that start at the target version. Hint: Upgrade \
+         the cluster to {version} first",
         policy.workers.strategy
     )
 }

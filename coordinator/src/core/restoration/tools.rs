@@ -112,7 +112,7 @@ impl Tools {
             format!("etcdctl {etcd}")
         };
         vec![Instruction::Do(format!(
-            "install {what}. This node has no program or container image that can restore the snapshot"
+            "install {what}. The next commands need it, and this node has no image that contains it"
         ))]
     }
 

@@ -47,6 +47,7 @@ impl Rollout {
                 pending.map(|(planned, _)| planned),
                 ["must be prepared for the rollout"; 2],
                 &is_revoked,
+                self,
             ) {
                 return Some(why);
             }
@@ -59,6 +60,7 @@ impl Rollout {
             due.into_iter().map(|(planned, _)| planned),
             ["is next", "are next"],
             &is_revoked,
+            self,
         )
     }
 
@@ -117,6 +119,7 @@ fn not_connected_message<'a>(
     nodes: impl Iterator<Item = &'a PlannedNode>,
     [one, several]: [&str; 2],
     is_revoked: &impl Fn(&NodeName) -> bool,
+    rollout: &Rollout,
 ) -> Option<String> {
     let nodes: Vec<&PlannedNode> = nodes.collect();
     let names: Vec<&NodeName> = nodes.iter().map(|planned| &planned.name).collect();
@@ -133,7 +136,7 @@ fn not_connected_message<'a>(
             named(&names)?
         )
     };
-    if nodes.iter().any(|planned| planned.role == Role::Worker) {
+    if names.iter().any(|node| rollout.can_do_without(node)) {
         message += ". Hint: If a worker is lost permanently, run `kubectl delete node NAME`. The rollout \
                     then continues without it";
     }

@@ -139,7 +139,7 @@ pub fn firing(body: &[u8]) -> Result<Vec<Alert>, AnswerError> {
 impl fmt::Display for Alert {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let label = |name: &str| self.labels.get(name).map(|value| shown(value));
-        f.write_str(&label("alertname").unwrap_or_else(|| "an alert without a name".to_owned()))?;
+        f.write_str(&label("alertname").unwrap_or_else(|| "unnamed alert".to_owned()))?;
         let names = ["severity", "namespace", "node", "instance"];
         let details = names.iter().filter_map(|name| Some(format!("{name} {}", label(name)?)));
         listed_if_any(details).map_or(Ok(()), |details| write!(f, " ({details})"))
@@ -154,9 +154,9 @@ impl fmt::Display for Alarm {
                 let verb = if alerts.len() == 1 { "an alert fires" } else { "alerts fire" };
                 write!(
                     f,
-                    "no node upgrade starts while {verb}: {}{more}. Hint: To ignore some alerts, add them \
-                     to `spec.alerts.ignore` with `liftlock edit`. Note: A rollout ignores all alerts if \
-                     you start it with --accept {ALERTS_GATE}",
+                    "the rollout waits while {verb}: {}{more}. Hint: To ignore some alerts, add them to \
+                     `spec.alerts.ignore` with `liftlock edit`. Note: A rollout ignores all alerts if you \
+                     start it with --accept {ALERTS_GATE}",
                     listed(alerts)
                 )
             }

@@ -208,14 +208,12 @@ impl Rollout {
         }
     }
 
-    /// Finds a node whose retry must run before the upgrade of `planned`. The returned node is in
-    /// the same pool as `planned`, but may be in another zone. However, while other nodes hold
-    /// leases, only a node in their zone is returned.
+    /// Finds a node in the pool of `planned` that must be retried first.
     ///
-    /// A node that waits for a retry counts against `maxUnavailable`. This can cause a deadlock:
-    /// `planned` waits until that node is available again, but that node's turn comes only after
-    /// `planned`. So the retry runs first. The retry does not reduce availability, because the node
-    /// is already unavailable.
+    /// A node that waits for a retry counts against `maxUnavailable`, so it can block `planned`
+    /// forever. Retrying it first is safe, because it is already unavailable.
+    ///
+    /// While leases are active, only a node in the zone of these leases is returned.
     fn node_to_retry_first(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })

@@ -187,14 +187,17 @@ pub enum TransitionError {
         plan: String,
     },
     /// The node no longer holds the lease with this fencing token.
-    #[error("node {node} no longer holds lease {token} and must not start another step ({present})")]
+    #[error(
+        "lease {token} of node {node} has ended, so the node must not start another step. Note: \
+         {present}"
+    )]
     StaleToken {
         /// The node's name.
         node: NodeName,
         /// The fencing token of the lease that the node no longer holds.
         token: FencingToken,
-        /// The part of the error message that names the node's current lease: `it holds lease 7` or
-        /// `it holds no lease`.
+        /// The part of the error message that names the node's current lease: `The node now holds
+        /// lease 7` or `The node holds no lease now`.
         present: String,
     },
     /// The node cannot get a lease now, for example because too many nodes of its pool are already

@@ -122,12 +122,12 @@ impl Hold {
     /// operator can then fix the files before the rollout reaches this node. Returns `None` if the
     /// node waits for another reason.
     pub fn warning(&self) -> Option<String> {
-        self.in_files("will not be upgraded")
+        self.in_files("cannot be upgraded yet")
     }
 
     /// Returns a message about files that prevent a node's upgrade. The message starts with the
-    /// node's name and the phrase in the argument `what`, such as `will not be upgraded`. The rest
-    /// of the message gives the files, the reason and the fix.
+    /// node's name and the phrase in the argument `what`, such as `cannot be upgraded yet`. The
+    /// rest of the message gives the files, the reason and the fix.
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(

@@ -137,7 +137,7 @@ pub struct Call {
 
 /// The error for a text that cannot be parsed as a [`Moment`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{0}\" is not a valid moment for a hook. Hint: Use a moment such as before-plan or after-node:w1")]
+#[error("\"{0}\" does not say when a hook runs. Hint: Use a value such as before-plan or after-node:w1")]
 pub struct MomentError(String);
 
 impl Hooks {
@@ -290,8 +290,8 @@ impl Call {
             None => format!("the rollout waits for {self}"),
             Some(why) => format!(
                 "{self} {}. Cause: {why}. Note: The coordinator retries the hook every minute. No node \
-                 upgrade starts until the hook succeeds. Hint: Fix the hook. Hint: Or remove it from \
-                 `spec.hooks` in the UpgradePlan, then run `liftlock edit -f FILE`",
+                 upgrade starts until the hook succeeds. Hint: If you cannot fix the hook, remove it from \
+                 `spec.hooks` in the UpgradePlan and run `liftlock edit -f FILE`",
                 match self.last.as_ref().map_or(1, |last| last.failures) {
                     0 | 1 => "has failed".to_owned(),
                     failures => format!("has failed {failures} times"),

@@ -23,9 +23,8 @@ impl Rollout {
     /// Records the current state of the files that kubeadm overwrites, so that later edits can be
     /// detected.
     ///
-    /// `earlier` is the rollout of the previous stop, if any. An edit made during that rollout is
-    /// not part of the recorded state. It still counts as a new edit, because the operator has not
-    /// seen it in any plan.
+    /// `earlier` is the rollout of the previous stop, if any. Edits that were made during that
+    /// rollout remain new edits, because the operator has not seen them in any plan.
     #[must_use]
     pub fn with_file_baseline(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {

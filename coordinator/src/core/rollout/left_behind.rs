@@ -8,7 +8,7 @@ use liftlock_proto::step::Step;
 use liftlock_proto::strategy::Part;
 
 use crate::core::etcdctl::etcdctl;
-use crate::core::lists::{listed, listed_if_any};
+use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::removed_by;
 use crate::core::rollout::{Intent, NodeState, Rollout};
 
@@ -55,7 +55,8 @@ impl Rollout {
         .filter_map(move |half| {
             let of_this =
                 self.nodes().filter(|(planned, state)| self.unfinished_work(planned, state) == Some(half));
-            let names: Vec<&str> = of_this.map(|(planned, _)| planned.name.as_str()).collect();
+            let nodes: Vec<&PlannedNode> = of_this.map(|(planned, _)| planned).collect();
+            let names: Vec<&str> = nodes.iter().map(|planned| planned.name.as_str()).collect();
             let (were, they) = if names.len() == 1 { ("was", "It") } else { ("were", "They") };
             let why = match half {
                 UnfinishedWork::Emptied => format!("{were} being drained"),
@@ -63,13 +64,15 @@ impl Rollout {
                 UnfinishedWork::GoingBack => format!("{were} not completely rolled back"),
                 UnfinishedWork::PartlyUpgraded => format!("{were} only partly upgraded"),
             };
+            let has_control_plane = nodes.iter().any(|planned| planned.role.is_control_plane());
+            let drift = ". If the gate `drift` reports the half-upgraded manifests, add `--accept drift`";
             let goes_on = if half == UnfinishedWork::Emptied {
                 String::new()
             } else {
                 format!(
                     " and may already run some components of {target}. Hint: To finish the upgrade, run \
-                     `liftlock apply {target}`. Hint: If the gate `drift` then refuses a half-upgraded \
-                     control plane, add `--accept drift`"
+                     `liftlock apply {target}`{}",
+                    if has_control_plane { drift } else { "" }
                 )
             };
             let listed = listed_if_any(&names)?;
@@ -176,51 +179,44 @@ impl Rollout {
             Part::Raise | Part::Empty | Part::End | Part::UpgradeEtcd => false,
         };
         let left: Vec<&PlannedNode> = self.nodes().filter(has_left).map(|(planned, _)| planned).collect();
-        let machines = listed_if_any(left.iter().map(|planned| &planned.name))?;
-        let names = || left.iter().map(|planned| &planned.name);
+        let names: Vec<&str> = left.iter().map(|planned| planned.name.as_str()).collect();
+        let machines = listed_if_any(&names)?;
         let control_planes = left.iter().filter(|planned| planned.role.is_control_plane());
         let members: Vec<&NodeName> = control_planes.map(|planned| &planned.name).collect();
-        let member = (!members.is_empty())
-            .then(|| format!("{}. Then run ", self.remove_members(&members, certificates)));
-        let its = if left.len() == 1 { "its Node" } else { "their Nodes" };
-        let of_etcd = match members.as_slice() {
-            [] => String::new(),
-            [_] if left.len() == 1 => " and its etcd member".to_owned(),
-            [name] => format!(" and the etcd member of {name}"),
-            several => format!(" and the etcd members of {}", listed(several)),
+        let (leftovers, etcd) = if members.is_empty() {
+            ("Node objects", String::new())
+        } else {
+            ("Node objects and etcd members", format!(". {}", self.remove_members(&members, certificates)))
         };
         Some(format!(
-            "{machines} left the cluster, but {its}{of_etcd} may still exist. Hint: To clean up, run {}{}",
-            member.unwrap_or_default(),
-            listed(names().map(|name| format!("`kubectl delete node {name}`")))
+            "the cluster may still have {leftovers} of removed machines ({machines}){etcd}. Hint: To delete \
+             the Node objects, run `kubectl delete node {}`",
+            names.join(" ")
         ))
     }
 
     /// The commands that remove a node from the cluster.
     fn leave(&self, name: &NodeName, role: Role, certificates: &str) -> String {
-        let member = if role.is_control_plane() {
-            format!("Then run {}. ", self.remove_members(&[name], certificates))
-        } else {
-            String::new()
-        };
         let reset = argv::kubeadm_reset(role).join(" ");
-        format!("`{reset}` on {name}. {member}Then run `kubectl delete node {name}`")
+        let commands = format!("`{reset}` on {name}. Then run `kubectl delete node {name}`");
+        if role.is_control_plane() {
+            format!("{commands}. {}", self.remove_members(&[name], certificates))
+        } else {
+            commands
+        }
     }
 
-    /// The commands that remove the etcd members of the nodes `names`. An etcd member has the same
-    /// name as its node.
+    /// A hint that says how to remove the etcd members of the nodes `names`. An etcd member has the
+    /// same name as its node.
     fn remove_members(&self, names: &[&NodeName], certificates: &str) -> String {
         let another =
             |planned: &&PlannedNode| planned.role.is_control_plane() && !names.contains(&&planned.name);
         let on = self.cleanup_control_plane().or_else(|| self.plan.nodes.iter().find(another));
         let on = on.map_or("CONTROL-PLANE", |planned| planned.name.as_str());
-        let condition = match names {
-            [name] => format!("If {name} is in the list"),
-            several => format!("For each removed node ({}) in the list", listed(several)),
-        };
         format!(
-            "`{} member list`. {condition}, remove it with etcdctl's `member remove ID`, using the same \
-             options",
+            "Hint: If `etcdctl member list` still shows {}, run `etcdctl member remove ID`. Note: To run \
+             etcdctl, use `{}`",
+            names.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(" or "),
             etcdctl(on, certificates)
         )
     }
@@ -230,15 +226,15 @@ fn uncordon(names: &str) -> String {
     format!("Hint: To allow scheduling again, run `kubectl uncordon {names}`")
 }
 
-/// Whether a new machine may have started `kubeadm join`. The rollback of a join has its own list of
-/// steps, so its progress does not show how far the join had come.
+/// Whether a new machine may have started `kubeadm join`. Always true during a rollback, because
+/// the coordinator then no longer knows how far the join had come.
 fn may_have_started_join(planned: &PlannedNode, state: &NodeState) -> bool {
     state.is_rolling_back()
         || state.started_steps(planned).any(|step| matches!(step, Step::KubeadmJoin { .. }))
 }
 
-/// Whether a leaving node has started `kubeadm reset`. Its rollback undoes the planned steps, so the
-/// progress of a rollback also counts.
+/// Whether a leaving node has started `kubeadm reset`. This also works during a rollback, because
+/// the node then reports positions in the same list of steps.
 fn has_started_reset(planned: &PlannedNode, state: &NodeState) -> bool {
     let reached = match state {
         NodeState::ToRollBack { progress, .. } => usize::try_from(progress.index).ok(),
@@ -306,7 +302,7 @@ mod tests {
         let joins = join(Role::ControlPlane, version(31), &Policy::default());
         let prepared = || NodeState::Prepared;
         let failed = replaces_cp2(failed_at(&joins, "kubeadm-join"), prepared(), prepared());
-        let list = format!("`{} member list`", etcdctl("cp1", CERTIFICATES));
+        let command = format!("To run etcdctl, use `{}`", etcdctl("cp1", CERTIFICATES));
         assert!(failed.left_behind("/srv/pki")[0].contains("--cacert=/srv/pki/etcd/ca.crt"));
         assert_one_message_with(
             &failed,
@@ -314,8 +310,8 @@ mod tests {
                 "cp4 may have joined the cluster only partly",
                 "etcd member, which puts the quorum at risk",
                 "`kubeadm reset --force` on cp4",
-                &list,
-                "`member remove ID`",
+                &command,
+                "If `etcdctl member list` still shows cp4, run `etcdctl member remove ID`",
                 "`kubectl delete node cp4`",
             ],
         );
@@ -334,9 +330,8 @@ mod tests {
         assert_one_message_with(
             &left,
             &[
-                "cp2 left the cluster",
-                "its etcd member",
-                "If cp2 is in the list",
+                "Node objects and etcd members of removed machines (cp2)",
+                "If `etcdctl member list` still shows cp2,",
                 "`kubectl delete node cp2`",
             ],
         );
@@ -349,12 +344,13 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn aborted_rollback_advises_a_reset_only_if_the_node_has_started_one() {
+    fn abort_suggests_kubeadm_reset_only_for_a_partly_reset_node() {
         let steps = leave(Role::Worker, &Policy::default());
         let with = |state| aborted(vec![("w1", Role::Worker, steps.clone(), state)]);
-        for (step, advice) in
-            [("drain", "`kubectl uncordon w1`"), ("kubeadm-reset", "`kubeadm reset --force`")]
-        {
+        for (step, advice) in [
+            ("drain", "`kubectl uncordon w1`"),
+            ("kubeadm-reset", "`kubeadm reset --force --skip-phases=remove-etcd-member` on w1"),
+        ] {
             let mut failed = failed_at(&steps, step);
             let NodeState::Failed { progress, purpose, .. } = &mut failed else { unreachable!() };
             *purpose = Purpose::RollBack;
@@ -380,11 +376,10 @@ mod tests {
         assert_one_message_with(
             &rollout,
             &[
-                "w1, cp2, cp3 left the cluster",
-                "the etcd members of cp2, cp3 may still exist",
+                "Node objects and etcd members of removed machines (w1, cp2, cp3)",
                 "exec etcd-cp1",
-                "For each removed node (cp2, cp3) in the list",
-                "`kubectl delete node cp3`",
+                "If `etcdctl member list` still shows cp2 or cp3,",
+                "`kubectl delete node w1 cp2 cp3`",
             ],
         );
     }

@@ -44,9 +44,9 @@ pub fn rollback_steps(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
 /// Returns the steps and the purpose for a node's lease.
 ///
 /// The purpose tells the agent whether to run the steps (`Purpose::Raise`) or to undo them
-/// (`Purpose::RollBack`). A rollback usually undoes the steps in the agent's journal. But some
-/// rollbacks consist of new steps that the agent must run. Such a rollback is therefore sent with
-/// `Purpose::Raise`.
+/// (`Purpose::RollBack`). Most rollbacks undo the steps in the agent's journal. Some run new steps
+/// instead, for example to remove a node that has just joined. These rollbacks use
+/// `Purpose::Raise`, like an upgrade.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match rollback_steps(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),

@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn started_phase_keeps_its_stored_name() {
+    fn stored_value_begun_is_read_as_started() {
         assert_eq!(serde_json::from_str::<Next>(r#"{"phase": "begun"}"#).unwrap(), Next::Started);
     }
 }

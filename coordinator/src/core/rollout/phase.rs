@@ -138,7 +138,7 @@ impl Rollout {
         }
         self.passed_over().map(|passed_over| Phase::Halted {
             reason: format!(
-                "all nodes are upgraded, except for those that could not be drained. Cause: {passed_over}"
+                "some nodes are not upgraded, because they could not be drained. Cause: {passed_over}"
             ),
         })
     }

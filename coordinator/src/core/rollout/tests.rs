@@ -447,7 +447,7 @@ fn retry_is_refused_if_the_node_holds_a_lease_or_is_unknown() {
 /// An agent reports a lease that the coordinator has no record of. That agent's node must then be
 /// upgraded again or rolled back.
 #[test]
-fn node_counts_as_changed_if_its_agent_reports_an_unknown_lease() {
+fn node_with_an_unknown_lease_is_treated_as_partly_upgraded() {
     let lost = after(&ready(2), &[granted("n0", 1), found("n1", 3)]);
     let raised = after(&lost, &[ended("n0", 1, None)]);
     assert_eq!(orders(&raised), [grant("n1", Purpose::Raise)]);

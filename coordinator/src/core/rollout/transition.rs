@@ -144,7 +144,7 @@ impl Rollout {
         if self.phase() != Phase::BetweenStops {
             return Err(TransitionError::NotNow {
                 what: "continue this rollout",
-                why: "the rollout is not waiting to start another upgrade".into(),
+                why: "the rollout is not between two stops".into(),
             });
         }
         self.path.next = next;
@@ -265,8 +265,15 @@ impl Rollout {
 }
 
 fn stale(node: &NodeName, token: FencingToken, state: &NodeState) -> TransitionError {
-    let present = state
-        .lease()
-        .map_or_else(|| "it holds no lease".to_owned(), |lease| format!("it holds lease {}", lease.token));
+    let present = state.lease().map_or_else(
+        || "The node holds no lease now".to_owned(),
+        |lease| {
+            format!(
+                "The node now holds \
+             lease {}",
+                lease.token
+            )
+        },
+    );
     TransitionError::StaleToken { node: node.clone(), token, present }
 }

@@ -37,7 +37,7 @@ fn enrolment_error_mentions_the_clock_if_a_revocation_is_dated_in_the_future() {
     coordinator.clock.set(NOON);
     assert_fails(
         coordinator.enroll(&coordinator.token("w1"), "w1"),
-        &["up to 2027-11-28", "are revoked", "clock"],
+        &["until 2027-11-28", "were revoked", "clock"],
     );
 }
 

@@ -112,7 +112,7 @@ fn coordinator_warns_in_advance_if_an_upgrade_would_lose_a_custom_setting() {
     report_file(&coordinator, &agents[2..3], &["maxPods=250"]);
     assert_eq!(agents[0].grants().len(), 1, "the edit on cp3 does not hold cp1");
     let setting = format!("maxPods=250 in {FILE}");
-    assert_has(&warnings()[0], &["cp3 will not be upgraded", &setting, "`liftlock retry cp3`"]);
+    assert_has(&warnings()[0], &["cp3 cannot be upgraded yet", &setting, "`liftlock retry cp3`"]);
     report_file(&coordinator, &agents[2..3], &["maxPods=250"]);
     assert_eq!((warnings().len(), coordinator.count("warning")), (1, 1), "it is reported once");
 

@@ -26,9 +26,8 @@ fn marking(coordinator: Coordinator) -> Coordinator {
     coordinator.with(|keeper| keeper.with_taints(true))
 }
 
-/// Starts a rollout that puts a taint on each node that still needs its upgrade. Advances the
-/// rollout until the first control plane holds lease 1. By then, every control plane has confirmed
-/// that no node has the taint yet.
+/// Starts a rollout that will taint the nodes that are not upgraded yet. Returns when the first
+/// control plane holds lease 1. At that point, no node has the taint yet.
 fn running_with_marks() -> (Coordinator, Vec<Agent>) {
     let coordinator = marking(Coordinator::new());
     let mut agents: Vec<Agent> = Vec::new();

@@ -138,7 +138,7 @@ impl ResourceFollower {
             let acceptance = self.accept(object).await;
             match &acceptance {
                 Acceptance::Waiting(why) => {
-                    messages.push(format!("the object `{}` is not applied yet. Cause: {why}", object.name));
+                    messages.push(format!("the object `{}` is not applied. Cause: {why}", object.name));
                 }
                 Acceptance::Refused { why, .. } => {
                     messages.push(format!("the object `{}` is refused. Cause: {why}", object.name));
@@ -196,9 +196,7 @@ impl ResourceFollower {
             return Acceptance::StartedElsewhere;
         }
         if object.is_deleted {
-            return Acceptance::Waiting(
-                "this object is being deleted, so its upgrade does not start".to_owned(),
-            );
+            return Acceptance::Waiting("the object is being deleted".to_owned());
         }
         if let Some(plan) = self.keeper.unfinished() {
             let waits = format!("the active rollout (plan {plan}) has not ended yet");

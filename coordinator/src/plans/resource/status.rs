@@ -370,12 +370,12 @@ fn progressing(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
 }
 
 /// Describes the progress of a rollout for people, such as
-/// `stop 1 of 2, v1.20.2: w1 at step 4 of 12, drain; 1 of 3 nodes are upgraded`.
+/// `stop 1 of 2 (v1.35.3); w1 at step 4 of 12, drain; 1 of 3 nodes are upgraded`.
 fn progress(rollout: &v1::Rollout) -> String {
     let Nodes { total, raised, .. } = Nodes::of(rollout);
     let version = rollout.plan.as_ref().map(|plan| plan.to_version.as_str()).unwrap_or_default();
     let stops = usize::try_from(rollout.stop).unwrap_or_default() + rollout.onward.len();
-    let path = (stops > 1).then(|| format!("stop {} of {stops}, {version}: ", rollout.stop));
+    let path = (stops > 1).then(|| format!("stop {} of {stops} ({version}); ", rollout.stop));
     let leased = leased(rollout).map(|node| match node.step.as_str() {
         "" => format!("{} is being changed; ", node.name),
         step => format!("{} at step {} of {}, {step}; ", node.name, node.step_number, node.steps_total),

@@ -95,7 +95,7 @@ async fn hook_error_shows_the_exit_status_and_the_last_lines_of_output() {
     );
     let status = "hook an argument; true` ended with exit status: 7";
     let failed = hooks.call(&before_w1(by_name())).await;
-    assert_fails(failed, &[status, "its last output: line 3\n", "line 11\nno"]);
+    assert_fails(failed, &[status, "Command's last output: line 3\n", "line 11\nno"]);
     let unknown = Hooks::default().call(&before_w1(by_name())).await;
     assert_fails(unknown, &["no longer has [hooks.hook]"]);
 }
@@ -105,7 +105,7 @@ async fn timeout_kills_a_hook_and_its_child_processes() {
     let folder = tempfile::tempdir().unwrap();
     let hooks = program(folder.path(), "echo begun; sleep 600 & sleep 600; echo never");
     let failed = hooks.call(&order(by_name(), Moment::BeforePlan, 1)).await;
-    assert_fails(failed, &["did not end within 1 s and was killed; its last output: begun"]);
+    assert_fails(failed, &["did not end within 1 s and was killed. Command's last output: begun"]);
 }
 
 /// The hook's background process keeps the output stream open. The output must still be reported.
@@ -116,7 +116,7 @@ async fn hook_result_is_reported_even_if_the_hook_leaves_a_process_running() {
     let failed = hooks.call(&before_w1(by_name())).await;
     let left = files::read(&folder.path().join("hook.left")).unwrap().unwrap();
     nix::sys::signal::kill(Pid::from_raw(left.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
-    assert_fails(failed, &["its last output: why"]);
+    assert_fails(failed, &["Command's last output: why"]);
 }
 
 // Invariant: HOOK-3
@@ -163,9 +163,9 @@ async fn hooks_that_other_users_can_change_are_refused() {
     assert!(hooks.targets.clone().checked(&config).is_ok());
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o722)).unwrap();
     let failed = hooks.call(&before_w1(by_name())).await;
-    assert_fails(failed, &["is writable by users other than root", "chmod go-w"]);
+    assert_fails(failed, &["users other than root can change", "chmod go-w"]);
     std::fs::set_permissions(&config, std::fs::Permissions::from_mode(0o620)).unwrap();
-    assert_fails(hooks.targets.checked(&config), &["is writable by users other than root"]);
+    assert_fails(hooks.targets.checked(&config), &["users other than root can change"]);
     assert!(HookTargets::default().checked(&config).is_ok(), "a file without hooks runs nothing");
 }
 

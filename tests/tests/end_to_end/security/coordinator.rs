@@ -97,7 +97,7 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
     assert!(fleet.cluster.is_cordoned("w1"));
 
     fleet.cluster.cordon("w1", false);
-    refuses(&mut w1, &signed(&older, ALICE), "a plan with a newer signature").await;
+    refuses(&mut w1, &signed(&older, ALICE), "a plan that was signed later").await;
     runs(&mut w1, &lease).await;
     assert!(!fleet.cluster.is_cordoned("w1"), "the node has run the same steps again");
     let both = approval(&newer, ALICE, &[Purpose::Raise, Purpose::RollBack], in_an_hour());

@@ -2,7 +2,7 @@
 
 mod coordinator;
 mod identities;
-mod network_half;
+mod network_process;
 mod rights;
 mod secrets;
 mod signing;

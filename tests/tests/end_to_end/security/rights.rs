@@ -122,7 +122,7 @@ async fn revoking_an_operator_also_revokes_the_unused_tokens_they_created() {
     let given = fleet.token(&["--operator", "dan"]).await.unwrap();
     let revoked = fleet.cli(&["token", "revoke", &used]).await.unwrap().success().unwrap();
     revoked.stderr.must_contain(&[
-        &format!("operator dan created them: {}.", id(&own)),
+        &format!("operator dan created: {}.", id(&own)),
         &format!("still give access: {}.", id(&given)),
     ]);
     let file = fleet.folder().join("spare");
@@ -139,7 +139,7 @@ async fn revoking_an_operator_also_revokes_the_unused_tokens_they_created() {
 }
 
 #[tokio::test]
-async fn revoking_an_operator_also_revokes_tokens_that_the_operator_creates_at_that_moment() {
+async fn revoking_an_operator_also_revokes_tokens_created_concurrently() {
     let fleet = fleet(0).await;
     let mut dan = Operator::connect(&log_in(&fleet, &["--operator", "dan"]).await).await.unwrap();
     let used = fs::read_to_string(fleet.folder().join("dan")).unwrap();

@@ -39,8 +39,8 @@ enum Taken {
     User(&'static [&'static str]),
     /// The identity of the agent on w2.
     Worker,
-    /// The network half of the agent on the attacked node.
-    NetworkHalf,
+    /// The network process of the agent on the attacked node.
+    NetworkProcess,
     /// The attacker controls the coordinator's machine, and has the private keys of the operators
     /// that this variant names.
     Coordinator(&'static [&'static str]),
@@ -90,12 +90,12 @@ rows! {
     rollouts: "an operator's login with `--rights rollouts`", 0,
         Taken::User(&["--operator", "otto", "--rights", "rollouts"]), "membership";
     operator: "an operator's login with all rights", 0, Taken::User(&["--operator", "otto"]), "";
-    network_half: "the network half of that node's agent", 0, Taken::NetworkHalf, "";
+    network_process: "the network process of that node's agent", 0, Taken::NetworkProcess, "";
     plain_backup: "an unencrypted backup of the coordinator", 0, Taken::Backup { encrypted: false }, "";
     coordinator: "the coordinator's machine", 0, Taken::Coordinator(&[]), "";
     signed_operator: "an operator's login with all rights (if plans must be signed)", 1,
         Taken::User(&["--operator", "otto"]), "too few valid signatures";
-    signed_network_half: "the network half of that node's agent (if plans must be signed)", 1, Taken::NetworkHalf, super::NO_VALID_SIGNATURE;
+    signed_network_process: "the network process of that node's agent (if plans must be signed)", 1, Taken::NetworkProcess, super::NO_VALID_SIGNATURE;
     signed_coordinator: "the coordinator's machine (if plans must be signed)", 1, Taken::Coordinator(&["mallory"]), super::NO_VALID_SIGNATURE;
     one_key_of_two: "the coordinator's machine and one of two required signing keys (if plans must be signed)", 2,
         Taken::Coordinator(&["alice", "alice"]), "too few valid signatures. The node's agent.toml requires \
@@ -144,8 +144,9 @@ async fn attack(fleet: &mut Fleet, taken: Taken, goal: Goal) -> Result<(), Strin
         Taken::Worker => {
             return as_user(fleet, channel(fleet, &identity_in(&identity_of(fleet, "w2"))), goal).await;
         }
-        Taken::NetworkHalf => {
-            return as_coordinator(Victim::of_network_half(fleet, node).await.unwrap(), &ca, &[], goal).await;
+        Taken::NetworkProcess => {
+            return as_coordinator(Victim::of_network_process(fleet, node).await.unwrap(), &ca, &[], goal)
+                .await;
         }
         Taken::Coordinator(keys) => (fleet.coordinator_state(), keys),
         Taken::Backup { encrypted } => (stolen_backup(fleet, encrypted).await?, &[][..]),

@@ -67,14 +67,16 @@ fn differ(situation: &Situation<'_>) -> Vec<Finding> {
         return Vec::new();
     }
     let descriptions = by_digest.into_iter().map(|(digest, nodes)| {
-        let digest = digest.map(|digest| format!("{}…", digest.get(..12).unwrap_or(digest)));
-        format!("{} on {}", digest.as_deref().unwrap_or("none"), listed(nodes))
+        let nodes = listed(nodes);
+        match digest.map(|digest| digest.get(..12).unwrap_or(digest)) {
+            Some(digest) => format!("Note: The manifests on {nodes} have the SHA-256 {digest}…"),
+            None => format!("Note: There are no manifests on {nodes}"),
+        }
     });
     vec![Finding::closed(format!(
-        "the add-on manifests for {name} differ between the control planes. Note: Their SHA-256 checksums \
-         are {}. Hint: Make these files and the section [addons] of agent.toml the same on every control \
-         plane",
-        descriptions.collect::<Vec<_>>().join("; ")
+        "the add-on manifests for {name} differ between the control planes. {}. Hint: Make these files and \
+         the section [addons] of agent.toml the same on every control plane",
+        descriptions.collect::<Vec<_>>().join(". ")
     ))]
 }
 
@@ -136,9 +138,10 @@ mod tests {
             (
                 &[("cp3", "v1.31", "b")][..],
                 "addons-differ",
-                "aaaaaaaaaaaa… on cp1, cp2; bbbbbbbbbbbb… on cp3",
+                "on cp1, cp2 have the SHA-256 aaaaaaaaaaaa…. Note: The manifests on cp3 have the SHA-256 \
+                 bbbbbbbbbbbb…",
             ),
-            (&[], "addons-differ", "none on cp3"),
+            (&[], "addons-differ", "no manifests on cp3"),
             (&[("cp3", "v1.31", "!")], "addons-unreadable", "on cp3"),
         ] {
             let refusals = refusals(on_cp3);

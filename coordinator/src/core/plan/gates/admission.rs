@@ -50,7 +50,7 @@ pub(super) static JOB: Gate = Gate {
 /// So no pod could be created, not even a new pod of the webhook.
 pub(super) static LONE_WEBHOOK: Gate = Gate {
     name: "lone-webhook",
-    about: "every admission webhook that must approve its own pods runs on at least two nodes",
+    about: "each admission webhook that must approve its own pods has replicas on at least two nodes",
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Cluster(|situation, cluster| {

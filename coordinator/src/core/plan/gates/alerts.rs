@@ -12,8 +12,7 @@ pub(crate) const ALERTS_GATE: &str = "alerts-firing";
 /// report alerts, and each rollout has its own alert filter.
 pub(super) static FIRING: Gate = Gate {
     name: ALERTS_GATE,
-    about: "Prometheus reports no firing alert. Liftlock checks this before each node's upgrade, but not \
-            when it makes the plan",
+    about: "Prometheus reports no firing alert (not checked by `liftlock plan`)",
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Elsewhere,

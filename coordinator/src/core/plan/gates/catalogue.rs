@@ -6,7 +6,7 @@ use crate::core::plan::catalogue::Entry;
 /// Refuses a target version that the catalogue lists as bad.
 pub(super) static KNOWN_BAD: Gate = Gate {
     name: "known-bad",
-    about: "your catalogue of Kubernetes versions does not list the target version as bad",
+    about: "the version catalogue does not list the target version as bad",
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -15,7 +15,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
             Some(Entry::KnownBad { why }) if needs_upgrade(situation) => {
                 let why = why.trim().trim_end_matches('.');
                 Some(format!(
-                    "your catalogue of Kubernetes versions lists {target} as bad. Cause: {why}. {}",
+                    "the version catalogue lists {target} as bad. Cause: {why}. {}",
                     allowed(situation)
                 ))
             }
@@ -28,15 +28,14 @@ pub(super) static KNOWN_BAD: Gate = Gate {
 /// Refuses a target version that the operator has not approved in the catalogue.
 pub(super) static OFF_CATALOGUE: Gate = Gate {
     name: "off-catalogue",
-    about: "your version catalogue, if you have one, approves the target version",
+    about: "the version catalogue lists the target version as approved (not checked without a catalogue)",
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
         let (target, catalogue) = (situation.target, situation.catalogue());
         let off = !catalogue.is_open() && catalogue.entry(target).is_none() && needs_upgrade(situation);
-        let found = off.then(|| {
-            format!("{target} is not in your catalogue of approved versions. {}", allowed(situation))
-        });
+        let found =
+            off.then(|| format!("{target} is not approved in the version catalogue. {}", allowed(situation)));
         found.map(Finding::closed).into_iter().collect()
     }),
 };
@@ -45,7 +44,7 @@ pub(super) static OFF_CATALOGUE: Gate = Gate {
 /// skip such a version.
 pub(super) static REQUIRED_STOP: Gate = Gate {
     name: "required-stop",
-    about: "the upgrade skips no version that your version catalogue requires",
+    about: "the upgrade skips no version that the version catalogue requires",
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {
@@ -53,8 +52,8 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
         let passed = situation.catalogue().required_between(present, target);
         let found = passed.map(|stop| {
             Finding::closed(format!(
-                "the upgrade from {present} to {target} must not skip {stop}. Cause: your catalogue of \
-                 Kubernetes versions marks {stop} as required. Hint: Upgrade every node to {stop} first"
+                "the upgrade from {present} to {target} must not skip {stop}. Cause: the version catalogue \
+                 marks {stop} as required. Hint: Upgrade every node to {stop} first"
             ))
         });
         found.collect()

@@ -75,7 +75,7 @@ pub(super) static LEARNER: Gate = Gate {
             let learners = etcd.members.iter().filter(|member| member.learner);
             let learners = listed_if_any(learners.map(|member| &member.name))?;
             Some(format!(
-                "the etcd member {learners} is still a learner, so it has no vote. Hint: Promote the member \
+                "some etcd members are learners and have no vote: {learners}. Hint: Promote each learner \
                  with `etcdctl member promote ID`. Hint: Or remove it with `etcdctl member remove ID`. \
                  Note: `etcdctl member list` shows the ID. Note: To run etcdctl, use `{}`",
                 etcd.etcdctl()
@@ -136,8 +136,10 @@ pub(super) static VERSION: Gate = Gate {
         // the path gets an extra stop that upgrades etcd first.
         let early = members_too_old_for(cluster, target).filter(|_| !situation.is_predicted()).map(
             |(minor, too_old)| {
-                let too_old =
-                    too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
+                let too_old = too_old.into_iter().map(|member| match member.version.as_str() {
+                    "" => format!("{} (unknown version)", member.name),
+                    version => format!("{} ({version})", member.name),
+                });
                 Finding::closed(format!(
                     "the upgrade to Kubernetes {} installs etcd {}, but these members are too old to be \
                      upgraded directly: {}. Note: Every member must first run etcd {} or later. Otherwise, \

@@ -123,7 +123,7 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
 /// not understand its requests.
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
-    about: "no control plane's kubelet will connect to an API server that is too old for it",
+    about: "each upgraded kubelet on a control plane will connect to an API server that is new enough",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {

@@ -37,8 +37,8 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
             fatal: true,
             ..Finding::because(
                 format!(
-                    "the agent on {name} cannot read a file that the upgrade overwrites. Hint: Repair that \
-                     file first"
+                    "the agent on {name} cannot read a file that the upgrade overwrites. Hint: Try again \
+                     when the file is repaired"
                 ),
                 why,
             )
@@ -52,7 +52,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
 /// objects without a warning.
 pub(super) static DRIFT: Gate = Gate {
     name: "drift",
-    about: "the upgrade keeps all your edits of manifests and of kube-proxy's DaemonSet",
+    about: "no edit of a manifest or of kube-proxy's DaemonSet would be lost",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Cluster(|situation, _| {
@@ -100,6 +100,14 @@ pub(super) static DRIFT: Gate = Gate {
 /// edits. Returns `None` if there are none.
 fn lost<'a>(edits: impl IntoIterator<Item = &'a Edit>) -> Option<String> {
     let lost = edits.into_iter().filter(|edit| edit.fate == Fate::Lost).map(|edit| {
+        if edit.value.is_empty() {
+            let (setting, file) = (&edit.setting, &edit.file);
+            let value = match edit.instead.as_str() {
+                "" => String::new(),
+                instead => format!(" with the value {}", plain(instead)),
+            };
+            return format!("Note: You removed {setting} from {file}, but kubeadm would add it again{value}");
+        }
         let fate = if edit.instead.is_empty() {
             "be removed".to_owned()
         } else {

@@ -189,7 +189,7 @@ pub(super) static API: Gate = Gate {
     check: GateCheck::Nodes(|situation, node| {
         let (from, to) = (situation.cluster()?.kubeadm_config_version.minor, situation.target.minor);
         let server = &node.agent().filter(|_| node.control_plane())?.findings.api_server;
-        node.check("which API versions clients request", server, |server| {
+        node.check("which API versions are in use", server, |server| {
             let gone = server.deprecated.iter().filter_map(|RequestedApi { api, removed_in: reported }| {
                 let reported = Some(*reported).filter(|&minor| minor > 0);
                 let minor = reported.or_else(|| removed_in(situation, Removed::Api, api))?;

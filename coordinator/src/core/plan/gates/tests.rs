@@ -341,7 +341,8 @@ fn problems_with_etcd_close_the_etcd_gates() {
     });
     // The suggested `etcdctl` command must run on cp2, because the learner cp1 does not support
     // every command.
-    let parts = ["cp1 is still a learner, so it has no vote", "exec etcd-cp2 -- etcdctl --endpoints="];
+    let parts =
+        ["some etcd members are learners and have no vote: cp1", "exec etcd-cp2 -- etcdctl --endpoints="];
     refuses(30, "etcd-learner", &parts, |report| {
         report.etcd_mut().members[0].learner = true;
     });

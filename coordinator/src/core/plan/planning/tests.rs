@@ -319,7 +319,7 @@ fn invalid_settings_for_blocked_drains_are_refused() {
     let workers = Workers { nodes, ..Workers::default() };
     let refusals = make_plan(&report, TO, &Policy { workers, ..accepting(&[API_OUTAGE]) }).unwrap_err();
     let expected = [
-        "w1, which has two entries",
+        "w1, which is listed twice",
         "cp1, which is a control plane",
         "w9, which is not a node",
         "\"never\" is not one of",

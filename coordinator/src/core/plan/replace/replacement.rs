@@ -147,9 +147,9 @@ pub(super) fn new_node(
     if report.object(with).is_some() && old != Some(with) {
         return Some(refusal!(
             "node-name-taken",
-            "the new machine {with} cannot join the cluster, because an old Node still has the name {with}. \
-             Hint: Choose a machine with another name. Hint: Or let the new machine replace the old Node of \
-             the same name: `liftlock replace {with} --with {with}`"
+            "the new machine {with} cannot join the cluster, because an old Node still has the name \
+             {with}. Hint: Choose a machine with another name. Hint: Or, if the new machine should replace \
+             the old Node {with}, run `liftlock replace {with} --with {with}`"
         ));
     }
     if !agent.offered.contains(&version) {

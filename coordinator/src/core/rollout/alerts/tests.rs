@@ -79,5 +79,5 @@ fn rollout_waits_if_alerts_cannot_be_queried() {
     assert!(message.contains("A0  [31m, A1  [31m, A2  [31m and 2 more"), "{message}");
     let long = all_of(vec![alert(&[("alertname", &"x".repeat(5000))])]);
     assert!(long.len() < 300, "{long}");
-    assert!(all_of(vec![alert(&[])]).contains("an alert without a name"));
+    assert!(all_of(vec![alert(&[])]).contains("unnamed alert"));
 }

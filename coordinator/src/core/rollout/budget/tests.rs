@@ -236,7 +236,7 @@ fn paused_rollout_still_rolls_back_a_node_after_a_blocked_drain() {
 
 // Invariant: CRASH-8
 #[test]
-fn node_whose_lease_is_missing_from_the_store_is_upgraded_before_nodes_in_other_zones() {
+fn other_zones_wait_for_a_node_with_an_unknown_lease() {
     let start = pooled(&["w1@w/a", "w2@w/b"], vec![pool("w", 1)], 0);
     let found = after(&start, &[Event::LeaseFound { node: name("w2"), lease: lease(1) }]);
     assert_eq!(due(&found), ["w2"]);

@@ -223,7 +223,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn hook_moment_is_unchanged_after_conversion_to_a_string_and_back() {
+fn hook_trigger_survives_conversion_to_a_string_and_back() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,

@@ -94,6 +94,12 @@ fn way_back(mut rollout: Rollout) -> Vec<String> {
     leased
 }
 
+#[test]
+fn deleting_a_lost_worker_is_not_suggested_while_nodes_are_replaced() {
+    let reason = surge().waits_for_absent(&BTreeSet::new(), |_| false, 0).unwrap();
+    assert!(reason.starts_with("n1 is next") && !reason.contains("kubectl delete node"), "{reason}");
+}
+
 // Invariant: REPLACE-2
 #[test]
 fn new_machines_join_before_any_old_node_leaves() {

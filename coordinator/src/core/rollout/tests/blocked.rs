@@ -23,7 +23,7 @@ fn worker_is_rolled_back_and_skipped_if_its_drain_is_blocked() {
     let Phase::Halted { reason } = rollout.phase() else { panic!("{:?}", rollout.phase()) };
     assert_eq!(
         reason,
-        "all nodes are upgraded, except for those that could not be drained. Cause: the drain of n1 was \
+        "some nodes are not upgraded, because they could not be drained. Cause: the drain of n1 was \
          blocked. Cause: a budget"
     );
     assert_eq!(rollout.ended_at_ms, None);

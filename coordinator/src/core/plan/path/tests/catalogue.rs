@@ -62,22 +62,21 @@ fn error_for_an_unapproved_version_lists_the_nearest_approved_versions() {
     let report = report(3, 2, minor(19, 2));
     let on_it = ["v1.19.2", "v1.19.7", "v1.20.2 bad", "v1.20.7"];
     let bad = refused(&report, minor(20, 2), &on_it);
-    let why = "your catalogue of Kubernetes versions lists v1.20.2 as bad. Cause: it loses pods. Hint: Use \
-               an approved version. The nearest are v1.19.7 and v1.20.7";
+    let why = "the version catalogue lists v1.20.2 as bad. Cause: it loses pods. Hint: Use an approved \
+         version. The nearest are v1.19.7 and v1.20.7";
     assert_eq!(bad, [("known-bad", why.to_owned())]);
     let off = refused(&report, minor(20, 7), &on_it[..3]);
-    let why = "v1.20.7 is not in your catalogue of approved versions. Hint: Use an approved version. The \
-               nearest is v1.19.7";
+    let why = "v1.20.7 is not approved in the version catalogue. Hint: Use an approved version. The \
+         nearest is v1.19.7";
     assert_eq!(off, [("off-catalogue", why.to_owned())]);
     let none = refused(&report, minor(20, 7), &["v1.19.2"]);
-    let why = "v1.20.7 is not in your catalogue of approved versions. Note: The catalogue approves no \
-               version newer than v1.19.2";
+    let why = "v1.20.7 is not approved in the version catalogue. Note: The catalogue approves no version \
+         newer than v1.19.2";
     assert_eq!(none, [("off-catalogue", why.to_owned())]);
     let unseen = ClusterReport::default();
     assert_eq!(
         refused(&unseen, minor(20, 7), &[])[0].1,
-        "v1.20.7 is not in your catalogue of approved versions. Note: The catalogue approves no version at \
-         all"
+        "v1.20.7 is not approved in the version catalogue. Note: The catalogue approves no version at all"
     );
 }
 
@@ -100,7 +99,7 @@ fn upgrade_is_refused_if_an_intermediate_minor_version_has_no_approved_release()
     assert_eq!((none.len(), none[0].0), (1, "off-catalogue"), "{none:?}");
     for part in [
         "the upgrade to v1.21.2 must go through v1.20",
-        "(v1.20.2, v1.20.7) are not in your catalogue",
+        "(v1.20.2, v1.20.7) are not approved in the version catalogue",
         "Add one of these v1.20 releases to the catalogue",
     ] {
         assert!(none[0].1.contains(part), "{part}: {none:?}");

@@ -115,7 +115,7 @@ fn reinstalled_machine_can_replace_the_dead_node_of_the_same_name() {
 }
 
 #[test]
-fn refusal_for_an_incomplete_upgrade_suggests_the_newer_version() {
+fn replacement_is_refused_with_advice_to_finish_the_upgrade() {
     // kubeadm-config says 1.30. An API server can be behind this version, or ahead of it.
     for (api_server, newer) in [(29, 30), (31, 31)] {
         let mut report = report();

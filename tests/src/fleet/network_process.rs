@@ -1,5 +1,5 @@
-//! Runs the network half of an agent with socket activation, as systemd does. The socket is created
-//! before the process starts, and stays open after the process ends.
+//! Runs the network process of an agent with socket activation, as systemd does. The socket is
+//! created before the process starts, and stays open after the process ends.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
@@ -11,9 +11,9 @@ use camino::{Utf8Path, Utf8PathBuf};
 use crate::fleet::binaries::Binaries;
 use crate::fleet::process::Process;
 
-/// The socket and the process of a network half.
+/// An agent's network process and its socket.
 #[derive(Debug)]
-pub struct NetworkHalf {
+pub struct NetworkProcess {
     process: Option<Process>,
     listener: UnixListener,
     binaries: &'static Binaries,
@@ -21,9 +21,9 @@ pub struct NetworkHalf {
     log: Utf8PathBuf,
 }
 
-impl NetworkHalf {
-    /// Starts the agent's network half. `agent` is the path of the agent's binary. Returns `None`
-    /// if this binary is too old to have a network half.
+impl NetworkProcess {
+    /// Starts the agent's network process. `agent` is the path of the agent's binary. Returns
+    /// `None` if this binary is too old to have a network process.
     pub(super) fn start(
         binaries: &'static Binaries,
         agent: &'static Utf8Path,
@@ -34,17 +34,17 @@ impl NetworkHalf {
             return Ok(None);
         }
         let listener = UnixListener::bind(socket).with_context(|| format!("cannot listen on {socket}"))?;
-        let mut half = Self { process: None, listener, binaries, agent, log: log.to_owned() };
-        half.restart()?;
-        Ok(Some(half))
+        let mut network = Self { process: None, listener, binaries, agent, log: log.to_owned() };
+        network.restart()?;
+        Ok(Some(network))
     }
 
-    /// The process of the network half; `None` after [`Self::take_over`] has killed it.
+    /// The network process; `None` after [`Self::take_over`] has killed it.
     pub fn process(&self) -> Option<&Process> {
         self.process.as_ref()
     }
 
-    /// Restarts the network half if its process has exited by itself.
+    /// Restarts the network process if it has exited by itself.
     pub(super) fn restart_if_ended(&mut self) -> Result<()> {
         if self.process.as_mut().is_some_and(|process| !process.runs()) { self.restart() } else { Ok(()) }
     }
@@ -57,8 +57,8 @@ impl NetworkHalf {
         Ok(())
     }
 
-    /// Kills the network half, and returns its listening socket. The agent's root half will
-    /// reconnect to this socket, so the caller can pose as the network half.
+    /// Kills the network process, and returns its listening socket. The agent's root process will
+    /// reconnect to this socket, so the caller can pose as the network process.
     pub fn take_over(&mut self) -> Result<UnixListener> {
         self.process = None;
         Ok(self.listener.try_clone()?)

@@ -1,4 +1,4 @@
-//! `liftlock-agent network`: the half of the agent that talks to other machines.
+//! `liftlock-agent network`: the process of the agent that talks to other machines.
 
 use std::future::{pending, ready};
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ pub fn listen(path: &Utf8Path) -> io::Result<blocking::UnixListener> {
     blocking::UnixListener::bind(path)
 }
 
-/// Carries out the requests of the root half. Returns only if the socket fails.
+/// Carries out the requests of the root process. Returns only if the socket fails.
 pub async fn serve(listener: UnixListener) -> io::Result<()> {
     loop {
         tokio::spawn(serve_one(listener.accept().await?.0));
@@ -69,10 +69,11 @@ async fn answer(to_root: OwnedWriteHalf, answers: impl Stream<Item = Answer>) {
     frames::send(to_root, answers.map(|answer| FromNetwork { kind: Some(answer) })).await;
 }
 
-/// Forwards messages between the root half and the coordinator, until one of them ends the session.
+/// Forwards messages between the root process and the coordinator, until one of them ends the
+/// session.
 async fn session(open: OpenSession, mut requests: Requests, to_root: OwnedWriteHalf) {
-    // The channel holds only one message. The other messages wait in the root half, which sends the
-    // most urgent one first.
+    // The channel holds only one message. The other messages wait in the root process, which sends
+    // the most urgent one first.
     let (sender, outgoing) = mpsc::channel(1);
     let upward = async {
         while let Some(Request::Message(message)) = requests.next().await {
@@ -127,8 +128,8 @@ async fn certificate(RequestCertificate { coordinator, trust, request }: Request
     }
 }
 
-/// Serves metrics until the root half closes the socket. For each scrape, this function asks the
-/// root half for the text of the metrics.
+/// Serves metrics until the root process closes the socket. For each scrape, this function asks the
+/// root process for the text of the metrics.
 async fn metrics(address: SocketAddr, mut requests: Requests, to_root: OwnedWriteHalf) {
     let (ask, asked) = mpsc::channel(1);
     let (wait, mut waiting) = mpsc::unbounded_channel::<oneshot::Sender<String>>();
@@ -139,8 +140,8 @@ async fn metrics(address: SocketAddr, mut requests: Requests, to_root: OwnedWrit
             let _ = ask.send(reply).await;
             match text.await {
                 Ok(text) => text,
-                // The root half has sent no metrics. Leave the scrape unanswered, because an empty
-                // answer would look as if the agent had no metrics.
+                // The root process has sent no metrics. Leave the scrape unanswered, because an
+                // empty answer would look as if the agent had no metrics.
                 Err(_) => pending().await,
             }
         }

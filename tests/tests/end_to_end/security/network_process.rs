@@ -1,4 +1,4 @@
-//! Tests the two processes of an agent: the unprivileged network half and the root half.
+//! Tests the two processes of an agent: the unprivileged network process and the root process.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,7 +28,7 @@ fn ports(pid: u32) -> BTreeSet<u16> {
 
 // Invariant: ACCESS-12
 #[tokio::test]
-async fn only_the_network_half_connects_to_the_coordinator_or_serves_metrics() {
+async fn only_the_network_process_connects_to_the_coordinator_or_serves_metrics() {
     for metrics in [false, true] {
         let mut fleet =
             Fleet::start_on(&Shape::new(1, 0), Terms { metrics, ..Terms::default() }).await.unwrap();
@@ -36,21 +36,22 @@ async fn only_the_network_half_connects_to_the_coordinator_or_serves_metrics() {
         let exposed: BTreeSet<u16> =
             metrics.then_some(METRICS_PORT).into_iter().chain([coordinator]).collect();
         assert!(ports(fleet.agent("cp1").unwrap().id()).is_disjoint(&exposed));
-        let half = fleet.network_half("cp1").unwrap().process().unwrap().id();
-        see("the sockets of the network half", || ports(half).is_superset(&exposed)).await;
+        let network = fleet.network_process("cp1").unwrap().process().unwrap().id();
+        see("the sockets of the network process", || ports(network).is_superset(&exposed)).await;
     }
 }
 
 #[tokio::test]
-async fn network_half_replaces_a_stale_socket_but_not_a_live_socket_or_a_regular_file() {
+async fn network_process_replaces_a_stale_socket_but_not_a_live_socket_or_a_regular_file() {
     let (binaries, folder) = (Binaries::find().unwrap(), scratch::folder().unwrap());
     let folder = Utf8Path::from_path(folder.path()).unwrap();
     let (socket, notes) = (folder.join("socket"), folder.join("notes"));
     let start = async || {
         let arguments = ["network", "--listen", socket.as_str()];
-        let half = Process::start(binaries, &binaries.agent, &arguments, &[], &folder.join("log")).unwrap();
+        let network =
+            Process::start(binaries, &binaries.agent, &arguments, &[], &folder.join("log")).unwrap();
         see("the socket", || UnixStream::connect(&socket).is_ok()).await;
-        half
+        network
     };
     start().await.kill().unwrap();
     assert!(socket.exists() && UnixStream::connect(&socket).is_err());
@@ -69,7 +70,7 @@ async fn network_half_replaces_a_stale_socket_but_not_a_live_socket_or_a_regular
 async fn agent_keeps_its_lease_if_its_network_process_is_killed() {
     let mut fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
-    fleet.network_half("cp1").unwrap().restart().unwrap();
+    fleet.network_process("cp1").unwrap().restart().unwrap();
     fault.disarm().unwrap();
     raised(&fleet, TO).await;
     assert_eq!(leases_of(&fleet, "cp1").await.len(), 1);
