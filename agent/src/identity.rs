@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn loading_the_agent_certificate_also_returns_when_to_renew_it() {
+    fn loaded_agent_certificate_has_a_renewal_time_and_an_expiry_time() {
         let (_, store, _, enrolled) = stored();
         let loaded = store.load().unwrap().unwrap();
         assert_eq!((loaded.identity, loaded.node), (enrolled.identity, "cp1".parse().unwrap()));

@@ -60,7 +60,7 @@ fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
 /// This function tests nothing itself. The tests below run it as a child process.
 #[test]
 #[ignore = "the other tests start it as a child process"]
-fn helper_process_that_the_other_tests_start() {
+fn helper_process_writes_to_disk_for_other_tests() {
     let Ok(order) = std::env::var(ORDER) else { return };
     let (kind, folder) = order.split_once(':').unwrap();
     let folder = Path::new(folder);
@@ -103,7 +103,7 @@ fn fill_up(folder: &Path) {
 
 fn start(kind: &str, folder: &Path, stdout: Stdio) -> Child {
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "helper_process_that_the_other_tests_start", "--ignored", "--nocapture"])
+        .args(["--exact", "helper_process_writes_to_disk_for_other_tests", "--ignored", "--nocapture"])
         .env(ORDER, format!("{kind}:{}", folder.display()))
         .stdout(stdout)
         .spawn()
@@ -121,7 +121,7 @@ fn written_files_are_synced_before_a_commit_is_acknowledged() {
 
 // Invariant: CRASH-6
 #[test]
-fn syscall_trace_detects_a_store_that_never_syncs_its_files() {
+fn durability_test_detects_a_database_that_never_calls_fsync() {
     let trace = follow("flush-only");
     assert_eq!(trace.acknowledgements, COMMITS);
     let found = trace.unsynced.get("db").copied().unwrap_or(0);

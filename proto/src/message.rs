@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_hints_keeps_the_causes_and_later_messages() {
+    fn removing_hints_from_two_joined_errors_keeps_both_errors_and_their_causes() {
         assert_eq!(
             without_hints(&joined(&[NESTED, "w2 failed"])),
             "w1 failed. Cause: cannot write /x. Cause: full. Also: w2 failed"

@@ -371,7 +371,7 @@ mod tests {
     /// If a command comes from an operator's configuration, its arguments and its output are
     /// masked.
     #[test]
-    fn masking_hides_both_the_arguments_and_the_output_of_a_custom_command() {
+    fn arguments_and_output_of_an_operator_defined_command_are_redacted() {
         assert_eq!(masked_command("/opt/lb --pin 1234"), "/opt/lb ***");
         assert_eq!(masked_command("/opt/lb"), "/opt/lb");
         assert_eq!(masked_command("kubeadm upgrade node"), "kubeadm upgrade node");
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn masking_of_hook_output_ends_at_the_next_log_entry() {
+    fn multiline_hook_output_is_redacted_without_hiding_the_following_log_entry() {
         let log = "2026-01-01T12:00:00.000000Z  WARN a hook failed: `/opt/x`; its last output: a\nplain secret\n\
                    2026-01-01T12:00:01.000000Z  INFO next\n";
         let shown = masked_lines(log, starts_entry);

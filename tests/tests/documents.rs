@@ -116,7 +116,7 @@ fn readme_of_the_cluster_tests_lists_every_scenario() {
 }
 
 #[test]
-fn agent_counts_the_objects_of_every_removed_kind() {
+fn agent_counts_objects_of_every_api_kind_that_a_kubernetes_release_removes() {
     let table = liftlock::core::plan::minors::minors();
     let vanishing: BTreeSet<&str> = table
         .removed(0, u16::MAX, liftlock::core::plan::minors::Removed::Kind)

@@ -87,7 +87,7 @@ fn all_messages_have_the_documented_form() -> Result<()> {
 }
 
 #[test]
-fn check_finds_each_kind_of_flaw() {
+fn message_linter_rejects_missing_labels_unknown_labels_and_overlong_text() {
     assert_eq!(flaw("cannot write. Cause: {error}. Hint: Try again"), None);
     for text in ["cannot write: {error}. Try again", "cannot write. Reason: full", &"word ".repeat(51)] {
         assert!(flaw(text).is_some(), "{text}");

@@ -707,7 +707,7 @@ async fn same_answer(client: &kube::Client, transcript: &str) {
 }
 
 #[tokio::test]
-async fn fake_kubelet_starts_the_new_api_server_even_while_etcd_cannot_start() {
+async fn fake_kubelet_applies_a_new_api_server_manifest_while_etcd_is_down() {
     let RealShape { _folder, cluster } = started(Shape::new(1, 0), [(30, 4), (31, 2)]).await;
     let (limit, address) = (Duration::from_secs(30), cluster.machine("cp1").unwrap().facts.address);
     let runs = |cluster: &Cluster, name: &str, tag: &str| {

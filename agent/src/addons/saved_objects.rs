@@ -45,9 +45,10 @@ impl SavedObjects {
     pub async fn read(cx: &Context, backup: &Backup) -> HostResult<Option<Self>> {
         let path = backup.folder.path().join(ADDONS);
         let Some(json) = cx.host.files.read(&path).await? else { return Ok(None) };
-        serde_json::from_slice(&json)
-            .map(Some)
-            .map_err(|error| HostError::Malformed { what: path.into_string(), why: error.to_string() })
+        serde_json::from_slice(&json).map(Some).map_err(|error| HostError::Malformed {
+            what: format!("cannot parse {path}"),
+            why: error.to_string(),
+        })
     }
 
     /// Reads all objects that `set` may change, and stores them in `addons.json`. Call this before
@@ -64,8 +65,10 @@ impl SavedObjects {
         }
         let earlier = Self { record, objects };
         let path = backup.folder.path().join(ADDONS);
-        let json = serde_json::to_vec(&earlier)
-            .map_err(|error| HostError::Malformed { what: path.to_string(), why: error.to_string() })?;
+        let json = serde_json::to_vec(&earlier).map_err(|error| HostError::Malformed {
+            what: format!("cannot write {path}"),
+            why: error.to_string(),
+        })?;
         cx.host.files.write(&cx.permit()?, &path, &json, 0o600).await?;
         Ok(earlier)
     }

@@ -142,7 +142,7 @@ mod tests {
     /// With kubeadm 1.24, Liftlock does not generate patches to preserve an operator's edits. But
     /// Liftlock must still report an edit of etcd's manifest.
     #[test]
-    fn edit_of_the_etcd_manifest_is_reported_even_if_kubeadm_is_too_old_for_patches() {
+    fn manual_edit_of_the_etcd_manifest_is_reported_with_kubeadm_1_24() {
         let version = "v1.24.9".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });
         let found = || {

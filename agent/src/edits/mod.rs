@@ -299,9 +299,12 @@ pub fn describe(edit: &Edit) -> String {
         let fate = match edit.fate() {
             EditFate::Kept | EditFate::Unspecified => "The upgrade keeps this edit".to_owned(),
             EditFate::Replaced | EditFate::Lost if instead.is_empty() => {
-                "The upgrade sets it again".to_owned()
+                "The upgrade undoes this edit".to_owned()
             }
-            EditFate::Replaced | EditFate::Lost => format!("The upgrade sets it to {instead} again"),
+            EditFate::Replaced | EditFate::Lost => format!(
+                "The upgrade undoes this edit and sets the \
+                 value {instead}"
+            ),
         };
         return format!("{setting} was removed or left empty. {fate}");
     }
@@ -414,12 +417,12 @@ mod tests {
     }
 
     #[test]
-    fn removed_setting_is_described_without_an_empty_value() {
+    fn message_about_a_removed_flag_says_whether_the_upgrade_sets_the_flag_again() {
         let removed = |fate, instead| describe(&edit("--profiling", &Value::Null, fate, &instead));
         for (text, end) in [
             (removed(EditFate::Kept, Value::Null), "keeps this edit"),
-            (removed(EditFate::Lost, Value::Null), "sets it again"),
-            (removed(EditFate::Replaced, json!("true")), "sets it to true again"),
+            (removed(EditFate::Lost, Value::Null), "undoes this edit"),
+            (removed(EditFate::Replaced, json!("true")), "undoes this edit and sets the value true"),
         ] {
             assert_eq!(text, format!("--profiling was removed or left empty. The upgrade {end}"));
         }

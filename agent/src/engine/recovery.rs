@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn new_lease_inherits_the_rollback_data_of_a_failed_lease() {
+    fn data_saved_for_a_rollback_is_still_available_two_leases_later() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &started()).unwrap();

@@ -218,9 +218,7 @@ impl State {
             Event::Adopted { index } => match self.runnable_state(*index)? {
                 StepState::Pending => (*index, StepState::Adopted),
                 _ => {
-                    return Err(
-                        self.refuse(*index, "was skipped, but the step had already started or was done")
-                    );
+                    return Err(self.refuse(*index, "was skipped, which contradicts an earlier entry"));
                 }
             },
             Event::Succeeded { index, .. } => match self.runnable_state(*index)? {

@@ -133,7 +133,7 @@ mod tests {
     use crate::twin::{Shape, Twin};
 
     #[test]
-    fn error_suggests_restoring_a_missing_etcd_manifest_unless_etcd_is_external() {
+    fn error_about_a_missing_etcd_manifest_distinguishes_local_from_external_etcd() {
         let version = KubernetesVersion::new(1, 30, 4);
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let why = || {

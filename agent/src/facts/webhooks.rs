@@ -152,7 +152,7 @@ mod tests {
     /// A webhook can block new pods only if it applies to pod creation, has the failure policy
     /// `Fail`, and has no match conditions.
     #[test]
-    fn webhook_can_block_new_pods_only_if_it_applies_to_pods_and_fails_closed() {
+    fn agent_recognises_which_admission_webhooks_can_block_pod_creation() {
         let webhook = |operation: &str, group: &str, resource: &str| {
             let rule = json!({"operations": [operation], "apiGroups": [group], "resources": [resource]});
             json!({"name": "v.example", "failurePolicy": "Fail", "rules": [rule]})

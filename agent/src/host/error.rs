@@ -85,7 +85,7 @@ pub enum HostError {
     /// A file, an API response or a setting is malformed.
     #[error("{what}. Cause: {why}")]
     Malformed {
-        /// The file, API response or setting that is malformed.
+        /// What failed, as a clause with a verb, such as `cannot parse FILE`.
         what: String,
         /// What is wrong with the malformed file, API response or setting.
         why: String,

@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn path_is_within_another_only_if_it_is_equal_or_below() {
+    fn file_path_is_within_itself_and_its_parent_folders_only() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn node_affinity_is_evaluated_only_if_it_selects_nodes_by_name_or_hostname() {
+    fn agent_derives_the_allowed_nodes_from_names_and_hostnames_in_a_node_affinity() {
         let is = |key: &str, values: &[&str]| json!({"key": key, "operator": "In", "values": values});
         let hosts = |values: &[&str]| json!({"matchExpressions": [is(HOSTNAME, values)]});
         let some = |names: &[&str]| Some(names.iter().map(|&name| name.to_owned()).collect());

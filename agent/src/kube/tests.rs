@@ -218,7 +218,7 @@ async fn uid_and_container_names_of_a_static_pod_are_read_from_its_mirror_pod() 
 
 // Invariant: NODE-9
 #[tokio::test]
-async fn mirror_pod_is_not_marked_as_running_if_it_changed_after_the_agent_read_it() {
+async fn status_patch_for_a_mirror_pod_sends_the_resource_version_and_tolerates_a_conflict() {
     let pod = MirrorPod {
         name: "etcd-w1".to_owned(),
         resource_version: "7".to_owned(),
@@ -386,7 +386,7 @@ async fn agent_stops_waiting_as_soon_as_one_of_the_pods_is_deleted() {
 /// When its time limit passes, `wait_for_pods_gone` returns the remaining pods. It returns an error
 /// only if the API server is down.
 #[tokio::test]
-async fn client_returns_the_pods_that_still_exist_when_the_wait_times_out() {
+async fn waiting_for_pod_deletion_returns_the_remaining_pods_on_timeout() {
     let uids = ["a".to_owned()];
     let server = Server::start([list(&[pod("a")])]).await;
     assert_eq!(server.kube().wait_for_pods_gone(&uids, SHORT).await.unwrap(), ["a"]);

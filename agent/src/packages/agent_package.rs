@@ -213,7 +213,7 @@ mod tests {
     /// The test also requests specific versions. The agent must then offer exactly the requested
     /// version, or no version at all.
     #[test]
-    fn agent_offers_the_newest_allowed_package_version_by_default() {
+    fn agent_selects_the_newest_installable_version_of_its_own_package_by_default() {
         for (by_dnf, wanted, offered) in [
             (false, "", "0.2.0-1"),
             (false, "0.2.0", "0.2.0-1"),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn version_that_apt_prefers_is_listed_first_among_the_allowed_versions() {
+    fn parser_of_apt_cache_policy_returns_the_candidate_version_first() {
         let versions = allowed_by_apt(recorded!("apt/policy-kubeadm"));
         assert_eq!(versions, ["1.20.2-00", "1.20.2-00", "1.19.7-00"]);
         assert_eq!(allowed_by_apt("x:\n  Installed: 1\n  Candidate: (none)\n  Version table:\n"), [""; 0]);

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn only_packages_from_a_local_repository_have_a_local_path() {
+    fn package_url_yields_a_local_file_path_for_the_file_scheme_but_not_for_https() {
         let sum = "0b49b1e868178e44b5f673aa6f550c8a30560f09f87429093e786b3cc70657fc";
         let local = format!(
             "'file:/srv/x y/./kubectl_1.20.2-00_amd64.deb' kubectl_1.20.2-00_amd64.deb 7859752 SHA256:{sum}\n"

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn download_is_refused_if_an_installed_program_is_a_symbolic_link() {
+    async fn agent_refuses_to_upgrade_a_kubelet_binary_that_is_a_symbolic_link() {
         let (twin, place) = (twin(), NodeFolder::new());
         place.put("usr/bin/kubeadm", "a program", 0o755);
         std::os::unix::fs::symlink("../../v1.30.4", place.at("usr/bin/kubelet")).unwrap();

@@ -294,7 +294,7 @@ mod tests {
     /// If a protected path has the class `live`, its content may change. But the path must not be
     /// removed, replaced, or moved to another mount.
     #[test]
-    fn replacing_or_removing_a_folder_of_a_running_program_is_detected() {
+    fn agent_detects_that_the_etcd_data_folder_was_removed_or_replaced() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),

@@ -112,10 +112,11 @@ pub fn report_others(cx: &Context, findings: &[Finding]) {
         return;
     }
     for finding in &theirs {
-        tracing::warn!(%finding, "the agent keeps a change to a protected path, because the upgrade did \
-             not cause the change");
+        tracing::warn!(%finding, "something other than the upgrade changed a protected path. The agent \
+             does not undo this change");
     }
-    let what = "the agent keeps these changes to protected paths, because the upgrade did not cause them";
+    let what = "the agent does not undo changes that the upgrade did not cause. These protected paths have \
+         changed";
     cx.reporter.remark(cx.step, &format!("{what}: {}", named(&theirs)));
 }
 

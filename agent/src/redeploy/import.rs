@@ -170,7 +170,8 @@ pub async fn import(
     if let Some(seen) = seen_since(host, export, fence.as_deref()).await? {
         return Ok(Imported::Nothing(format!(
             "the agent restores saved files only on a newly installed system, and this system is not new. \
-             Note: The files in {} were saved under lease {}. This system has already received lease {seen}",
+             Note: The files in {} were saved during lease {}. A new system would not know that lease or a \
+             later one, but this system has already received lease {seen}",
             export.folder, export.token
         )));
     }
@@ -184,8 +185,8 @@ pub async fn import(
     let index = Index::read(host, &export.folder, key.as_ref()).await?;
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
-            "the folder's index lists other files (saved under lease {} on node {}). Hint: Replace the \
-             folder with an intact copy",
+            "the folder's name does not match its index, which was written during lease {} on node {}. \
+             Hint: Replace the folder with an intact copy",
             index.token, index.node
         );
         return Err(HostError::Malformed {

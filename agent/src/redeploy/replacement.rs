@@ -169,10 +169,11 @@ impl Replacement {
         let state = host.layout.on_node(&host.layout.state_dir);
         if self.outlives(host, &state).await? {
             return Ok(Some(format!(
-                "the agent's state folder {state} would not be erased with the old operating system. Note: \
-                 The agent would then mistake the new system for the old one. Hint: In \
-                 /etc/liftlock/agent.toml, remove {state} and its parent folders from `keeps`. Hint: If \
-                 the state folder is on the same mount as {store}, put {store} on a separate file system"
+                "the agent's state folder {state} must be erased together with the old operating system, \
+                 but it would survive. Note: If the folder survives, the agent mistakes the new system for \
+                 the old one. Hint: In /etc/liftlock/agent.toml, remove {state} and its parent folders \
+                 from `keeps`. Hint: If the state folder is on the same mount as {store}, put {store} on a \
+                 separate file system"
             )));
         }
         Ok(None)
@@ -212,7 +213,7 @@ mod tests {
     /// subfolder of this volume is mounted at another path, that mount survives too.
     // Invariant: HOST-1
     #[test]
-    fn mount_is_part_of_a_volume_only_if_its_source_folder_is_inside_the_volume() {
+    fn bind_mount_of_a_subfolder_counts_as_part_of_the_same_volume() {
         let mount = |root: &str| Mount {
             point: "/x".to_owned(),
             kind: "ext4".to_owned(),

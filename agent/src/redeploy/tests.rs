@@ -217,7 +217,7 @@ async fn existing_file_of_the_wrong_type_is_moved_aside_during_a_restore() {
 /// A folder counts as persistent if the setting `keeps` lists it.
 // Invariant: HOST-4
 #[tokio::test]
-async fn import_after_a_redeploy_fails_if_a_persistent_folder_was_emptied() {
+async fn restoring_files_on_a_new_os_fails_if_a_persistent_folder_lost_its_data() {
     let mut bench = Bench::new();
     for (kept, inside) in [("var/lib/etcd", "var/lib/etcd/db"), ("data/large", "data/large/file")] {
         fs::create_dir_all(bench.at(kept)).unwrap();
@@ -238,7 +238,7 @@ async fn import_after_a_redeploy_fails_if_a_persistent_folder_was_emptied() {
 }
 
 #[tokio::test]
-async fn os_replacement_is_refused_if_the_agents_state_folder_would_survive_it() {
+async fn os_replacement_is_refused_if_the_agent_state_is_in_a_persistent_folder() {
     let mut bench = Bench::new();
     assert_eq!(bench.replacement.refusal(&bench.host).await.unwrap(), None);
     bench.keep("/var");

@@ -765,7 +765,7 @@ async fn facts_are_collected_again_if_a_request_arrives_during_collection() {
 
 // Invariant: PATH-1
 #[tokio::test]
-async fn facts_collected_in_an_old_session_are_not_used_to_answer_a_new_request() {
+async fn agent_collects_new_facts_for_a_request_that_arrives_after_a_reconnect() {
     let (mut bench, agent, mut stream) = connected().await;
     stream.send(facts_request(1_000_001, 1000)).await;
     stream.send(facts_request(1_000_002, 0)).await;

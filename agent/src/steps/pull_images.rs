@@ -88,13 +88,13 @@ async fn import(
     }
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
-        "{0} does not have these images: {1}. Cause: the image archives for {version} lack these images. \
-         Note: SHA256SUMS lists {2}. Hint: Put an archive with these images into the folder that is set \
+        "some images are missing on {0}, and no image archive contains them: {1}. Note: For {version}, the \
+         file SHA256SUMS lists {2}. Hint: Put an archive with these images into the folder that is set \
          under [packages] in /etc/liftlock/agent.toml. The archive's name must end in {version}.tar. Add \
          its checksum to that folder's SHA256SUMS. Then run `liftlock retry {0}`",
         cx.node,
         missing.join(", "),
-        if archives.is_empty() { "no archive for this version".to_owned() } else { archives.join(", ") }
+        if archives.is_empty() { "no archive".to_owned() } else { archives.join(", ") }
     )))
 }
 

@@ -40,8 +40,10 @@ impl StepRunner for SealProtectedPaths {
         let mut sealed = Manifest::take(&cx.host, &rules, known.as_ref()).await?;
         let pack = copies::pack(cx, &folder, &mut sealed).await?;
         let path = folder.path().join(manifest::NAME);
-        let json = serde_json::to_vec(&sealed)
-            .map_err(|source| HostError::Malformed { what: path.to_string(), why: source.to_string() })?;
+        let json = serde_json::to_vec(&sealed).map_err(|source| HostError::Malformed {
+            what: format!("cannot write {path}"),
+            why: source.to_string(),
+        })?;
         cx.host.files.write(&cx.permit()?, &path, &json, 0o600).await?;
         index.entries.push(Entry { path: copies::NAME.into(), digest: pack });
         index.entries.push(Entry { path: manifest::NAME.into(), digest: FileDigest::of(&json) });

@@ -133,8 +133,8 @@ fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Dur
 async fn stop_api_server(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "Without etcd, this API server cannot answer. The kubelet would lose about 30 s while it waits \
-             for an answer",
+            "This API server cannot answer while etcd is down. If it kept running, the kubelet would wait \
+             about 30 s for its answer",
             Duration::ZERO,
         ),
         Useless::Replaced => ("The new API server starts only after the old one has stopped", GRACE),

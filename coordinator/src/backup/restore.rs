@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn second_restore_keeps_a_copy_of_the_previous_state_and_ca() {
+    fn restoring_a_backup_keeps_a_copy_of_the_coordinator_state_that_it_replaces() {
         let (first, second, state) = (coordinator(1), coordinator(2), coordinator(3));
         restore(&backup_of(first.path()), state.path(), true, &At(1_000)).unwrap();
         let restored = restore(&backup_of(second.path()), state.path(), true, &At(9_000)).unwrap();

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn restoring_the_coordinator_pauses_even_a_halted_rollout() {
+    fn halted_rollout_is_also_marked_as_paused_when_a_coordinator_backup_is_restored() {
         let (stopped, saved) = settled(&with(failed(Purpose::Raise)));
         assert_eq!(stopped, Some(Stopped::Halted(KubernetesVersion::new(1, 31, 2))));
         assert_eq!(saved.rollouts[&1].intent, Intent::Pause);

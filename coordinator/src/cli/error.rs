@@ -148,15 +148,10 @@ pub enum CliError {
     Agent(String),
     /// The coordinator failed.
     #[error(
-        "the coordinator failed with the gRPC status `{code:?}`. Cause: {message}. Hint: For details, run \
-         `journalctl -u liftlock` on the coordinator's machine"
+        "the coordinator could not complete the request. Cause: {0}. Hint: For details, run `journalctl -u \
+         liftlock` on the coordinator's machine"
     )]
-    Coordinator {
-        /// The gRPC status code.
-        code: Code,
-        /// The coordinator's message.
-        message: String,
-    },
+    Coordinator(String),
     /// The coordinator does not know the request, because it runs a different version of Liftlock.
     #[error(
         "the coordinator does not know this command. Hint: Install the same version of Liftlock on this \
@@ -256,7 +251,8 @@ impl From<Status> for CliError {
             Code::Unimplemented => Self::OtherVersion,
             _ if is_connection_lost(&status) => Self::Lost(status.source().map_or(message, causes)),
             Code::Unknown | Code::DeadlineExceeded => Self::Agent(message),
-            code => Self::Coordinator { code, message },
+            Code::Internal => Self::Coordinator(message),
+            code => Self::Coordinator(format!("{message} (gRPC status {code:?})")),
         }
     }
 }
@@ -321,6 +317,13 @@ mod tests {
         assert_eq!(exit(Code::InvalidArgument), Exit::Usage);
         assert_eq!(exit(Code::NotFound), Exit::Error);
         assert_eq!(exit(Code::Internal), Exit::Error);
+    }
+
+    #[test]
+    fn error_names_the_grpc_status_only_if_the_status_is_unusual() {
+        let text = |code| CliError::from(Status::new(code, "the disk is full")).to_string();
+        assert!(text(Code::Internal).contains("Cause: the disk is full. Hint:"));
+        assert!(text(Code::DataLoss).contains("Cause: the disk is full (gRPC status DataLoss). Hint:"));
     }
 
     #[test]

@@ -72,7 +72,10 @@ impl Exit {
             Self::Error | Self::Different => {
                 "the command failed. For `liftlock diff`, this code means that it found differences"
             }
-            Self::Usage => "the command line, the UpgradePlan or the configuration is invalid",
+            Self::Usage => {
+                "the command line, the UpgradePlan or the configuration is invalid. `liftlock \
+                 serve` exits with 1 if its configuration is invalid"
+            }
             Self::Refused => {
                 "the command was refused and changed nothing, for example because a pre-upgrade check \
                  failed. For `liftlock doctor`, this code means that the coordinator answered, but a check \

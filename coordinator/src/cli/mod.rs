@@ -207,8 +207,8 @@ pub enum OperatorVerb {
     /// Completed steps are not repeated. If the node's rollback failed, this command continues the
     /// rollback.
     ///
-    /// Liftlock does not upgrade a node if the upgrade would overwrite settings that you changed.
-    /// Retry such a node to upgrade it anyway. Your changes are then lost.
+    /// A node may also be waiting because its upgrade would overwrite settings that you changed. If
+    /// you retry that node, Liftlock upgrades it, and your changes are lost.
     Retry(orders::RetryArgs),
     /// Roll back one node, or every node that the current rollout changed.
     ///

@@ -566,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_member_replacement_keeps_unhealthy_members_in_the_peer_list() {
+    fn new_etcd_member_gets_a_peer_list_that_includes_unhealthy_members() {
         let lines = replaced(&situation(5, &[2, 3, 4]), "cp1");
         let start = line(&lines, "sed --in-place");
         assert!(start.contains(",cp5=https://10.0.0.5:2380,cp1=https://10.0.0.1:2380"), "{start}");

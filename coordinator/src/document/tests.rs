@@ -268,7 +268,7 @@ fn document_can_list_the_control_planes_and_set_their_upgrade_strategy() {
 }
 
 #[test]
-fn adding_maintenance_windows_to_an_upgrade_plan_does_not_change_its_policy() {
+fn maintenance_windows_in_an_upgradeplan_do_not_change_its_version_or_policy() {
     let windows = "  windows:\n  - {days: [sat, sun], from: 22:00, to: 04:00, timeZone: Europe/Berlin}\n";
     let document = parse(&format!("{PLAN}{windows}")).unwrap();
     assert_eq!(document.clone().wanted(), parse(PLAN).unwrap().wanted());

@@ -66,8 +66,8 @@ pub enum IdentityError {
     Request(String),
     /// A name given for the coordinator is invalid: it must be a DNS name or an IP address.
     #[error(
-        "\"{0}\" is neither a DNS name nor an IP address. Hint: Set --name to the name or address at which \
-         the agents reach the coordinator"
+        "\"{0}\" is neither a DNS name nor an IP address. Hint: Correct it in --name, or under `names` in \
+         coordinator.toml. Agents must be able to reach the coordinator at this name"
     )]
     Name(String),
     /// The certificate could not be created.

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn file_error_advises_about_access_only_if_permission_is_denied() {
+    fn file_error_suggests_checking_permissions_only_if_access_was_denied() {
         use io::ErrorKind::{InvalidData, IsADirectory, NotFound, Other, PermissionDenied, StorageFull};
 
         for kind in [PermissionDenied, InvalidData, IsADirectory, NotFound, Other, StorageFull] {

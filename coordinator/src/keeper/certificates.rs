@@ -94,8 +94,8 @@ impl Keeper {
 
     /// Replaces an agent's expired certificate with a new certificate for the same key. The
     /// replacement is safe: the request must be signed with that key, and only the key's owner can
-    /// use the new certificate. Only the agent's newest key is accepted, so a stolen older key is
-    /// useless.
+    /// use the new certificate. Only the agent's newest key is accepted, so a thief cannot get a
+    /// certificate for an older key in this way.
     fn replace_expired(&self, state: &mut State, request: &v1::EnrollRequest) -> Result<String> {
         // Give the same error for every refusal, so that the unauthenticated client does not learn
         // the exact reason.

@@ -73,8 +73,8 @@ impl Keeper {
             if acted_on.is_none() {
                 return Ok(());
             }
-            let why = "the active rollout already uses the same settings. Note: When the rollout has \
-                 ended, the coordinator checks whether this UpgradePlan needs another upgrade";
+            let why = "the active rollout already uses the same settings. Note: The coordinator will check \
+                 this UpgradePlan again after the rollout has ended";
             return Err(KeeperError::NotNow(why.to_owned()));
         }
         let conduct = document.conduct();

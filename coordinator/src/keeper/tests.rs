@@ -666,7 +666,7 @@ fn planning_error_says_how_long_to_wait_for_a_disconnected_agent() {
 }
 
 #[test]
-fn hanging_api_server_is_not_reported_as_a_missing_agent() {
+fn error_blames_the_api_server_rather_than_the_agent_if_the_api_server_hangs() {
     let coordinator = Coordinator::new();
     let gates = || coordinator.keeper.gates(None, &Policy::default());
     assert_fails(gates(), &["start liftlock-agent on the control planes"]);
@@ -1156,7 +1156,7 @@ fn revoking_a_nodes_join_token_also_revokes_its_earlier_join_token() {
 }
 
 #[test]
-fn login_with_an_agents_token_fails_and_leaves_the_token_valid() {
+fn user_cannot_log_in_with_or_use_up_the_join_token_of_a_node() {
     let coordinator = Coordinator::new();
     let token = coordinator.token("cp1");
     assert_fails(coordinator.enroll(&token, ""), &["you cannot log in", "for the agent of node cp1"]);
@@ -1432,7 +1432,7 @@ fn backups_are_not_pruned_after_a_failed_rollout() {
 }
 
 #[tokio::test]
-async fn coordinator_accepts_only_answers_that_match_an_open_question() {
+async fn coordinator_ignores_agent_replies_with_a_wrong_or_already_answered_request_id() {
     let coordinator = Coordinator::new();
     let mut cp1 = coordinator.connect("cp1");
     let answer = coordinator.ask(|| {
@@ -1551,7 +1551,7 @@ fn next_node_waits_while_a_gate_is_closed() {
 
 // Invariant: PATH-1
 #[test]
-fn old_facts_do_not_count_as_the_answer_to_a_new_request() {
+fn coordinator_grants_the_next_lease_only_after_it_receives_fresh_facts() {
     let (coordinator, mut agents) = gated();
     report_ready(&coordinator, &agents, None);
     assert_eq!(agents[0].grants().len(), 1);

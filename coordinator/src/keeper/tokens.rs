@@ -235,8 +235,8 @@ impl Keeper {
             .map(|ids| format!("Liftlock also revoked the unused tokens that {user} created: {ids}."));
         let valid = listed_if_any(valid).map(|ids| {
             format!(
-                "Other tokens by or for {user} still give access: {ids}. Check them with `liftlock token \
-                 list`, and revoke those that you do not trust."
+                "These tokens still give access: {ids}. They were created by {user} or for {user}. Check \
+                 them with `liftlock token list`, and revoke those that you do not trust."
             )
         });
         revoked.into_iter().chain(valid).reduce(|first, second| format!("{first} {second}"))

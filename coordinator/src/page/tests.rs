@@ -343,7 +343,7 @@ fn web_page_lists_the_start_of_the_upgrade_as_an_event() {
 /// A report shows the time at which it was made. If the upgrade is stuck, the report says so, but
 /// does not say for how long.
 #[test]
-fn html_report_shows_that_an_upgrade_is_stuck_but_omits_the_duration() {
+fn html_report_marks_an_upgrade_as_stuck_without_saying_for_how_long() {
     let plan = plan(vec![planned("w1", NodeRole::Worker, Vec::new())]).into();
     let report = report::document(&upgrade(v1::RolloutPhase::Halted), &plan);
     assert_has(&report, &["Made <time datetime=\"2026-01-01T12:01:40Z\"", "STUCK"]);

@@ -509,7 +509,7 @@ mod tests {
     /// The store keeps the number of its commits in the file `witness`, and updates this file after
     /// each commit. The test simulates a crash between a commit and this update.
     #[test]
-    fn commit_survives_a_crash_that_happens_before_the_commit_count_is_updated() {
+    fn database_keeps_the_last_transaction_if_a_crash_leaves_its_counter_file_outdated() {
         let folder = filled(3);
         CommitCountFile::open(&folder.path().join("witness")).unwrap().write(2).unwrap();
         // The store keeps its last two commit counts in a separate file, here 3 and 2. Overwrite

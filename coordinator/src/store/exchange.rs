@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn installing_the_first_store_leaves_no_extra_folder() {
+    fn swapping_in_a_database_leaves_no_extra_folder_if_there_was_no_old_database() {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("store");
         let exchange = StoreSwap::begin(&store, folder.path().join("other")).unwrap();

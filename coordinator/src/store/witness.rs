@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn previous_commit_count_is_used_if_the_newest_count_is_damaged() {
+    fn counter_file_returns_the_previous_value_if_the_newest_value_is_corrupt() {
         let folder = tempfile::tempdir().unwrap();
         let witness = CommitCountFile::open(&folder.path().join("witness")).unwrap();
         assert_eq!(witness.read().unwrap(), None);

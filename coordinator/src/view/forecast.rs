@@ -170,7 +170,7 @@ impl RoleDurationView {
             Some("join") => format!("adding a {role}"),
             Some("empty") => format!("draining a {role}"),
             Some("leave") => format!("removing a {role}"),
-            Some(_) => format!("deleting the old Nodes from a {role}"),
+            Some(_) => "deleting the old Node objects".to_owned(),
         }
     }
 }

@@ -120,7 +120,7 @@ impl View for GatesView {
                 Cell::new(gate.tone(), &gate.state),
                 Cell::plain(match gate.consent {
                     "always" => "yes",
-                    "unknown" => "only if unknown",
+                    "unknown" => "only if the check cannot run",
                     _ => "no",
                 }),
                 Cell::plain(if gate.between_nodes {

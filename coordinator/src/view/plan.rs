@@ -621,7 +621,7 @@ fn why_etcd(release: EtcdRelease) -> String {
     });
     format!(
         "{why}In this plan, kubeadm upgrades only etcd: Kubernetes, the kubelets and the pods do not \
-         change. Liftlock temporarily sets `etcd.local.imageTag` in kubeadm-config to the new release.\n"
+         change. Liftlock temporarily sets `etcd.local.imageTag` in kubeadm-config to {release}.\n"
     )
 }
 

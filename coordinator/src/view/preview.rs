@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn preview_refuses_a_rollback_if_an_earlier_rollout_upgraded_the_first_control_plane() {
+    fn preview_refuses_a_rollback_if_a_control_plane_was_upgraded_before_the_rollout() {
         let mut preview = preview(RolloutPhase::RollingBack, [NodePhase::ToRollBack; 3]);
         assert_eq!(preview.rollback_refusal(), None);
         preview.plan.nodes.remove(0);

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn status_names_the_systemd_unit_that_still_runs_after_the_lease_has_ended() {
+    fn status_shows_which_systemd_unit_is_still_running_after_a_lease_was_revoked() {
         let waits = |minutes| {
             let last_output = left_running("liftlock-kubeadm.service");
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })

@@ -956,7 +956,7 @@ fn history_lists_events_from_the_oldest_to_the_newest() {
 }
 
 #[test]
-fn event_about_a_new_token_has_its_verb_only_once() {
+fn history_does_not_repeat_the_word_created_for_a_new_join_token() {
     for text in ["a join token for node w3", "created a join token for node w3"] {
         let event = v1::HistoryEvent {
             kind: "token-created".to_owned(),

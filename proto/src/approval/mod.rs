@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_needs_the_plan_signatures_but_accepts_expired_ones() {
+    fn expired_signatures_still_allow_undoing_an_unfinished_upgrade() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

@@ -93,7 +93,10 @@ pub(super) async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) 
     loop {
         tokio::select! {
             () = &mut interrupted => break,
-            _ = restarts.tick() => fleet.restart_ended().await?,
+            _ = restarts.tick() => fleet
+                .restart_ended()
+                .await
+                .context("the simulated cluster has ended, because a process could not be restarted")?,
         }
     }
     let left = cluster::end(fleet);

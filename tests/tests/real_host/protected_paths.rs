@@ -163,7 +163,7 @@ fn seal_shop(node: &NodeTree) {
 /// The test edits files in `/root`. The upgrade cannot write to this folder, so it cannot have
 /// caused these changes.
 #[tokio::test]
-async fn edit_of_a_protected_file_is_kept_if_the_upgrade_could_not_write_to_the_file() {
+async fn agent_does_not_revert_user_edits_in_folders_that_are_read_only_for_the_upgrade() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();
@@ -296,7 +296,7 @@ async fn verification_fails_if_a_protected_folder_was_replaced() {
 }
 
 #[tokio::test]
-async fn each_plan_records_the_state_of_protected_paths_in_a_separate_backup() {
+async fn second_backup_gets_its_own_snapshot_of_the_protected_files() {
     let node = Sealed::new(everything).await;
     let folder = node.at("/etc/kubernetes/tmp");
     let [first] =

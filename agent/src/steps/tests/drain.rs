@@ -156,7 +156,7 @@ fn api_server_restart_does_not_delay_evictions_if_the_cluster_uses_kube_proxy() 
 }
 
 #[test]
-fn drain_does_not_wait_for_controllers_that_run_without_leader_election() {
+fn drain_succeeds_despite_a_stopped_scheduler_if_leader_election_is_off() {
     let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     leased.meddle(|machine| {
         machine.stuck.insert("kube-scheduler".to_owned());
@@ -307,7 +307,7 @@ fn drain_survives_a_short_api_outage() {
 }
 
 #[test]
-fn drain_step_counts_as_incomplete_again_if_a_new_pod_arrives_on_the_node() {
+fn drained_node_counts_as_partly_drained_after_a_new_pod_arrives() {
     let mut leased = worker(&[("app", |_| {})]);
     assert_eq!(leased.check(&drain_step()).unwrap(), Observed::Absent);
     assert_eq!(leased.carry(&drain_step()), End::Done);

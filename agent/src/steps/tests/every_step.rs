@@ -299,7 +299,7 @@ fn steps_change_nothing_without_a_lease() {
 }
 
 #[test]
-fn steps_report_the_time_spent_on_commands_waits_and_snapshots() {
+fn steps_report_how_long_they_ran_commands_waited_or_took_snapshots() {
     let (_, mut leased) = one_of_each().remove(0);
     let started = leased.twin.world().now();
     leased.carry_all();

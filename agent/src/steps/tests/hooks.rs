@@ -59,7 +59,7 @@ fn hook_environment_contains_only_the_variables_that_liftlock_sets() {
 // Invariant: HOOK-1
 /// If only the agent crashes, the hook's process continues and is not started again.
 #[test]
-fn hook_is_started_again_after_a_power_cut_but_not_after_an_agent_crash() {
+fn hook_is_rerun_after_a_power_cut_but_keeps_running_through_an_agent_crash() {
     for (fault, meanwhile, calls) in [
         (Fault::AgentDies, Meanwhile::StillRunning, 1),
         (Fault::AgentDies, Meanwhile::Ended, 1),

@@ -451,7 +451,7 @@ fn rollback_refuses_a_backup_that_was_made_after_the_node_changed() {
 }
 
 #[test]
-fn kubeadm_runs_even_if_the_kubelet_configuration_is_up_to_date() {
+fn kubeadm_upgrade_node_is_not_skipped_if_the_kubelet_config_is_already_up_to_date() {
     let (_, mut leased) = one_of_each().remove(2);
     let unchanged = "kind: KubeletConfiguration\n# written by kubeadm v1.31.2\n";
     leased.meddle(|machine| machine.disk.put("/var/lib/kubelet/config.yaml", unchanged, 0o644));

@@ -164,7 +164,7 @@ fn node_still_works_if_replacing_its_operating_system_fails() {
 /// The redeploy command succeeds, but the old operating system is still running.
 /// The agent runs the command again only after `liftlock retry`.
 #[test]
-fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
+fn agent_waits_for_a_manual_retry_if_the_redeploy_command_left_the_old_os_running() {
     let mut leased = worker();
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
@@ -211,10 +211,7 @@ fn redeploy_is_refused_if_its_settings_are_wrong() {
             "the folder /mnt/elsewhere is missing. Note: The agent saves this node's files there",
         ),
         (|it| it.keeps.clear(), "is on the root file system"),
-        (
-            |it| it.keeps.push("/var/lib".into()),
-            "the agent's state folder /var/lib/liftlock would not be erased",
-        ),
+        (|it| it.keeps.push("/var/lib".into()), "the agent's state folder /var/lib/liftlock must be erased"),
         (|it| it.command[0] = "/opt/none".to_owned(), "/opt/none"),
     ] {
         let mut leased = worker();

@@ -40,7 +40,7 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_the_static_pod_manifest() {
 }
 
 #[test]
-fn agent_does_not_delete_mirror_pods_if_the_kubelet_is_not_watching_pods() {
+fn agent_leaves_mirror_pods_in_place_if_the_kubelet_is_not_watching_pods() {
     let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let much_later = leased.twin.world().now() + Duration::from_mins(10);
     leased.meddle(|machine| machine.watches_pods_from = much_later);

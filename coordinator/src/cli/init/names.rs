@@ -75,7 +75,7 @@ mod tests {
     const PACKAGED: &str = include_str!("../../../../deploy/config/coordinator.toml");
 
     #[test]
-    fn first_added_coordinator_name_replaces_the_example_name_in_the_configuration() {
+    fn adding_a_hostname_replaces_the_placeholder_in_the_default_coordinator_config() {
         let text = with_name(PACKAGED, "lift.example").unwrap();
         assert!(text.contains("\nnames = [\"lift.example\"]\n"), "{text}");
         assert!(is_set(&text).unwrap() && !is_set(PACKAGED).unwrap());

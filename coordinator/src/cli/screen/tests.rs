@@ -238,7 +238,7 @@ fn nodes_and_failure_message_fit_on_a_small_terminal() {
 }
 
 #[test]
-fn node_with_a_lease_stays_visible_if_another_node_is_selected() {
+fn terminal_ui_still_shows_the_node_being_upgraded_when_the_user_scrolls_away() {
     let mut nodes: Vec<_> = (1..=30).map(|number| node(&format!("w{number}"), NodePhase::Prepared)).collect();
     nodes[24] = at("w25", "drain");
     let mut model = model(RolloutPhase::Running, nodes);
@@ -249,7 +249,7 @@ fn node_with_a_lease_stays_visible_if_another_node_is_selected() {
 }
 
 #[test]
-fn full_screen_view_preselects_the_rolled_back_node_if_the_rollout_is_halted() {
+fn terminal_ui_of_a_halted_rollout_starts_with_the_cursor_on_a_node_to_retry() {
     let nodes = vec![
         node("cp1", NodePhase::Raised),
         node("w1", NodePhase::Prepared),

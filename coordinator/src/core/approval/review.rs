@@ -48,8 +48,7 @@ impl Proposal {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
                 if let Some(step) = steps.find(|step| !is_step_allowed(step, planned, plan)) {
                     return Some(format!(
-                        "the step {} on {} does not fit the target version and the options of plan {}. \
-                         {NOT_TRUSTED}",
+                        "the step {} on {} is not allowed at its position in plan {}. {NOT_TRUSTED}",
                         step.name(),
                         planned.name,
                         plan.id

@@ -194,8 +194,8 @@ impl Catalogue {
                     text,
                     release.span(),
                     &format!(
-                        "this [[etcd]] section is invalid. Liftlock never installs etcd {chosen} to \
-                         prepare an upgrade. Hint: Remove the section"
+                        "this [[etcd]] section is invalid. Cause: Liftlock knows no upgrade that needs \
+                         etcd {chosen} as an intermediate release. Hint: Remove the section"
                     ),
                 )),
             }

@@ -59,7 +59,7 @@ static MINORS: [EtcdMinor; 2] = [
         first: EtcdRelease::new(3, 7, 0),
         comes_with: 37,
         wants: EtcdRelease::new(3, 6, 11),
-        otherwise: "members on the old and the new minor version might not work together",
+        otherwise: "upgraded members might not work together with the others",
         before: EtcdRelease::new(3, 6, 13),
         needed_from: None,
     },
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_intermediate_etcd_release_can_be_upgraded_to_the_next_minor_version() {
+    fn etcd_patch_release_installed_before_a_minor_upgrade_is_recent_enough() {
         for minor in &MINORS {
             assert!(minor.before >= minor.wants && minor.before < minor.first, "{minor:?}");
             assert!(minor.before.has_same_minor(minor.wants), "{minor:?}");

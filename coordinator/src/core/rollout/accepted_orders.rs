@@ -181,7 +181,7 @@ mod tests {
     /// The plan does not include the first control plane, because an earlier rollout upgraded that
     /// node.
     #[test]
-    fn cluster_rollback_is_not_offered_if_an_earlier_rollout_upgraded_the_first_control_plane() {
+    fn cluster_rollback_is_not_offered_if_a_control_plane_was_upgraded_before_the_rollout() {
         let start = prepared(&[("cp2", Role::ControlPlane), ("w1", Role::Worker)]);
         let halted =
             after(&start, &[granted("cp2", 1), ended("cp2", 1, None), granted("w1", 2), failed("w1", 2)]);

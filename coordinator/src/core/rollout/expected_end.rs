@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_between_nodes_delays_the_estimated_end_of_the_rollout() {
+    fn estimated_end_of_a_rollout_is_later_if_the_next_node_starts_late() {
         let upgraded = [granted("w1", 1), ended_at("w1", 1, None, 40)];
         let rollout = after(&pooled(&["w1@w", "w2@w"], vec![pool("w", 1)], 0), &upgraded);
         let expected = Expected::of(&rollout.plan.policy, [&rollout]);

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn unchanged_file_is_not_reported_as_edited_after_the_cluster_configuration_changes() {
+    fn file_counts_as_edited_only_if_its_checksum_has_changed() {
         let mut report = cluster();
         let rollout = ready(upgrade(31)).with_file_baseline(&report, None);
         edited(&mut report, "w1", KUBELET, "a", &["maxPods=110"]);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn manual_kube_proxy_edit_during_a_rollout_blocks_only_nodes_that_would_overwrite_it() {
+    fn editing_kube_proxy_mid_rollout_blocks_only_nodes_whose_upgrade_would_undo_the_edit() {
         for (minor, blocked) in [(27, ["cp1"].as_slice()), (31, &["cp1", "cp3"])] {
             let mut report = cluster();
             let rollout = ready(upgrade(minor)).with_file_baseline(&report, None);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn manual_file_edit_is_still_reported_at_the_next_stop_of_the_upgrade() {
+    fn manifest_edited_during_one_rollout_is_still_reported_in_the_next_rollout() {
         let mut report = cluster();
         let first = ready(upgrade(31)).with_file_baseline(&report, None);
         edited(&mut report, "cp3", MANIFEST, "b", &["--controllers=*", "--v=4"]);

@@ -364,7 +364,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn aborted_rollout_names_the_etcd_member_of_every_control_plane_that_has_left() {
+    fn aborted_rollout_tells_the_operator_to_delete_leftover_nodes_and_etcd_members() {
         let left = |node: &'static str, role| (node, role, leave(role, &Policy::default()), raised());
         let ends = end_memberships(&[name("w1"), name("cp2"), name("cp3")], Role::ControlPlane, true);
         let rollout = aborted(vec![

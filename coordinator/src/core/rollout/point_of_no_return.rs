@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_is_impossible_if_an_earlier_plan_upgraded_the_first_control_plane() {
+    fn rollback_is_impossible_if_a_control_plane_already_ran_the_target_version() {
         let rest = [("cp2", Role::ControlPlane), ("w1", Role::Worker)];
         assert_eq!(point_of_no_return(&plan("v1.19.7", "v1.20.2", &rest)), PointOfNoReturn::Behind);
     }

@@ -276,7 +276,7 @@ fn node_is_not_rolled_back_after_its_operating_system_was_replaced() {
 
 // Invariant: BACK-4
 #[test]
-fn rollback_cannot_be_paused_or_aborted_while_it_can_make_progress() {
+fn operator_cannot_pause_or_abort_a_rollback_that_is_running_normally() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let leased = after(&ordered, &[granted_rollback("n1", 3)]);
     let half_way = after(&leased, &[ended("n1", 3, None)]);
@@ -447,7 +447,7 @@ fn retry_is_refused_if_the_node_holds_a_lease_or_is_unknown() {
 /// An agent reports a lease that the coordinator has no record of. That agent's node must then be
 /// upgraded again or rolled back.
 #[test]
-fn node_with_an_unknown_lease_is_treated_as_partly_upgraded() {
+fn node_counts_as_partly_upgraded_if_it_reports_a_lease_that_the_coordinator_lost() {
     let lost = after(&ready(2), &[granted("n0", 1), found("n1", 3)]);
     let raised = after(&lost, &[ended("n0", 1, None)]);
     assert_eq!(orders(&raised), [grant("n1", Purpose::Raise)]);

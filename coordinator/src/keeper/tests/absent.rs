@@ -127,7 +127,7 @@ fn rollout_halts_if_the_certificate_of_a_lease_holder_is_revoked() {
 
 // Invariant: BACK-4, CRASH-8
 #[test]
-fn rollback_can_be_aborted_once_the_next_node_has_been_disconnected_for_a_minute() {
+fn operator_can_abort_a_rollback_that_waits_for_an_agent_offline_for_over_a_minute() {
     let (coordinator, mut agents) = prepared(Coordinator::with_clock(&Watch::at("2026-01-01T03:00:00Z")));
     agents[0].ends(&coordinator, 1, "");
     agents[1].ends(&coordinator, 2, "kubeadm failed");

@@ -31,7 +31,7 @@ fn spare_machine_can_renew_an_expired_certificate_but_a_deleted_node_cannot() {
 }
 
 #[test]
-fn enrolment_error_mentions_the_clock_if_a_revocation_is_dated_in_the_future() {
+fn enrolment_error_mentions_the_clock_if_the_clock_was_set_back_after_a_revocation() {
     let coordinator = Coordinator::with_clock(&Watch::at("2027-11-28T12:00:00Z"));
     coordinator.keeper.revoke_token(&coordinator.enrolled("w1"), false, "alice").unwrap();
     coordinator.clock.set(NOON);
@@ -50,7 +50,7 @@ fn new_plan_cannot_be_approved_if_the_signers_clock_is_ahead() {
 }
 
 #[test]
-fn certificate_issued_right_after_a_revocation_becomes_valid_one_second_later() {
+fn new_certificate_is_valid_only_after_one_second_if_the_old_one_was_just_revoked() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let valid_in = |token| coordinator.enroll(&token, "w1").unwrap().valid_in.as_millis();
     let first = coordinator.token("w1");
@@ -60,7 +60,7 @@ fn certificate_issued_right_after_a_revocation_becomes_valid_one_second_later() 
 }
 
 #[test]
-fn revoking_an_operator_lists_the_tokens_that_may_still_give_the_operator_access() {
+fn revoking_an_operator_warns_about_used_tokens_that_this_operator_created() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let token = |name: &str, creator| {
         let user = Subject::requested(v1::Subject::Operator, name).unwrap();

@@ -95,7 +95,7 @@ fn maintenance_windows_use_the_new_time_after_the_system_clock_is_changed() {
 /// The maintenance window closes while cp1 holds a lease, and then the coordinator restarts. cp1
 /// keeps its lease, but the next node must wait until the window opens again.
 #[test]
-fn node_keeps_its_lease_when_the_coordinator_restarts_outside_a_maintenance_window() {
+fn running_node_upgrade_survives_a_coordinator_restart_after_the_maintenance_window() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
     coordinator.clock.set("2026-11-29T12:00:00Z");

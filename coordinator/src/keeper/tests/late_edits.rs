@@ -68,7 +68,7 @@ fn node_waits_if_its_upgrade_would_overwrite_a_recent_manual_edit() {
 /// A worker gets its lease only after it has reported the current state of the files that kubeadm
 /// overwrites.
 #[test]
-fn worker_gets_no_lease_until_it_reports_the_files_that_kubeadm_would_overwrite() {
+fn coordinator_checks_a_worker_for_new_manual_edits_before_granting_its_lease() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);
@@ -152,7 +152,7 @@ fn node_with_an_unreadable_file_waits_until_the_file_is_repaired() {
 }
 
 #[test]
-fn coordinator_keeps_asking_a_worker_for_facts_while_the_worker_cannot_read_a_file() {
+fn coordinator_rechecks_a_worker_until_its_unreadable_config_file_is_repaired() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     let coordinator = coordinator.with(Keeper::with_gate_recheck);
     let mut agents = coordinator.connect_all();

@@ -94,7 +94,7 @@ fn status_says_why_an_upgrade_plan_document_is_refused() {
 }
 
 #[test]
-fn upgradeplan_object_tracks_the_latest_rollout_of_a_multi_version_upgrade() {
+fn upgradeplan_object_moves_on_to_the_rollout_of_the_next_minor_version() {
     let mut journey = Journey::new();
     journey.coordinator.apply_document(&object("1"), document()).unwrap();
     let version = |rollout: v1::Rollout| rollout.plan.unwrap().to_version;

@@ -83,7 +83,7 @@ fn conditions(status: &Value) -> Vec<String> {
 
 // Invariant: PLAN-4
 #[test]
-fn checked_in_crd_file_matches_the_generated_crd() {
+fn crd_file_in_the_repository_matches_the_generated_crd() {
     let printed = serde_saphyr::to_string(&definition()).unwrap();
     let kept = include_str!("../../../../deploy/kubernetes/upgradeplans.yaml");
     assert_eq!(printed, kept, "liftlock schema --crd > deploy/kubernetes/upgradeplans.yaml");

@@ -188,7 +188,7 @@ fn granting_a_lease_after_too_many_failures_is_reported_as_a_violation() {
 }
 
 #[test]
-fn skipped_node_must_be_rolled_back_before_another_node_gets_a_lease() {
+fn simulation_detects_a_new_lease_granted_before_a_blocked_drain_is_undone() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, leased(2)), []);
     let waits = NodeState::ToRollBack { lease: lease(2), progress: Progress::default() };

@@ -197,7 +197,7 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
 
 // Invariant: SIGN-7
 #[tokio::test]
-async fn agent_refuses_to_reset_its_node_if_the_lease_lacks_the_drain_or_the_etcd_check() {
+async fn agent_refuses_a_node_reset_that_skips_draining_or_checking_etcd_quorum() {
     let (fleet, mut impostor, ca) = taken(0).await;
     let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
     refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "does not drain the node first").await;

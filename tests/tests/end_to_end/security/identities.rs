@@ -59,7 +59,7 @@ async fn certificates_last_a_day_for_agents_and_a_week_for_users() {
 
 // Invariant: ACCESS-10
 #[tokio::test]
-async fn stolen_key_cannot_renew_a_certificate_after_the_agent_has_changed_its_key() {
+async fn attacker_cannot_renew_a_certificate_with_an_old_key_after_key_rotation() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let stolen = restart_after(&mut fleet, 13).await;
     let old = Peer::of_pem(&stolen.certificate_pem).unwrap();
@@ -86,7 +86,7 @@ async fn upgrade_continues_after_a_node_was_off_for_days() {
 }
 
 #[tokio::test]
-async fn agent_renews_its_expired_certificate_even_if_its_token_file_has_a_revoked_token() {
+async fn agent_falls_back_to_renewing_its_expired_certificate_if_its_join_token_is_revoked() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let token = fleet.token(&["--node", "w1"]).await.unwrap();
     run(&fleet, &["token", "revoke", token.split('.').nth(1).unwrap()]).await;

@@ -139,7 +139,7 @@ async fn revoking_an_operator_also_revokes_the_unused_tokens_they_created() {
 }
 
 #[tokio::test]
-async fn revoking_an_operator_also_revokes_tokens_created_concurrently() {
+async fn tokens_that_an_operator_creates_while_being_revoked_are_revoked_too() {
     let fleet = fleet(0).await;
     let mut dan = Operator::connect(&log_in(&fleet, &["--operator", "dan"]).await).await.unwrap();
     let used = fs::read_to_string(fleet.folder().join("dan")).unwrap();

@@ -110,7 +110,7 @@ async fn automatic_rollback_after_a_failure_needs_no_further_signature() {
 }
 
 #[tokio::test]
-async fn old_node_loses_its_access_after_a_signed_node_replacement() {
+async fn signed_plan_that_replaces_a_node_revokes_the_credentials_of_the_old_node() {
     let fleet = fleet(1).await;
     sign(&fleet, "alice", &["replace", "w1", "--with", "n1", "--yes"]).await;
     assert!(is_member(&fleet, "n1") && !is_member(&fleet, "w1"));

@@ -426,7 +426,7 @@ pub(super) fn any_pods(nodes: usize, budgets: usize) -> impl Strategy<Value = Ve
 proptest! {
     // Invariant: FORECAST-1
     #[test]
-    fn no_drain_is_blocked_if_nodes_have_unlimited_room_and_pods_have_no_disruption_budget(
+    fn forecast_lets_every_drain_finish_given_unlimited_capacity_and_no_disruption_budgets(
         (nodes, pods) in (2..6_usize).prop_flat_map(|nodes| (Just(nodes), any_pods(nodes, 0)))
     ) {
         let ordinary = |group: PodGroup| PodGroup { controlled: true, empty_dir: false, apart: false, ..group };

@@ -82,7 +82,8 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
         let target = situation.target;
         node.object().filter(|_| situation.raises(node))?;
         let agent = node.agent().filter(|agent| agent.connected && !agent.offered.contains(&target))?;
-        let offered = listed_if_any(&agent.offered).unwrap_or_else(|| "nothing".to_owned());
+        let offered = listed_if_any(&agent.offered)
+            .unwrap_or_else(|| "no Kubernetes version that the agent could find".to_owned());
         // Add the agent's errors to the message. They may reveal the real cause, such as an
         // unreadable repository.
         let errors = if agent.errors.is_empty() {

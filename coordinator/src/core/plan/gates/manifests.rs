@@ -52,7 +52,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
 /// objects without a warning.
 pub(super) static DRIFT: Gate = Gate {
     name: "drift",
-    about: "no edit of a manifest or of kube-proxy's DaemonSet would be lost",
+    about: "the upgrade keeps your edits of the manifests and of the kube-proxy DaemonSet",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Cluster(|situation, _| {

@@ -206,7 +206,7 @@ fn error_that_affects_several_gates_is_reported_once() {
 
 // Invariant: NODE-6
 #[test]
-fn unreadable_file_is_reported_once_and_the_refusal_cannot_be_overridden() {
+fn unreadable_kubelet_config_blocks_the_upgrade_with_a_single_error() {
     const WHY: &str = "/var/lib/kubelet/config.yaml: the file is UTF-16 text. Save it as UTF-8";
     let mut report = cluster_at(30);
     let agent = report.agent_mut("w1");
@@ -293,7 +293,8 @@ fn removed_kubelet_flag_blocks_the_upgrade_even_if_the_operator_accepts_the_gate
 
 #[test]
 fn refusal_names_the_node_and_its_problem() {
-    let parts = ["w1", "The repositories offer nothing", "the dnf of this node: it is version 5"];
+    let parts =
+        ["w1", "The repositories offer no Kubernetes version", "the dnf of this node: it is version 5"];
     refuses(30, "version-not-offered", &parts, |report| {
         let agent = report.agent_mut("w1");
         agent.offered.clear();
@@ -406,7 +407,7 @@ fn upgrade_of_the_only_control_plane_causes_an_api_outage_even_with_external_etc
 /// Old versions of kubeadm wait until a `CoreDNS` pod is ready. If none becomes ready, `kubeadm
 /// upgrade` fails.
 #[test]
-fn coredns_gate_cannot_be_accepted_if_kubeadm_needs_a_ready_coredns_pod() {
+fn operator_can_override_the_coredns_gate_with_kubeadm_1_31_but_not_with_1_20() {
     let down = |minor| {
         let mut report = cluster_at(minor);
         report.report_mut().dns = Ok(Some(Replicas { wanted: 2, ready: 0 }));
@@ -633,7 +634,7 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
 }
 
 #[test]
-fn kube_proxy_edit_causes_one_refusal_even_if_three_control_planes_report_it() {
+fn edit_of_kube_proxy_is_reported_only_once_for_three_control_planes() {
     let parts = ["env[HTTPS_PROXY]=http://proxy:3128", "would be removed", "add-on"];
     must_be_accepted(30, "drift", &parts, |report| {
         let file = "DaemonSet kube-system/kube-proxy";
@@ -645,7 +646,7 @@ fn kube_proxy_edit_causes_one_refusal_even_if_three_control_planes_report_it() {
 }
 
 #[test]
-fn gate_ignores_a_flag_that_the_upgrade_will_overwrite() {
+fn obsolete_admission_plugin_blocks_the_upgrade_only_if_it_would_stay_in_the_manifest() {
     let mut report = cluster_at(29);
     let mut set = |fate| {
         let file = "/etc/kubernetes/manifests/kube-apiserver.yaml";

@@ -126,7 +126,7 @@ fn refusal_says_which_stop_of_the_upgrade_path_has_the_problem() {
 }
 
 #[test]
-fn refusal_for_an_edited_manifest_is_not_repeated_at_later_stops() {
+fn edited_manifest_is_reported_only_once_in_a_multi_version_upgrade() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("cp2").drift = Ok(vec![Drift { path: "kube-apiserver.yaml".to_owned(), lines: vec![] }]);
     assert_eq!(refusals(&report, minor(21, 2)).len(), 1);
@@ -430,7 +430,7 @@ fn upgrade_is_refused_if_an_intermediate_version_removes_a_feature_gate_in_use()
 /// stop that upgrades etcd. [`make_stop`] plans only the final stop, so that function refuses the
 /// upgrade.
 #[test]
-fn upgrade_is_refused_if_etcd_is_too_old_and_is_not_upgraded_first() {
+fn upgrade_to_1_34_requires_upgrading_an_old_etcd_first() {
     let mut report = report(3, 2, minor(33, 7));
     report.run_etcd("3.5.12");
     assert!(make_path(&report, minor(34, 2), &Policy::default(), &OPEN).is_ok());
@@ -439,7 +439,7 @@ fn upgrade_is_refused_if_etcd_is_too_old_and_is_not_upgraded_first() {
 }
 
 #[test]
-fn gate_that_cannot_be_checked_is_reported_once_instead_of_at_every_stop() {
+fn unknown_swap_status_is_reported_only_once_in_a_multi_version_upgrade() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("w1").findings.swap = Err("permission denied".to_owned());
     let against = refusals(&report, minor(22, 2));

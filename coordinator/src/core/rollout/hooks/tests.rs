@@ -178,7 +178,7 @@ fn failing_hook_is_not_retried_forever_after_the_rollout_ends() {
 
 // Invariant: HOOK-2
 #[test]
-fn operator_can_remove_a_pending_hook_from_the_spec_after_the_rollout_ends() {
+fn operator_can_cancel_a_pending_after_plan_hook_of_an_aborted_rollout() {
     let hooks = Hooks { after_plan: vec![named("ap")], ..Hooks::default() };
     let one = after(&ready(hooks), &[granted("n0", 1), ended("n0", 1, None)]);
     let aborted = one.after(&Event::Aborted { at_ms: 9 }).unwrap();
@@ -223,7 +223,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn hook_trigger_survives_conversion_to_a_string_and_back() {
+fn hook_points_such_as_before_node_can_be_formatted_and_parsed_again() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,

@@ -95,7 +95,7 @@ fn way_back(mut rollout: Rollout) -> Vec<String> {
 }
 
 #[test]
-fn deleting_a_lost_worker_is_not_suggested_while_nodes_are_replaced() {
+fn status_does_not_suggest_kubectl_delete_node_if_a_replacement_machine_is_offline() {
     let reason = surge().waits_for_absent(&BTreeSet::new(), |_| false, 0).unwrap();
     assert!(reason.starts_with("n1 is next") && !reason.contains("kubectl delete node"), "{reason}");
 }
@@ -160,7 +160,7 @@ fn rollback_is_refused_once_a_node_has_started_to_leave_the_cluster() {
 /// If the drain of an old node has failed, this node can be rolled back individually. In contrast,
 /// a new machine that has joined the cluster requires a rollback of the whole cluster.
 #[test]
-fn old_node_can_be_rolled_back_individually_if_its_drain_failed() {
+fn failed_drain_during_a_node_replacement_can_be_undone_without_a_cluster_rollback() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 1);
     let alone = |node: &str| failed.after(&rollback(node));
     assert!(alone("n1").unwrap_err().to_string().contains("--cluster"));
@@ -170,7 +170,7 @@ fn old_node_can_be_rolled_back_individually_if_its_drain_failed() {
 }
 
 #[test]
-fn rollback_uncordons_the_old_nodes_before_the_new_machines_leave() {
+fn blue_green_rollback_uncordons_the_old_workers_before_it_removes_the_new_worker() {
     let mut emptied = after_leases(&blue_green(), 4);
     assert_eq!(emptied.phase(), Phase::Raised);
     emptied.path.onward = vec![crate::core::rollout::path_progress::Stop::of(&surge().plan)];

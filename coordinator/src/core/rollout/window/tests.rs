@@ -83,7 +83,7 @@ fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
 
 // Invariant: HOLD-4
 #[test]
-fn window_opens_late_and_closes_early_if_daylight_saving_makes_its_times_ambiguous() {
+fn maintenance_window_shrinks_if_it_starts_or_ends_during_a_daylight_saving_change() {
     // Berlin's clocks skip the hour from 02:00 to 03:00 on 2026-03-29, and show this hour twice on
     // 2026-10-25.
     let (spring, autumn) = ("2026-03-28T00:00:00Z", "2026-10-24T00:00:00Z");

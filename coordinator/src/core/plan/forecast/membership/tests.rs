@@ -211,7 +211,7 @@ fn forecast_shows_that_an_unmanaged_pod_blocks_the_drain() {
 }
 
 #[test]
-fn forecast_reports_a_lack_of_capacity_even_if_a_node_is_removed_without_a_drain() {
+fn forecast_warns_if_the_pods_of_a_deleted_node_do_not_fit_on_the_other_nodes() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 1500, ..shop(&["w1", "w1"]) };
     let mut workloads = cluster(1, &[("n1", 2)], vec![pods]);
     workloads.budgets = vec![budget(2, 2)];

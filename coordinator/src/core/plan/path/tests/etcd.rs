@@ -129,7 +129,7 @@ proptest! {
     /// Just before a stop starts, the coordinator makes the stop's plan a second time. Both plans
     /// must be equal, even if an earlier stop installed a newer etcd release than expected.
     #[test]
-    fn plan_for_a_later_stop_stays_the_same_after_etcd_was_upgraded(
+    fn recomputed_plans_match_the_original_plans_after_an_etcd_upgrade(
         from in 30_u16..35, distance in 1_u16..5, skips in any::<bool>(), newer in any::<bool>(),
     ) {
         let mut now = with_etcd(minor(from, 2), if from < 34 { "3.5.12" } else { "3.6.4" });

@@ -115,7 +115,7 @@ fn reinstalled_machine_can_replace_the_dead_node_of_the_same_name() {
 }
 
 #[test]
-fn replacement_is_refused_with_advice_to_finish_the_upgrade() {
+fn node_replacement_is_refused_while_the_control_plane_is_partly_upgraded() {
     // kubeadm-config says 1.30. An API server can be behind this version, or ahead of it.
     for (api_server, newer) in [(29, 30), (31, 31)] {
         let mut report = report();

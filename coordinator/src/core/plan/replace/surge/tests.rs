@@ -157,7 +157,7 @@ fn planner_explains_why_a_surge_or_blue_green_upgrade_is_impossible() {
 }
 
 #[test]
-fn reset_machine_and_disconnected_agent_get_different_refusals() {
+fn node_removal_error_says_whether_the_machine_was_reset_or_the_agent_is_offline() {
     let mut report = report(&[]);
     assert_eq!(cannot_leave(&report, &name("w1")), None);
     report.agent_mut("w1").not_joined = true;

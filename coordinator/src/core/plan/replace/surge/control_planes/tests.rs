@@ -40,7 +40,7 @@ fn control_planes_are_first_upgraded_and_then_replaced_one_at_a_time() {
 /// The policy lists the control planes that the cluster should have after the upgrade. All other
 /// control planes are replaced. If one of those runs the coordinator, it is replaced last.
 #[test]
-fn policy_determines_which_control_planes_are_kept() {
+fn upgrade_replaces_each_control_plane_that_is_missing_from_the_desired_list() {
     let mut report = report(&["n1", "n2"]);
     report.coordinator_on = [name("cp1")].into();
     let way = |nodes: &[&str]| way(&path(&report, &policy(nodes)).unwrap())[1..].to_vec();
