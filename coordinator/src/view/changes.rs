@@ -56,6 +56,10 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
         changes.extend(lease(earlier, node));
         changes.extend(outcome(earlier, node));
     }
+    // The first report covers the past of all nodes. A change without a time happens now.
+    if let (None, [_heading, of_nodes @ ..]) = (before, changes.as_mut_slice()) {
+        of_nodes.sort_by_key(|change| (change.at.is_none(), change.at));
+    }
     // After a path reaches a stop, the phase changes twice before the next stop. Report only the
     // first change, so that the stop is not reported twice.
     if before.is_none_or(|before| {

@@ -483,6 +483,20 @@ fn status_of_a_path_shows_the_current_stop_and_the_next_stops() {
 }
 
 #[test]
+fn progress_log_that_starts_late_lists_earlier_events_in_the_order_of_time() {
+    let to_roll_back = |name, fencing_token| v1::RolloutNode {
+        fencing_token,
+        leased_at_ms: NOON + fencing_token * 1000,
+        ..node(name, v1::Role::Worker, v1::NodePhase::ToRollBack)
+    };
+    let nodes = vec![to_roll_back("w1", 1), to_roll_back("w2", 2)];
+    let rollout = v1::Rollout { nodes, ..on_the_way(v1::RolloutPhase::RollingBack, "") };
+    let expected =
+        ["w1: lease 1 granted", "w2: lease 2 granted", "w1: will be rolled back", "w2: will be rolled back"];
+    assert_eq!(texts(None, &rollout.into())[1..5], expected);
+}
+
+#[test]
 fn progress_log_reports_each_stop_of_an_upgrade_path() {
     let reached = RolloutView::from(on_the_way(v1::RolloutPhase::BetweenStops, ""));
     let mut next = on_the_way(v1::RolloutPhase::Preparing, "");
