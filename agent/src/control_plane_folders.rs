@@ -25,8 +25,8 @@ const CERTIFICATE_FLAGS: [(&str, &str, &str); 2] = [
 /// prefixed with the node's root folder.
 ///
 /// On a worker, this is always kubeadm's default folder, even if the kubelet's CA is elsewhere. The
-/// agent lets `kubeadm reset` empty the returned folder, and another folder might contain files
-/// that must be kept.
+/// reason is that `kubeadm reset` may empty the returned folder. A custom folder might also contain
+/// files that must be kept.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in CERTIFICATE_FLAGS {
         let pod = manifest(files, layout, pod).await?;

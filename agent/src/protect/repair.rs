@@ -115,8 +115,7 @@ pub fn report_others(cx: &Context, findings: &[Finding]) {
         tracing::warn!(%finding, "something other than the upgrade changed a protected path. The agent \
              does not undo this change");
     }
-    let what = "the agent does not undo changes that the upgrade did not cause. These protected paths have \
-         changed";
+    let what = "something other than the upgrade changed protected paths. The agent leaves them as they are";
     cx.reporter.remark(cx.step, &format!("{what}: {}", named(&theirs)));
 }
 

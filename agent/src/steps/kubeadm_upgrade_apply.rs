@@ -60,7 +60,7 @@ impl StepRunner for KubeadmUpgradeApply {
         })
     }
 
-    /// Saves only the agent's settings for speeding up kubeadm.
+    /// Records which [`shortcuts`] the agent may take while kubeadm runs.
     ///
     /// No files are saved for a rollback, because the node's backup already contains everything
     /// that kubeadm changes. A retry uses the same backup, even under another lease.

@@ -88,7 +88,7 @@ impl StepRunner for UpgradeEtcd {
         })
     }
 
-    /// Saves only the agent's settings for speeding up kubeadm (see `shortcuts`).
+    /// Records which [`shortcuts`] the agent may take while kubeadm runs.
     ///
     /// No files need to be saved for a rollback. The manifests are in the node's backup, and etcd's
     /// earlier image tag is in kubeadm-config.

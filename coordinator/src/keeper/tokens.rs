@@ -167,7 +167,7 @@ impl Keeper {
             is_user.then(|| self.revoke_spare_tokens(&state, &mut change, &subject, operator)).flatten();
         self.commit(&mut state, change)?;
         let Some(node) = node else { return Ok(spare) };
-        state.disconnect(&node, "its certificate was revoked");
+        state.disconnect(&node, "this agent's certificate was revoked");
         let ended = self.end_revoked_lease(&mut state, &node)?;
         self.advance(&mut state);
         Ok(ended)

@@ -211,8 +211,8 @@ impl View for ProtectionVerdictView {
         };
         let _ = writeln!(
             text,
-            "{}: {things} changed since {since}. Liftlock restores nothing now; it does that only at the \
-             end of a node's upgrade.",
+            "{}: {things} changed since {since}. Liftlock restores files only at the end of a node's \
+             upgrade, not now.",
             self.node
         );
         text

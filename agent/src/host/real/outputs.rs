@@ -77,8 +77,7 @@ impl Outputs {
     /// Records a command's result as unknown, because its systemd unit no longer exists. Also
     /// stores the command's output.
     pub(super) fn lost(&self, record: Record, log: &Utf8Path) -> HostResult<()> {
-        let how = "the result is unknown, because the machine was restarted or the command's systemd unit \
-                   was removed";
+        let how = "unknown result (the machine was restarted, or the command's systemd unit was removed)";
         if log.exists() {
             return self.open_recorder(record, log)?.finish(how, false);
         }

@@ -469,9 +469,7 @@ impl std::fmt::Display for End {
         match self {
             Self::Well => f.write_str("exit status 0"),
             Self::Badly(how) | Self::Killed(how) => f.write_str(how),
-            Self::Forgotten => {
-                f.write_str("the result is unknown, because the command's systemd unit was stopped")
-            }
+            Self::Forgotten => f.write_str("unknown result (the command's systemd unit was stopped)"),
         }
     }
 }

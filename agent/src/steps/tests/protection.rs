@@ -94,7 +94,7 @@ fn changes_unrelated_to_the_upgrade_are_reported_but_not_undone() {
         .log
         .lines()
         .into_iter()
-        .filter(|line| line.contains("the agent does not undo changes"))
+        .filter(|line| line.contains("The agent leaves them as they are"))
         .collect();
     let [report] = reports.as_slice() else { panic!("{reports:#?}") };
     assert_contains_all(report, &["/root/.ssh/authorized_keys (content", "/etc/machine-id (deleted"]);

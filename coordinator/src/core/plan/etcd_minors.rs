@@ -24,8 +24,8 @@ pub struct EtcdMinor {
     comes_with: u16,
     /// The oldest release from which a member can be upgraded to this minor version of etcd.
     pub wants: EtcdRelease,
-    /// A text for error messages. It says what can go wrong if an etcd member is upgraded to this
-    /// minor version from a release older than the one in the field `wants`.
+    /// What can go wrong in the upgrade if a member runs too old a release. Messages quote this
+    /// text.
     pub otherwise: &'static str,
     /// An intermediate etcd release for members that are too old for a direct upgrade. Liftlock
     /// upgrades them to this release first. Its image is in the Kubernetes registry.

@@ -266,7 +266,7 @@ mod tests {
     /// versions N-1 and N+1 both removed kubelet flags, version N probably did too. So the entry
     /// for N must either list removed kubelet flags or state that there are none.
     #[test]
-    fn minors_toml_covers_each_kind_of_removal_that_both_adjacent_versions_list() {
+    fn minors_toml_has_no_forgotten_lists_of_removed_features() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {

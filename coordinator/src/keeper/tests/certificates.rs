@@ -50,7 +50,7 @@ fn new_plan_cannot_be_approved_if_the_signers_clock_is_ahead() {
 }
 
 #[test]
-fn new_certificate_is_valid_only_after_one_second_if_the_old_one_was_just_revoked() {
+fn revocation_delays_the_start_of_the_next_certificate_by_one_second() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let valid_in = |token| coordinator.enroll(&token, "w1").unwrap().valid_in.as_millis();
     let first = coordinator.token("w1");

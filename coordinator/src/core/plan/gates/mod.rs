@@ -355,7 +355,10 @@ impl Gate {
         let Some(cause) = &found.kind.0 else { return found.message.clone() };
         if let Some(gate) = causes.get(cause).filter(|gate| **gate != self.name) {
             let on = found.nodes.first().map(|node| format!(" on {node}")).unwrap_or_default();
-            format!("Liftlock cannot run this check{on}. Hint: See the cause under `{gate}`")
+            format!(
+                "Liftlock cannot run this check{on}. Note: The gate `{gate}` has the same problem, and \
+                 shows its cause"
+            )
         } else {
             let (summary, advice) = split_summary(&found.message);
             format!("{summary}. Cause: {cause}{advice}")

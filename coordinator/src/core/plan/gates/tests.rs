@@ -188,8 +188,8 @@ fn error_that_affects_several_gates_is_reported_once() {
     let mut report = cluster_at(30);
     let findings = &mut report.agent_mut("w1").findings;
     (findings.kubelet, findings.edits) = (Err(WHY.to_owned()), Some(Err(WHY.to_owned())));
-    let see = "Liftlock cannot run this check on w1. Hint: See the cause under `removed-kubelet-flag`. \
-               Hint: To continue anyway, use --accept";
+    let see = "Liftlock cannot run this check on w1. Note: The gate `removed-kubelet-flag` has the same \
+         problem, and shows its cause. Hint: To continue anyway, use --accept";
     let expected = [
         format!("removed-kubelet-flag: it is unknown which flags the kubelet uses on w1. Cause: {WHY}. "),
         format!("removed-feature-gate: {see} removed-feature-gate"),
@@ -201,7 +201,7 @@ fn error_that_affects_several_gates_is_reported_once() {
     // Two gates are closed because of the same error. The operator accepts the first gate, so its
     // refusal is not shown. The refusal of the second gate must then explain the error.
     let found = refusal_messages(&report, &accepting(&["removed-kubelet-flag"]));
-    assert!(found[0].contains(WHY) && found[1].contains("under `removed-feature-gate`"), "{found:#?}");
+    assert!(found[0].contains(WHY) && found[1].contains("The gate `removed-feature-gate` has"), "{found:#?}");
 }
 
 // Invariant: NODE-6
@@ -248,7 +248,8 @@ fn invalid_manifest_is_explained_only_once_even_if_it_affects_several_gates() {
         .iter()
         .map(|found| found.split_once(". Hint: To continue anyway").unwrap().0)
         .collect::<Vec<_>>();
-    let see = "Liftlock cannot run this check on cp2. Hint: See the cause under `api-server-unready`";
+    let see = "Liftlock cannot run this check on cp2. Note: The gate `api-server-unready` has the same \
+         problem, and shows its cause";
     assert_eq!(others, [format!("removed-api: {see}"), format!("kubelet-ahead: {see}")]);
 }
 
