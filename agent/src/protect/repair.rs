@@ -35,7 +35,7 @@ const NAMED: usize = 20;
 
 /// The maximum number of changes that a failure explains. The coordinator shortens a long message,
 /// and would cut off the hints.
-const EXPLAINED: usize = 5;
+const MAX_EXPLAINED_PATHS: usize = 5;
 
 /// Restores the protected paths that have changed. Does nothing if the backup has no record of
 /// their earlier state. If some paths cannot be restored, returns an error that lists them.
@@ -92,9 +92,9 @@ fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
         tracing::error!("{failure}");
         cx.reporter.line(cx.step, failure);
     }
-    if failures.len() > EXPLAINED {
-        failures.truncate(EXPLAINED);
-        failures.push(format!("the agent's log lists {} more", left.len() - EXPLAINED));
+    if failures.len() > MAX_EXPLAINED_PATHS {
+        failures.truncate(MAX_EXPLAINED_PATHS);
+        failures.push(format!("the agent's log lists {} more", left.len() - MAX_EXPLAINED_PATHS));
     }
     Err(StepFailure::Unproven(format!(
         "{0}. Hint: Restore each path by hand, then run `liftlock retry {1}`. Hint: Or, if another program \

@@ -211,3 +211,15 @@ fn copies_of_protected_files_have_mode_0600_and_appear_in_the_backup_index() {
     let copied = leased.read(backup.join("protected.pack")).unwrap().len();
     assert!(copied < 1000, "the shop's large file must not be copied: {copied}");
 }
+
+#[test]
+fn failure_explains_five_changed_paths_and_counts_the_others() {
+    let mut leased = sealed();
+    for number in 1..=7 {
+        put(&leased, &format!("/etc/default/shop/new{number}"), "", 0o640);
+    }
+    let why = leased.fail("verify-protected-paths");
+    assert_eq!(why.matches("(newly created)").count(), 5, "{why}");
+    assert_contains_all(&why, &["the agent's log lists 2 more", "`liftlock retry w1`"]);
+    leased.reported("/etc/default/shop/new7");
+}

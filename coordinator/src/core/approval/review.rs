@@ -48,7 +48,8 @@ impl Proposal {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
                 if let Some(step) = steps.find(|step| !is_step_allowed(step, planned, plan)) {
                     return Some(format!(
-                        "the step {} on {} is not allowed at its position in plan {}. {NOT_TRUSTED}",
+                        "the step {} on {} has a version, an option or a position that plan {} does not \
+                         allow. {NOT_TRUSTED}",
                         step.name(),
                         planned.name,
                         plan.id

@@ -43,11 +43,10 @@ impl Rollout {
         if matches!(self.phase(), Phase::Preparing | Phase::Running) {
             let pending =
                 self.nodes().filter(|(planned, state)| **state == NodeState::Pending && absent(planned));
-            if let Some(why) = not_connected_message(
+            if let Some(why) = self.not_connected_message(
                 pending.map(|(planned, _)| planned),
                 ["must be prepared for the rollout"; 2],
                 &is_revoked,
-                self,
             ) {
                 return Some(why);
             }
@@ -56,12 +55,49 @@ impl Rollout {
         if due.iter().any(|(planned, _)| !absent(planned)) {
             return None;
         }
-        not_connected_message(
+        self.not_connected_message(
             due.into_iter().map(|(planned, _)| planned),
             ["is next", "are next"],
             &is_revoked,
-            self,
         )
+    }
+
+    /// Builds a message for the operator. It says that the agents of `nodes` are not connected, and
+    /// what to do. Returns `None` if `nodes` is empty. If the certificate of a node was revoked,
+    /// the message is only about that node.
+    ///
+    /// The arguments `one` and `several` say why the rollout needs the nodes. They are the singular
+    /// and the plural form of one phrase, such as `is next` and `are next`.
+    fn not_connected_message<'a>(
+        &self,
+        nodes: impl Iterator<Item = &'a PlannedNode>,
+        [one, several]: [&str; 2],
+        is_revoked: &impl Fn(&NodeName) -> bool,
+    ) -> Option<String> {
+        let nodes: Vec<&PlannedNode> = nodes.collect();
+        let names: Vec<&NodeName> = nodes.iter().map(|planned| &planned.name).collect();
+        let mut message = if let Some(node) = names.iter().find(|node| is_revoked(node)) {
+            format!(
+                "{node} {one}, but its agent's certificate was revoked. Hint: To enrol the agent again, {}",
+                enrol_again(node.as_str())
+            )
+        } else {
+            let (need, place) = if names.len() > 1 { (several, "these nodes") } else { (one, "that node") };
+            format!(
+                "{} {need}, but no agent is connected there. Hint: Run `systemctl status liftlock-agent` on \
+                 {place}",
+                named(&names)?
+            )
+        };
+        if names.iter().any(|node| self.can_do_without(node)) {
+            message += ". Hint: If a worker is lost permanently, run `kubectl delete node NAME`. The rollout \
+                        then continues without it";
+        }
+        if nodes.iter().any(|planned| planned.role != Role::Worker) {
+            message += ". Hint: If a control plane is lost permanently, run `liftlock abort` and `kubectl \
+                        delete node NAME`, then plan again";
+        }
+        Some(message)
     }
 
     /// Whether the current rollback is stuck, which means that its next node cannot be rolled back.
@@ -107,44 +143,6 @@ impl Rollout {
 /// Tells an operator how to get a new certificate for the agent on this node.
 pub fn enrol_again(node: &str) -> String {
     format!("run `liftlock token create --nodes {node}` and run the printed command on {node}")
-}
-
-/// Builds a message for the operator. It says that the agents of `nodes` are not connected, and
-/// what to do. Returns `None` if `nodes` is empty. If the certificate of a node was revoked, the
-/// message is only about that node.
-///
-/// The arguments `one` and `several` say why the rollout needs the nodes. They are the singular and
-/// the plural form of one phrase, such as `is next` and `are next`.
-fn not_connected_message<'a>(
-    nodes: impl Iterator<Item = &'a PlannedNode>,
-    [one, several]: [&str; 2],
-    is_revoked: &impl Fn(&NodeName) -> bool,
-    rollout: &Rollout,
-) -> Option<String> {
-    let nodes: Vec<&PlannedNode> = nodes.collect();
-    let names: Vec<&NodeName> = nodes.iter().map(|planned| &planned.name).collect();
-    let mut message = if let Some(node) = names.iter().find(|node| is_revoked(node)) {
-        format!(
-            "{node} {one}, but its agent's certificate was revoked. Hint: To enrol the agent again, {}",
-            enrol_again(node.as_str())
-        )
-    } else {
-        let (need, place) = if names.len() > 1 { (several, "these nodes") } else { (one, "that node") };
-        format!(
-            "{} {need}, but no agent is connected there. Hint: Run `systemctl status liftlock-agent` on \
-             {place}",
-            named(&names)?
-        )
-    };
-    if names.iter().any(|node| rollout.can_do_without(node)) {
-        message += ". Hint: If a worker is lost permanently, run `kubectl delete node NAME`. The rollout \
-                    then continues without it";
-    }
-    if nodes.iter().any(|planned| planned.role != Role::Worker) {
-        message += ". Hint: If a control plane is lost permanently, run `liftlock abort` and `kubectl \
-                    delete node NAME`, then plan again";
-    }
-    Some(message)
 }
 
 /// Lists the first few nodes by name, followed by "and N more" if there are others. `None` if
