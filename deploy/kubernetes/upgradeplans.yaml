@@ -320,9 +320,9 @@ spec:
                 description: Options of the upgrade.
                 properties:
                   accepted:
-                    description: >-
-                      The upgrade may start even if these gates are closed. `liftlock gates` lists
-                      all gates.
+                    description: |-
+                      Allow the upgrade even if these gates (such as api-outage) are closed. `liftlock
+                      gates` lists the gates.
                     items:
                       description: The name of a gate that an operator may accept.
                       enum:
@@ -358,20 +358,26 @@ spec:
                       type: string
                     type: array
                   deleteEmptyDirData:
-                    description: Delete pods with emptyDir volumes; the data in these volumes is lost.
+                    description: |-
+                      Delete pods with emptyDir volumes; the data in these volumes is lost. Without
+                      this option, the drain of a node with such pods fails.
                     type: boolean
                   deleteUnmanagedPods:
-                    description: Delete pods that no controller would recreate.
+                    description: |-
+                      Delete pods that no controller would recreate. Without this option, the drain of
+                      a node with such pods fails.
                     type: boolean
                   drainTimeoutSeconds:
-                    description: Time limit for draining a node, in seconds.
+                    description: >-
+                      Time limit for the drain of a node. If pods are left after that, the drain
+                      fails.
                     maximum: 4294967295
                     minimum: 1
                     type: integer
                   ignorePreflightErrors:
-                    description: >-
-                      Names of kubeadm preflight checks whose errors are ignored, such as
-                      `CoreDNSMigration`.
+                    description: |-
+                      Ignore errors of these kubeadm preflight checks, such as `CoreDNSMigration` or
+                      `Swap`.
                     items:
                       description: A kubeadm preflight check.
                       pattern: ^[A-Za-z0-9-]+$
@@ -379,15 +385,18 @@ spec:
                     type: array
                   onBlocked:
                     description: |-
-                      What to do when disruption budgets block the drain of a worker. Pools and single workers can
-                      override this setting.
+                      What to do when disruption budgets block the drain of a worker. Pools and single
+                      workers can override this setting.
                     enum:
                     - pause
                     - skip
                     - force
                     type: string
                   onFailure:
-                    description: What to do when all attempts to upgrade a node have failed.
+                    description: |-
+                      What to do when the upgrade of a node has failed: halt (upgrade no other node),
+                      roll-back-node (roll back the failed node, then halt) or roll-back-cluster (roll
+                      back every changed node).
                     enum:
                     - halt
                     - roll-back-node
@@ -395,14 +404,16 @@ spec:
                     type: string
                   redeploy:
                     description: |-
-                      Replace the whole operating system of each host, but keep the protected paths. The command
-                      for this is configured in each host's /etc/liftlock/agent.toml.
+                      Replace the whole operating system of each node. The command that does this is
+                      set in the section `redeploy` of the node's /etc/liftlock/agent.toml. Protected
+                      paths are kept; `liftlock protect show` lists them.
                     type: boolean
                   workersSkipStops:
                     description: |-
-                      In an upgrade over several minor versions, upgrade workers directly to the final version. A
-                      worker gets an intermediate version in only two cases: its kubelet would otherwise be too
-                      old for the control planes, or the version catalogue requires that version.
+                      In an upgrade over several minor versions, let workers skip the intermediate
+                      versions. A worker still gets an intermediate version in two cases: the version
+                      catalogue requires that version, or the worker's kubelet would otherwise be too
+                      old for the control planes.
                     type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true

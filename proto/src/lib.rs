@@ -30,6 +30,7 @@ pub mod metrics;
 pub mod name;
 pub mod named;
 pub mod not_raised;
+mod options;
 pub mod packages;
 pub mod pinned;
 pub mod plan;

@@ -12,7 +12,7 @@ use crate::packages::PackageSource;
 use crate::step::Step;
 use crate::version::KubernetesVersion;
 use crate::workers::{Place, PlannedPool, Workers};
-use crate::{named, same_fields, v1};
+use crate::{general_options, named, same_fields, v1};
 
 named! {
     /// The role of a node in a plan.
@@ -54,49 +54,56 @@ named! {
     }
 }
 
-/// The operator's settings for an upgrade. They are fixed before the rollout starts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Policy {
-    /// The time limit of a drain, in seconds.
-    pub drain_timeout_seconds: u32,
-    /// When a node is drained, delete pods that no controller would start again.
-    pub delete_unmanaged_pods: bool,
-    /// When a node is drained, also delete pods that have emptyDir volumes. The data in these
-    /// volumes is lost.
-    pub delete_empty_dir_data: bool,
-    /// Names of kubeadm preflight checks whose errors are ignored.
-    pub ignore_preflight_errors: Vec<String>,
-    /// The names of the gates that the operator accepts. The upgrade starts even if these gates are
-    /// closed.
-    pub accepted: Vec<String>,
-    /// What happens after a node has failed permanently.
-    pub on_failure: OnFailure,
-    /// If true, each node's whole operating system is replaced. The node's configuration names the
-    /// command for this. Liftlock then does not install the kubelet and kubectl packages.
-    #[serde(skip_serializing_if = "is_default")]
-    pub redeploy: bool,
-    /// If true, workers are upgraded only at the last stop of a path. There is one exception: a
-    /// worker is upgraded at an earlier stop if its kubelet would otherwise become too old for the
-    /// control plane.
-    #[serde(skip_serializing_if = "is_default")]
-    pub workers_skip_stops: bool,
-    /// How workers are upgraded.
-    #[serde(skip_serializing_if = "is_default")]
-    pub workers: Workers,
-    /// The settings for upgrading the control planes.
-    #[serde(skip_serializing_if = "is_default")]
-    pub control_planes: ControlPlanes,
-    /// Set if the plan replaces one machine with another and upgrades nothing.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replacement: Option<Replacement>,
-    /// What happens if a worker cannot be drained because `PodDisruptionBudget`s protect its pods.
-    #[serde(skip_serializing_if = "is_default")]
-    pub on_blocked: OnBlocked,
-    /// The hooks that each node calls before and after its upgrade.
-    #[serde(skip_serializing_if = "is_default")]
-    pub node_hooks: NodeHooks,
+/// Defines [`Policy`], with a field for each option in `options.rs`.
+macro_rules! define_policy {
+    ($(#[$about:meta] $Group:ident {$(
+        $(#[$doc:meta])+
+        $name:ident: $Type:ty = $default:expr, stored $stored:tt, document $document:tt, flag $flag:tt;
+    )+})+) => {
+        /// The operator's settings for an upgrade. They are fixed before the rollout starts.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+        pub struct Policy {
+            $($($(#[$doc])+ #[serde $stored] pub $name: $Type,)+)+
+            /// How workers are upgraded.
+            #[serde(skip_serializing_if = "is_default")]
+            pub workers: Workers,
+            /// The settings for upgrading the control planes.
+            #[serde(skip_serializing_if = "is_default")]
+            pub control_planes: ControlPlanes,
+            /// Set if the plan replaces one machine with another and upgrades nothing.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub replacement: Option<Replacement>,
+            /// What happens if disruption budgets block the drain of a worker.
+            #[serde(skip_serializing_if = "is_default")]
+            pub on_blocked: OnBlocked,
+            /// The hooks that each node calls before and after its upgrade.
+            #[serde(skip_serializing_if = "is_default")]
+            pub node_hooks: NodeHooks,
+        }
+
+        impl Default for Policy {
+            fn default() -> Self {
+                Self {
+                    $($($name: $default,)+)+
+                    workers: Workers::default(),
+                    control_planes: ControlPlanes::default(),
+                    replacement: None,
+                    on_blocked: OnBlocked::default(),
+                    node_hooks: NodeHooks::default(),
+                }
+            }
+        }
+
+        same_fields! {
+            Policy {
+                $($($name,)+)+
+                workers: nested, control_planes: nested, replacement: option, on_blocked, node_hooks: nested
+            }
+        }
+    };
 }
+general_options!(define_policy);
 
 /// The replacement of one machine with another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,26 +161,6 @@ pub struct Plan {
     pub pools: Vec<PlannedPool>,
 }
 
-impl Default for Policy {
-    fn default() -> Self {
-        Self {
-            drain_timeout_seconds: 600,
-            delete_unmanaged_pods: false,
-            delete_empty_dir_data: false,
-            ignore_preflight_errors: Vec::new(),
-            accepted: Vec::new(),
-            on_failure: OnFailure::default(),
-            redeploy: false,
-            workers_skip_stops: false,
-            workers: Workers::default(),
-            control_planes: ControlPlanes::default(),
-            replacement: None,
-            on_blocked: OnBlocked::default(),
-            node_hooks: NodeHooks::default(),
-        }
-    }
-}
-
 impl Policy {
     /// Returns whether the operator allows the upgrade even if the gate `gate` is closed. Gate
     /// names are compared case-insensitively.
@@ -198,11 +185,6 @@ same_variants! {
 same_fields! {
     Plan { id, hash, from_version, to_version, nodes: list, policy: nested, pools: list }
     PlannedNode { name, role, prepare: list, steps: list, place: option, packages: nested }
-    Policy {
-        drain_timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, ignore_preflight_errors, accepted,
-        on_failure, redeploy, workers_skip_stops, workers: nested, control_planes: nested, replacement: option,
-        on_blocked, node_hooks: nested
-    }
     Replacement { old, with }
 }
 
@@ -210,4 +192,19 @@ same_fields! {
 /// of the steps.
 pub fn steps(messages: Vec<v1::Step>) -> Result<Vec<Step>, MessageError> {
     messages.into_iter().map(TryInto::try_into).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A plan's hash covers this text, so a new option must not change it.
+    #[test]
+    fn default_policy_keeps_its_stored_form() {
+        let released = concat!(
+            r#"{"drainTimeoutSeconds":600,"deleteUnmanagedPods":false,"deleteEmptyDirData":false,"#,
+            r#""ignorePreflightErrors":[],"accepted":[],"onFailure":"halt"}"#
+        );
+        assert_eq!(serde_json::to_string(&Policy::default()).unwrap(), released);
+    }
 }

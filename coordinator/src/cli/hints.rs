@@ -142,7 +142,7 @@ fn hint_beside_a_document(error: &Error) -> Option<String> {
     };
     let arguments = [named(ContextKind::InvalidArg), named(ContextKind::PriorArg)].concat();
     let has_document = arguments.iter().any(|argument| argument.starts_with("--file "));
-    let fields: Vec<&str> =
+    let fields: Vec<String> =
         arguments.iter().filter_map(|argument| upgrade_options::field_for(argument)).collect();
     let is_hint = has_document && !fields.is_empty();
     is_hint.then(|| format!("set {} in the UpgradePlan file instead", fields.join(", ")))

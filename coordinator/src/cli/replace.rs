@@ -11,9 +11,9 @@ use liftlock_proto::plan::{Policy, Replacement};
 use liftlock_proto::v1::MakePlanRequest;
 
 use crate::cli::apply::{Planned, StartArgs};
-use crate::cli::drain::DrainArgs;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
+use crate::cli::general_options::SharedArgs;
 use crate::cli::{CliContext, plan};
 
 /// Options of `replace`.
@@ -34,7 +34,7 @@ pub struct ReplaceArgs {
     #[arg(long, help_heading = "Policy", value_name = "NAME,…", value_delimiter = ',')]
     accept: Vec<String>,
     #[command(flatten)]
-    drain: DrainArgs,
+    shared: SharedArgs,
 }
 
 impl ReplaceArgs {
@@ -44,7 +44,7 @@ impl ReplaceArgs {
         let policy = Policy {
             accepted: self.accept.clone(),
             replacement: Some(Replacement { old: self.old.clone(), with: self.with.clone() }),
-            ..self.drain.policy()
+            ..self.shared.set_in(Policy::default())
         };
         MakePlanRequest { to_version: String::new(), policy: Some(policy.into()), conduct: None }
     }

@@ -7,16 +7,16 @@ use std::str::FromStr;
 use clap::{Args, Command, Id};
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
 use liftlock_proto::control_planes::ControlPlanes;
-use liftlock_proto::plan::{OnFailure, Policy};
+use liftlock_proto::plan::Policy;
 use liftlock_proto::strategy::Strategy;
 use liftlock_proto::v1::MakePlanRequest;
 use liftlock_proto::version::LenientVersion;
 use liftlock_proto::workers::{Canary, SOAK_SECONDS, Share, Workers};
 
 use crate::cli::document;
-use crate::cli::drain::DrainArgs;
 use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
+use crate::cli::general_options::{self, SharedArgs, UpgradeArgs};
 use crate::document::UpgradePlan;
 
 /// The arguments that describe an upgrade: either a version with policy options, or a document that
@@ -42,31 +42,14 @@ struct Target {
     file: Option<PathBuf>,
 }
 
-/// The command-line options that set the policy of an upgrade. Each option needs an entry in
-/// [`FIELDS`].
+/// The command-line options that set the policy of an upgrade. Each flag that is declared here
+/// needs an entry in [`FIELDS`].
 #[derive(Debug, Args)]
 struct PolicyArgs {
-    /// Allow the upgrade even if these gates (such as api-outage) are closed. Repeatable. `liftlock
-    /// gates` lists the gates.
-    #[arg(long, help_heading = "Policy", value_name = "NAME,…", value_delimiter = ',')]
-    accept: Vec<String>,
     #[command(flatten)]
-    drain: DrainArgs,
-    /// What to do when the upgrade of a node has failed: halt (upgrade no other node),
-    /// roll-back-node (roll back the failed node, then halt) or roll-back-cluster (roll back every
-    /// changed node).
-    #[arg(long, help_heading = "Policy", value_name = "POLICY", default_value_t = OnFailure::Halt)]
-    on_failure: OnFailure,
-    /// Replace the whole operating system of each node. The command that does this is set in the
-    /// section `redeploy` of the node's /etc/liftlock/agent.toml. Protected paths are kept;
-    /// `liftlock protect show` lists them.
-    #[arg(long, help_heading = "Policy")]
-    redeploy: bool,
-    /// In an upgrade over several minor versions, let workers skip the intermediate versions. A
-    /// worker still gets an intermediate version in two cases: the version catalogue requires that
-    /// version, or the worker's kubelet would otherwise be too old for the control planes.
-    #[arg(long, help_heading = "Policy")]
-    workers_skip_stops: bool,
+    upgrade: UpgradeArgs,
+    #[command(flatten)]
+    shared: SharedArgs,
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout.
     /// With `pause`, the worker counts as failed, which by default halts the rollout. `skip`
     /// rolls the worker back and upgrades the others. `force` deletes the pods that cannot be
@@ -125,18 +108,9 @@ struct PolicyArgs {
     with: Vec<String>,
 }
 
-/// The command-line arguments that cannot be combined with `--file`. Each is paired with the
-/// document field to use instead.
-const FIELDS: [(&str, &str); 18] = [
+/// The document field for each command-line argument that this file declares.
+const FIELDS: [(&str, &str); 10] = [
     ("[VERSION]", "spec.toVersion"),
-    ("--accept", "spec.policy.accepted"),
-    ("--drain-timeout", "spec.policy.drainTimeoutSeconds"),
-    ("--delete-unmanaged-pods", "spec.policy.deleteUnmanagedPods"),
-    ("--delete-empty-dir-data", "spec.policy.deleteEmptyDirData"),
-    ("--ignore-preflight-errors", "spec.policy.ignorePreflightErrors"),
-    ("--on-failure", "spec.policy.onFailure"),
-    ("--redeploy", "spec.policy.redeploy"),
-    ("--workers-skip-stops", "spec.policy.workersSkipStops"),
     ("--on-blocked", "spec.policy.onBlocked"),
     ("--control-planes", "spec.controlPlanes.nodes"),
     ("--max-unavailable", "spec.workers.maxUnavailable"),
@@ -157,9 +131,10 @@ fn set_by_documents() -> Vec<Id> {
 
 /// Returns the document field for a command-line argument, or `None` if there is no such field.
 /// `argument` has the form used in clap's errors, such as `--canary <N>`.
-pub(super) fn field_for(argument: &str) -> Option<&'static str> {
+pub(super) fn field_for(argument: &str) -> Option<String> {
     let name = argument.split(' ').next()?;
-    FIELDS.iter().find(|(known, _)| *known == name).map(|(_, field)| *field)
+    let listed = FIELDS.iter().find(|(known, _)| *known == name);
+    listed.map(|(_, field)| (*field).to_owned()).or_else(|| general_options::field_for(name))
 }
 
 fn number_of_workers(text: &str) -> Result<u32, String> {
@@ -214,10 +189,6 @@ impl PolicyArgs {
             Some(NodePolicy { name: node.clone()?, on_blocked: *action })
         };
         Ok(Policy {
-            accepted: self.accept.clone(),
-            on_failure: self.on_failure,
-            redeploy: self.redeploy,
-            workers_skip_stops: self.workers_skip_stops,
             control_planes: ControlPlanes {
                 strategy: if self.control_planes.is_empty() { Strategy::InPlace } else { Strategy::Surge },
                 nodes: self.control_planes.clone(),
@@ -236,25 +207,56 @@ impl PolicyArgs {
                 nodes: self.on_blocked.iter().filter_map(of_one).collect(),
             },
             on_blocked: of_all.map(|arg| arg.action).unwrap_or_default(),
-            ..self.drain.policy()
+            ..self.upgrade.set_in(self.shared.set_in(Policy::default()))
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::FromArgMatches;
+
     use super::*;
+
+    fn command() -> Command {
+        PolicyArgs::augment_args(Command::new("").no_binary_name(true))
+    }
+
+    fn policy_from(flags: &str) -> Policy {
+        let matches = command().try_get_matches_from(flags.split_whitespace()).unwrap();
+        PolicyArgs::from_arg_matches(&matches).unwrap().policy().unwrap()
+    }
 
     #[test]
     fn every_policy_option_has_a_field_in_the_upgradeplan_schema() {
-        let command = PolicyArgs::augment_args(Command::new(""));
-        for option in command.get_arguments().filter_map(clap::Arg::get_long) {
-            assert!(field_for(&format!("--{option}")).is_some(), "--{option} has no entry in FIELDS");
-        }
-        let schema = crate::document::schema().to_value();
-        for (_, field) in FIELDS {
+        let (command, schema) = (command(), crate::document::schema().to_value());
+        let flags = command.get_arguments().filter_map(clap::Arg::get_long).map(|long| format!("--{long}"));
+        for argument in flags.chain(["[VERSION]".to_owned()]) {
+            let field = field_for(&argument).unwrap_or_else(|| panic!("{argument} has no entry in FIELDS"));
             let known = field.split('.').fold(&schema, |parent, name| &parent["properties"][name]);
             assert!(known.is_object(), "documents have no field {field}");
         }
+    }
+
+    #[test]
+    fn flags_have_the_same_defaults_as_the_policy() {
+        assert_eq!(policy_from(""), Policy::default());
+    }
+
+    #[test]
+    fn flags_and_document_fields_set_the_same_policy() {
+        let policy = policy_from(
+            "--drain-timeout 2m --delete-unmanaged-pods --delete-empty-dir-data --redeploy \
+             --ignore-preflight-errors Swap,Mem --accept api-outage --accept drift \
+             --on-failure roll-back-node --workers-skip-stops",
+        );
+        let fields = serde_json::json!({
+            "drainTimeoutSeconds": 120, "deleteUnmanagedPods": true, "deleteEmptyDirData": true,
+            "redeploy": true, "ignorePreflightErrors": ["Swap", "Mem"], "accepted": ["api-outage", "drift"],
+            "onFailure": "roll-back-node", "workersSkipStops": true,
+        });
+        assert_eq!(serde_json::to_value(&policy).unwrap(), fields);
+        let spec: crate::document::PolicySpec = serde_json::from_value(fields).unwrap();
+        assert_eq!(Policy::from(spec), policy);
     }
 }

@@ -46,7 +46,10 @@ pub use hooks_spec::{HookList, HookSpec, HooksSpec};
 pub use read::{DocumentError, parse, parse_file};
 pub use schema::schema;
 pub use spec::{PolicySpec, Spec};
-pub use values::{Count, GateName, ObjectName, PoolName, PreflightCheck, Seconds, SelectorText, ValueError};
+pub use values::{
+    Boolean, Count, GateName, ObjectName, OnFailureName, PoolName, PreflightCheck, Seconds, SelectorText,
+    ValueError,
+};
 pub use workers::{CanarySpec, PoolSpec, WorkersSpec};
 
 /// An upgrade of a cluster: the target version and the options.

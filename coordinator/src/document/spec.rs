@@ -2,16 +2,16 @@
 
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::convert::is_default;
-use liftlock_proto::plan::{OnFailure, Policy};
-use liftlock_proto::same_fields;
+use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_proto::{general_options, same_fields};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::conduct::{AlertsSpec, WindowSpec};
 use super::control_planes::ControlPlanesSpec;
 use super::hooks_spec::HooksSpec;
-use super::values::{self, GateName, PreflightCheck, Seconds};
+use super::values::{self, Boolean, GateName, OnFailureName, PreflightCheck, Seconds};
 use super::workers::WorkersSpec;
 
 /// The target version and the options of the upgrade.
@@ -47,56 +47,39 @@ pub struct Spec {
     pub hooks: HooksSpec,
 }
 
-/// The general options of a [`Policy`]. The options for workers, control planes and hooks are in
-/// other parts of the document. Each value is checked while it is parsed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct PolicySpec {
-    /// Time limit for draining a node, in seconds.
-    pub drain_timeout_seconds: Seconds,
-    /// Delete pods that no controller would recreate.
-    #[serde(deserialize_with = "values::true_or_false")]
-    pub delete_unmanaged_pods: bool,
-    /// Delete pods with emptyDir volumes; the data in these volumes is lost.
-    #[serde(deserialize_with = "values::true_or_false")]
-    pub delete_empty_dir_data: bool,
-    /// Names of kubeadm preflight checks whose errors are ignored, such as `CoreDNSMigration`.
-    pub ignore_preflight_errors: Vec<PreflightCheck>,
-    /// The upgrade may start even if these gates are closed. `liftlock gates` lists all gates.
-    pub accepted: Vec<GateName>,
-    /// What to do when all attempts to upgrade a node have failed.
-    #[schemars(with = "String", extend("enum" = OnFailure::ALL))]
-    pub on_failure: OnFailure,
-    /// Replace the whole operating system of each host, but keep the protected paths. The command
-    /// for this is configured in each host's /etc/liftlock/agent.toml.
-    #[serde(deserialize_with = "values::true_or_false")]
-    pub redeploy: bool,
-    /// In an upgrade over several minor versions, upgrade workers directly to the final version. A
-    /// worker gets an intermediate version in only two cases: its kubelet would otherwise be too
-    /// old for the control planes, or the version catalogue requires that version.
-    #[serde(deserialize_with = "values::true_or_false")]
-    pub workers_skip_stops: bool,
-    /// What to do when disruption budgets block the drain of a worker. Pools and single workers can
-    /// override this setting.
-    #[serde(skip_serializing_if = "is_default")]
-    #[schemars(with = "String", extend("enum" = OnBlocked::ALL))]
-    pub on_blocked: OnBlocked,
+/// Defines [`PolicySpec`], with a field for each option in `proto/src/options.rs`.
+macro_rules! define_policy_spec {
+    ($(#[$about:meta] $Group:ident {$(
+        $(#[doc = $doc:tt])+
+        $name:ident: $Type:ty = $default:expr,
+            stored $stored:tt, document($Validated:ty $(: $mode:ident)?), flag $flag:tt;
+    )+})+) => {
+        /// The general options of a [`Policy`]. Each value is checked while it is parsed.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+        #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+        pub struct PolicySpec {
+            $($($(#[doc = $doc])+ pub $name: $Validated,)+)+
+            /// What to do when disruption budgets block the drain of a worker. Pools and single
+            /// workers can override this setting.
+            #[serde(skip_serializing_if = "is_default")]
+            #[schemars(with = "String", extend("enum" = OnBlocked::ALL))]
+            pub on_blocked: OnBlocked,
+        }
+
+        // Workers, control planes and hooks have their own sections in a document. A document
+        // cannot set `replacement`, because replacing a machine is a one-time action.
+        same_fields! {
+            PolicySpec = Policy {
+                $($($name $(: $mode)?,)+)+ on_blocked;
+                elsewhere replacement, workers, control_planes, node_hooks
+            }
+        }
+    };
 }
+general_options!(define_policy_spec);
 
 impl Default for PolicySpec {
     fn default() -> Self {
         Policy::default().into()
-    }
-}
-
-// `PolicySpec` lacks four fields of `Policy`. The macro call below lists them after the keyword
-// `elsewhere`. Three of them have their own sections in an `UpgradePlan` document: `workers`,
-// `controlPlanes` and `hooks`. The fourth, `replacement`, cannot be set in a document, because
-// replacing a machine is a one-time action.
-same_fields! {
-    PolicySpec = Policy {
-        drain_timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, ignore_preflight_errors: list,
-        accepted: list, on_failure, redeploy, workers_skip_stops, on_blocked;
-        elsewhere replacement, workers, control_planes, node_hooks
     }
 }

@@ -4,6 +4,7 @@
 use std::fmt;
 
 use liftlock_proto::argv;
+use liftlock_proto::plan::OnFailure;
 use liftlock_proto::version::{KubernetesVersion, LenientVersion};
 use schemars::JsonSchema;
 use serde::de::{self, Visitor};
@@ -54,6 +55,18 @@ pub struct Seconds(#[serde(deserialize_with = "at_least_one")] u32);
 #[schemars(with = "u32", extend("minimum" = 0, "maximum" = u32::MAX))]
 pub struct Count(#[serde(deserialize_with = "any_number")] u32);
 
+/// `true` or `false`, without quotes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+#[schemars(with = "bool")]
+pub struct Boolean(#[serde(deserialize_with = "true_or_false")] bool);
+
+/// What to do after a node has failed, such as `halt`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+#[schemars(with = "String", extend("enum" = OnFailure::ALL))]
+pub struct OnFailureName(OnFailure);
+
 /// The name of a pool of workers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
@@ -89,7 +102,8 @@ macro_rules! unchecked {
 }
 pub(super) use unchecked;
 
-unchecked!(GateName: String, PreflightCheck: String, PoolName: String, SelectorText: String, Seconds: u32, Count: u32);
+unchecked!(GateName: String, PreflightCheck: String, PoolName: String, SelectorText: String);
+unchecked!(Seconds: u32, Count: u32, Boolean: bool, OnFailureName: OnFailure);
 
 impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -195,7 +209,7 @@ impl Visitor<'_> for WholeNumber {
 }
 
 /// Parses a boolean. Refuses a string such as `"true"`.
-pub(super) fn true_or_false<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+fn true_or_false<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     struct TruthValue;
 
     impl Visitor<'_> for TruthValue {

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::schema;
-use super::values::{Count, ObjectName, PoolName, SelectorText};
+use super::values::{Boolean, Count, ObjectName, PoolName, SelectorText};
 
 /// How workers are upgraded or replaced: the fields of [`Workers`]. Each value is checked while it
 /// is parsed. By default, workers are upgraded one at a time, in the order of their names.
@@ -94,8 +94,8 @@ pub struct PoolSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<CanarySpec>,
     /// Pause the rollout after this pool, until `liftlock resume`.
-    #[serde(default, deserialize_with = "super::values::true_or_false")]
-    pub pause_after: bool,
+    #[serde(default)]
+    pub pause_after: Boolean,
     /// Overrides `policy.onBlocked` for the workers of this pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", extend("enum" = OnBlocked::ALL))]

@@ -1,0 +1,94 @@
+//! Defines the general options of an upgrade, each in one entry.
+//!
+//! An option has three forms: a field of the stored [`Policy`](crate::plan::Policy), a field of an
+//! `UpgradePlan` document, and a command-line flag. The forms cannot share one Rust type. Documents
+//! and flags must refuse invalid values, but a stored plan must stay readable in every later
+//! version. So each form is generated from the list in this file.
+
+/// Passes the list of options to the macro `$generate`.
+///
+/// An entry starts with the option's description, name, type and default. The description appears
+/// in `--help`, in the JSON schema and in the reference. Three settings follow:
+///
+/// | setting | content | where it is used |
+/// |---|---|---|
+/// | `stored` | serde's attributes | `proto/src/plan.rs` |
+/// | `document` | the type that validates the value | `coordinator/src/document/spec.rs` |
+/// | `flag` | clap's attributes | `coordinator/src/cli/general_options.rs` |
+///
+/// A plan's hash covers the stored form. To keep the hashes of existing plans, do not reorder the
+/// entries, and give each new entry `stored(skip_serializing_if = "is_default")`.
+#[macro_export]
+macro_rules! general_options {
+    ($generate:ident) => {
+        $generate! {
+            /// The flags that `plan`, `apply` and `replace` share.
+            SharedArgs {
+                /// Time limit for the drain of a node. If pods are left after that, the drain fails.
+                drain_timeout_seconds: u32 = 600,
+                    stored(),
+                    document(Seconds),
+                    flag(
+                        long = "drain-timeout", value_name = "DURATION", default_value = "10m",
+                        value_parser = parse_seconds
+                    );
+
+                /// Delete pods that no controller would recreate. Without this option, the drain of
+                /// a node with such pods fails.
+                delete_unmanaged_pods: bool = false,
+                    stored(),
+                    document(Boolean),
+                    flag(long);
+
+                /// Delete pods with emptyDir volumes; the data in these volumes is lost. Without
+                /// this option, the drain of a node with such pods fails.
+                delete_empty_dir_data: bool = false,
+                    stored(),
+                    document(Boolean),
+                    flag(long);
+
+                /// Ignore errors of these kubeadm preflight checks, such as `CoreDNSMigration` or
+                /// `Swap`.
+                ignore_preflight_errors: Vec<String> = Vec::new(),
+                    stored(),
+                    document(Vec<PreflightCheck>: list),
+                    flag(long, value_name = "CHECK,…", value_delimiter = ',');
+            }
+
+            /// The flags that only `plan` and `apply` use.
+            UpgradeArgs {
+                /// Allow the upgrade even if these gates (such as api-outage) are closed. `liftlock
+                /// gates` lists the gates.
+                accepted: Vec<String> = Vec::new(),
+                    stored(),
+                    document(Vec<GateName>: list),
+                    flag(long = "accept", value_name = "NAME,…", value_delimiter = ',');
+
+                /// What to do when the upgrade of a node has failed: halt (upgrade no other node),
+                /// roll-back-node (roll back the failed node, then halt) or roll-back-cluster (roll
+                /// back every changed node).
+                on_failure: OnFailure = OnFailure::Halt,
+                    stored(),
+                    document(OnFailureName),
+                    flag(long, value_name = "POLICY", default_value_t);
+
+                /// Replace the whole operating system of each node. The command that does this is
+                /// set in the section `redeploy` of the node's /etc/liftlock/agent.toml. Protected
+                /// paths are kept; `liftlock protect show` lists them.
+                redeploy: bool = false,
+                    stored(skip_serializing_if = "is_default"),
+                    document(Boolean),
+                    flag(long);
+
+                /// In an upgrade over several minor versions, let workers skip the intermediate
+                /// versions. A worker still gets an intermediate version in two cases: the version
+                /// catalogue requires that version, or the worker's kubelet would otherwise be too
+                /// old for the control planes.
+                workers_skip_stops: bool = false,
+                    stored(skip_serializing_if = "is_default"),
+                    document(Boolean),
+                    flag(long);
+            }
+        }
+    };
+}
