@@ -18,8 +18,8 @@ use serde::Deserialize;
 
 use crate::addons::Addons;
 use crate::disk::Disk;
+use crate::hook_commands::{HookCommands, Hooks};
 use crate::host::{Layout, Shortcuts};
-use crate::node_hooks::{HookCommands, Hooks};
 use crate::own_node;
 use crate::packages::PackageSettings;
 use crate::real_host::{API_TIMEOUT, PATH, RealConfig};

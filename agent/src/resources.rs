@@ -6,8 +6,8 @@ use std::sync::Arc;
 use liftlock_proto::encryption::SecretKey;
 
 use crate::addons::Addons;
+use crate::hook_commands::Hooks;
 use crate::invitation::{Invitations, NoInvitations};
-use crate::node_hooks::Hooks;
 use crate::redeploy::replacement::Replacement;
 use crate::signing::Signing;
 

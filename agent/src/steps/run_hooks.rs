@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use liftlock_proto::argv::{self, Argv};
-use liftlock_proto::hooks::{NodeHook, NodeMoment};
+use liftlock_proto::node_hooks::{NodeHook, NodeMoment};
 use liftlock_proto::version::KubernetesVersion;
 
 use super::mark::Mark;
 use crate::engine::context::Context;
 use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
+use crate::hook_commands::Hooks;
 use crate::host::{Bounds, HostError, Limits};
-use crate::node_hooks::Hooks;
 
 /// The value that marks a hook as successful in the step's [`Mark`] file.
 const SUCCEEDED: &str = "well";

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::children::{Op, say};
 use super::model::Action;
-use crate::node_hooks::Hooks;
+use crate::hook_commands::Hooks;
 
 /// The path of the program that every simulated hook runs.
 pub const PROGRAM: &str = "/usr/local/sbin/hook";

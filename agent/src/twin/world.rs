@@ -16,7 +16,7 @@ use super::model::manifest;
 use super::model::release::{Release, STATIC_PODS};
 use super::redeploy::Replacing;
 use crate::addons::Addons;
-use crate::node_hooks::Hooks;
+use crate::hook_commands::Hooks;
 use crate::redeploy::replacement::Replacement;
 
 /// How long the kubelet needs to notice a changed manifest. A container needs the same time to

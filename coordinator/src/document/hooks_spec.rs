@@ -3,7 +3,7 @@
 use http::Uri;
 use http::uri::Scheme;
 use liftlock_proto::convert::is_default;
-use liftlock_proto::hooks::{MAX_NAME_LEN, NAME_PATTERN, NodeHook, NodeHooks, check_name};
+use liftlock_proto::node_hooks::{MAX_NAME_LEN, NAME_PATTERN, NodeHook, NodeHooks, check_name};
 use liftlock_proto::{named, same_fields};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

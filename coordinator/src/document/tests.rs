@@ -1,7 +1,7 @@
 use liftlock_proto::argv;
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
 use liftlock_proto::control_planes::ControlPlanes;
-use liftlock_proto::hooks::{NodeHook, NodeHooks};
+use liftlock_proto::node_hooks::{NodeHook, NodeHooks};
 use liftlock_proto::plan::OnFailure;
 use liftlock_proto::v1;
 use liftlock_proto::workers::{Canary, Pool, Share, Workers};

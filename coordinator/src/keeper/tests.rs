@@ -36,7 +36,7 @@ mod disk;
 mod edit;
 mod forecast;
 mod hold;
-mod hooks;
+mod hook_orders;
 mod jumps;
 mod late_edits;
 mod marks;

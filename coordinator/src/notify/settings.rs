@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-use liftlock_proto::hooks::check_name;
 use liftlock_proto::lists::optional_list;
 use liftlock_proto::named;
+use liftlock_proto::node_hooks::check_name;
 use serde::Deserialize;
 
 use super::mail::Mail;

@@ -11,7 +11,7 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::{addons, hooks};
+use super::{addons, run_hooks};
 use crate::engine::context::{Captured, Context, PrepareContext, Reporter, TimeSpent};
 use crate::engine::fence;
 use crate::engine::meter::TimeRanges;
@@ -104,7 +104,7 @@ pub(super) fn one_of_each() -> Vec<(&'static str, Leased)> {
     let mut last = Leased::new(&second.twin, "cp3", Role::ControlPlane);
     addons::lay(&mut last);
     let mut worker = Leased::new(&raised.twin.fork(), "w1", Role::Worker);
-    hooks::name(&mut worker, &[hooks::OUT], &[hooks::IN]);
+    run_hooks::name(&mut worker, &[run_hooks::OUT], &[run_hooks::IN]);
     let switching = Leased::switching(&raised.twin.fork(), "w2", Role::Worker);
     let alone = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     vec![

@@ -7,8 +7,8 @@
 
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::encryption::Recipient;
-use liftlock_proto::hooks::NodeMoment;
 use liftlock_proto::name::NodeName;
+use liftlock_proto::node_hooks::NodeMoment;
 use liftlock_proto::plan::{Plan, PlannedNode, Policy};
 use liftlock_proto::step::Step;
 

@@ -14,7 +14,7 @@ use crate::core::cluster::{AgentReport, ClusterReport, ControlPlaneReport, Redep
 use crate::core::plan::addons;
 use crate::core::plan::blocked;
 use crate::core::plan::gates::{self, Causes, Gate};
-use crate::core::plan::node_hooks;
+use crate::core::plan::hook_steps;
 use crate::core::plan::pools::{self, Arrangement};
 use crate::core::plan::refusal::Refusal;
 use crate::core::plan::sequence::{
@@ -61,7 +61,7 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
     refusals.extend(pools::cluster_rules(situation, policy));
     refusals.extend(blocked::refusals(situation, policy));
     refusals.extend(version_rules(cluster, situation));
-    refusals.extend(node_hooks::refusals(situation, policy));
+    refusals.extend(hook_steps::refusals(situation, policy));
     // The gates advise how to prepare for the target version. That advice cannot help a downgrade.
     if target < cluster.kubeadm_config_version {
         return Err(refusals);
@@ -97,7 +97,7 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
     let mut planned: Vec<PlannedNode> = planned.collect();
     addons::append(situation, &mut planned);
     let from_version = lowest_version(situation, cluster, &planned);
-    node_hooks::insert(&mut planned, policy, from_version, target);
+    hook_steps::insert(&mut planned, policy, from_version, target);
     seal(from_version, target, planned, policy, arrangement.pools)
 }
 

@@ -1,6 +1,6 @@
 //! Adds node hooks to each node's steps. Refuses a hook if a node cannot run it.
 
-use liftlock_proto::hooks::{NodeHook, NodeMoment};
+use liftlock_proto::node_hooks::{NodeHook, NodeMoment};
 use liftlock_proto::plan::{PlannedNode, Policy};
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::argv::Argv;
-use liftlock_proto::hooks::check_name;
 use liftlock_proto::lists::list_setting;
+use liftlock_proto::node_hooks::check_name;
 use liftlock_proto::v1::HookFacts;
 use serde::Deserialize;
 

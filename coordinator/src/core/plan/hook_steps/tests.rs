@@ -1,4 +1,4 @@
-use liftlock_proto::hooks::NodeHooks;
+use liftlock_proto::node_hooks::NodeHooks;
 
 use super::*;
 use crate::core::cluster::ClusterReport;

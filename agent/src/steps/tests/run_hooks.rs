@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use liftlock_proto::hooks::{NodeHook, NodeMoment};
+use liftlock_proto::node_hooks::{NodeHook, NodeMoment};
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 
