@@ -12,17 +12,17 @@ use std::time::Duration;
 use liftlock_proto::workers::Share;
 use liftlock_tests::simulation::authority;
 use liftlock_tests::simulation::run::{Outcome, run};
-use liftlock_tests::simulation::schedule::{Arrives, Commit, End, Misfortune, Moment, Schedule};
-use liftlock_tests::simulation::workload::{PoolTerms, Pools, Standing, Wanted};
+use liftlock_tests::simulation::schedule::{Arrives, Commit, End, Moment, Schedule, ScheduledFault};
+use liftlock_tests::simulation::workload::{PoolSettings, Pools, Standing, Wanted};
 
 /// Runs the rollout repeatedly, first with the fault at point 1, then at point 2, and so on. Stops
 /// after the first run in which the fault does not occur. Every rollout must succeed without an
 /// operator's help. Returns the number of points at which the fault occurred.
-fn strike_each(quiet: &Schedule, misfortune: impl Fn(u64) -> Misfortune) -> u64 {
+fn strike_each(quiet: &Schedule, fault: impl Fn(u64) -> ScheduledFault) -> u64 {
     let authority = authority().unwrap();
     let mut number = 1;
     loop {
-        let schedule = Schedule { misfortunes: vec![misfortune(number)], ..quiet.clone() };
+        let schedule = Schedule { faults: vec![fault(number)], ..quiet.clone() };
         let ended = run(&schedule, None, &authority, false);
         assert_eq!(ended.violation, None, "with {schedule}");
         assert_eq!(ended.end, Some(Outcome::Raised), "with {schedule}");
@@ -44,7 +44,7 @@ fn node_replacement_survives_an_agent_crash_after_any_journal_write() {
     for what in [End::AgentOnly, End::Power] {
         let away = Duration::from_secs(20);
         let records = ["n1", "cp3", "cp1"].map(|node| {
-            let ends = |nth| Misfortune::Ends {
+            let ends = |nth| ScheduledFault::Ends {
                 node: node.to_owned(),
                 at: Moment::Append(nth, Arrives::All),
                 what,
@@ -61,7 +61,7 @@ fn node_replacement_survives_an_agent_crash_after_any_journal_write() {
 /// the store: one with a crash before the commit, and one with a crash after it.
 #[test]
 fn max_unavailable_is_respected_after_a_coordinator_crash_at_any_point() {
-    let pool = PoolTerms {
+    let pool = PoolSettings {
         name: "others".to_owned(),
         max_unavailable: Share::Nodes(2),
         canary: None,
@@ -71,7 +71,7 @@ fn max_unavailable_is_respected_after_a_coordinator_crash_at_any_point() {
     let pools = Pools { pools: vec![pool], workers, failure_budget: 0, blocked: None, windows: false };
     let raise = Schedule { wanted: Wanted::Pools(pools), ..Schedule::plain(1, 3) };
     for at in [Commit::Before, Commit::After] {
-        let ends = |nth| Misfortune::CoordinatorEnds { at: at(nth), away: Duration::from_secs(2) };
+        let ends = |nth| ScheduledFault::CoordinatorEnds { at: at(nth), away: Duration::from_secs(2) };
         let commits = strike_each(&raise, ends);
         assert!(commits > 40, "{commits} commits");
     }

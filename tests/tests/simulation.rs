@@ -113,7 +113,7 @@ fn simulation_detects_every_deliberately_injected_bug() {
         };
         assert!(invariants.contains(&violation.invariant), "{sabotage:?}: {violation}\nwith {schedule}");
         let shortest = shortest(&schedule, violation.invariant, Some(sabotage), &authority);
-        assert!(shortest.misfortunes.len() <= 3, "{sabotage:?} needs more than three faults: {shortest}");
+        assert!(shortest.faults.len() <= 3, "{sabotage:?} needs more than three faults: {shortest}");
         let whole = run(&shortest, None, &authority, false);
         assert_eq!(whole.violation, None, "the schedule fails without {sabotage:?} too: {shortest}");
     }

@@ -19,7 +19,7 @@ use liftlock_proto::plan::{Policy, Role};
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_tests::scratch;
 use liftlock_tests::standin::cluster::{Cluster, Shape};
-use liftlock_tests::standin::node::{ROOT_VARIABLE, Tempo};
+use liftlock_tests::standin::node::{Delays, ROOT_VARIABLE};
 use liftlock_tests::standin::objects::Key;
 use liftlock_tests::standin::rpm;
 use serde_json::Value;
@@ -740,8 +740,8 @@ async fn fake_kubelet_applies_a_new_api_server_manifest_while_etcd_is_down() {
 async fn fake_api_server_answers_a_kubelet_like_the_real_one() {
     // Use a long grace period, so that the evicted pod is still terminating at the second eviction,
     // even on a slow machine.
-    let tempo = Tempo { pod_grace: Duration::from_hours(1), ..Tempo::default() };
-    let real = started(Shape { tempo, ..Shape::new(3, 1) }, RECORDED).await;
+    let delays = Delays { pod_grace: Duration::from_hours(1), ..Delays::default() };
+    let real = started(Shape { delays, ..Shape::new(3, 1) }, RECORDED).await;
     let (w1, cp2) = (as_kubelet(&real.cluster, "w1").await, as_kubelet(&real.cluster, "cp2").await);
     for name in ["app-66d5f5c67f-pxtmc", "app-66d5f5c67f-other"] {
         real.cluster.add_unmanaged_pod(name, "w1");

@@ -100,18 +100,18 @@ impl Planned {
     }
 }
 
-pub(crate) async fn run(desk: &CliContext, args: ApplyArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: ApplyArgs) -> Result<Exit, CliError> {
     let (request, document) = args.wanted.request()?;
     let to_version = request.to_version.clone();
-    let mut client = desk.whereabouts.connect().await?;
+    let mut client = context.connect_options.connect().await?;
     let planned = Planned::ask(&mut client, request, document).await?;
     let answer = &planned.view;
     let Some(view) = &answer.plan else {
-        return plan::refuse(desk, &plan::upgrade_refused(&to_version), answer, args.start.output);
+        return plan::refuse(context, &plan::upgrade_refused(&to_version), answer, args.start.output);
     };
     let (nodes, stops) = (counted(view.nodes.len(), "node"), stops(answer.onward.len()));
     let question = format!("Upgrade {nodes} to {to_version}{stops}? [y/N] ");
-    args.start.start(desk, client, planned, question).await
+    args.start.start(context, client, planned, question).await
 }
 
 /// Returns the part of the confirmation prompt that gives the number of stops, such as
@@ -126,26 +126,26 @@ impl StartArgs {
     /// `--dry-run` it only shows the plan.
     pub(super) async fn start(
         self,
-        desk: &CliContext,
+        context: &CliContext,
         mut client: Client,
         planned: Planned,
         question: String,
     ) -> Result<Exit, CliError> {
         let mut signing = None;
         if let Some(signer) = self.signing.signer()? {
-            signer.check(desk, &planned.signer_keys).await?;
+            signer.check(context, &planned.signer_keys).await?;
             signing = Some((signer, planned.proposal(&self.digests)?));
         }
         let Planned { order, view, .. } = planned;
         let answer = PlanAnswerView { with_commands: self.commands, ..view };
         if self.confirm.dry_run {
-            return plan::show(desk, &answer, self.output);
+            return plan::show(context, &answer, self.output);
         }
         self.confirm.check()?;
         let format = self.output.output;
         match format {
-            Format::Table => output::write_wrapped(&answer.table(desk.paint))?,
-            Format::Json | Format::Yaml => output::note(answer.table(desk.error_paint).trim_end()),
+            Format::Table => output::write_wrapped(&answer.table(context.paint))?,
+            Format::Json | Format::Yaml => output::note(answer.table(context.error_paint).trim_end()),
         }
         if let Some((_, proposal)) = &signing {
             output::note(approve::describe_terms(proposal).trim_end());
@@ -155,7 +155,7 @@ impl StartArgs {
         }
         // Sign first, so that no rollout starts if the key does not work.
         let approval = match signing {
-            Some((signer, proposal)) => Some(signer.sign(desk, proposal, Purpose::Raise).await?),
+            Some((signer, proposal)) => Some(signer.sign(context, proposal, Purpose::Raise).await?),
             None => None,
         };
         let mut rollout = client.apply(order).await?;
@@ -166,12 +166,12 @@ impl StartArgs {
         }
         let rollout = RolloutView::from(rollout.into_inner());
         if self.detach {
-            return desk.show(&rollout, self.output);
+            return context.show(&rollout, self.output);
         }
-        if format == Format::Table && !self.plain && screen::is_possible(desk) {
-            return screen::follow(desk, client, rollout).await;
+        if format == Format::Table && !self.plain && screen::is_possible(context) {
+            return screen::follow(context, client, rollout).await;
         }
-        let mut display = progress::lines(format, desk);
-        follow::to_the_end(desk, client, &rollout.plan, display.as_mut(), format).await
+        let mut display = progress::lines(format, context);
+        follow::to_the_end(context, client, &rollout.plan, display.as_mut(), format).await
     }
 }

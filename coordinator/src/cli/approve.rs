@@ -88,7 +88,7 @@ fn validity(text: &str) -> Result<u32, String> {
         .ok_or_else(|| "a signature's validity must be between 1 minute and 90 days".to_owned())
 }
 
-pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: ApproveArgs) -> Result<Exit, CliError> {
     let signer = args.signing.signer()?;
     if signer.is_none() && !args.confirm.dry_run {
         return Err(CliError::Usage(
@@ -97,7 +97,7 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
         ));
     }
     args.confirm.check()?;
-    let mut client = desk.whereabouts.connect().await?;
+    let mut client = context.connect_options.connect().await?;
     let GetProposalResponse { proposal, signatures, signer_keys } =
         client.get_proposal(GetProposalRequest {}).await?.into_inner();
     let mut proposal = Proposal::try_from(proposal.unwrap_or_default())?;
@@ -121,7 +121,7 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
     };
     output::note(&format!(
         "{}\n{}{}",
-        view.table(desk.error_paint),
+        view.table(context.error_paint),
         describe_terms(&proposal),
         signed_by(&signatures)
     ));
@@ -131,7 +131,7 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
         );
     }
     let Some(signer) = signer else { return Ok(Exit::Done) };
-    signer.check(desk, &signer_keys).await?;
+    signer.check(context, &signer_keys).await?;
     if args.confirm.dry_run {
         return Ok(Exit::Done);
     }
@@ -143,8 +143,8 @@ pub(crate) async fn run(desk: &CliContext, args: ApproveArgs) -> Result<Exit, Cl
     if !args.confirm.yes {
         confirm(format!("Sign {what}? [y/N] ")).await?;
     }
-    let request = signer.sign(desk, proposal, purpose).await?;
-    desk.show(&RolloutView::from(client.approve(request).await?.into_inner()), args.output)
+    let request = signer.sign(context, proposal, purpose).await?;
+    context.show(&RolloutView::from(client.approve(request).await?.into_inner()), args.output)
 }
 
 impl SignArgs {
@@ -186,9 +186,9 @@ fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
 impl Signer {
     /// Fails if this signer's key cannot sign, or if no connected agent accepts the key. `accepted`
     /// has the fingerprints of the keys that the agents accept.
-    pub(super) async fn check(&self, desk: &CliContext, accepted: &[String]) -> Result<(), CliError> {
+    pub(super) async fn check(&self, context: &CliContext, accepted: &[String]) -> Result<(), CliError> {
         if accepted.contains(&self.key.fingerprint) {
-            return self.key.check(desk.ssh_agent.as_deref()).await;
+            return self.key.check(context.ssh_agent.as_deref()).await;
         }
         Err(CliError::Refused(format!(
             "no connected agent accepts signatures made with your key {}. Hint: Add the public key to \
@@ -201,13 +201,13 @@ impl Signer {
     /// the signature is for an upgrade, the caller must first check the proposal with [`review`].
     pub(super) async fn sign(
         &self,
-        desk: &CliContext,
+        context: &CliContext,
         proposal: Proposal,
         purpose: Purpose,
     ) -> Result<ApproveRequest, CliError> {
         let expires_at_ms = SystemClock.unix_ms().saturating_add(self.valid_for_ms);
         let text = statement(&proposal.root(), purpose, expires_at_ms);
-        let pem = self.key.sign(&text, desk.ssh_agent.as_deref()).await?;
+        let pem = self.key.sign(&text, context.ssh_agent.as_deref()).await?;
         let signature = Signature { purpose, expires_at_ms, pem };
         Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
     }
@@ -217,13 +217,13 @@ impl Signer {
     /// nobody has signed.
     pub(super) async fn approve_rollback(
         &self,
-        desk: &CliContext,
+        context: &CliContext,
         client: &mut Client,
     ) -> Result<(), CliError> {
         let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
-        self.check(desk, &answer.signer_keys).await?;
+        self.check(context, &answer.signer_keys).await?;
         let proposal = Proposal::try_from(answer.proposal.unwrap_or_default())?;
-        client.approve(self.sign(desk, proposal, Purpose::RollBack).await?).await?;
+        client.approve(self.sign(context, proposal, Purpose::RollBack).await?).await?;
         Ok(())
     }
 }

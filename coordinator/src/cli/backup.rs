@@ -32,7 +32,7 @@ pub struct BackupArgs {
     place: StateArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: BackupArgs) -> Result<Exit, CliError> {
     let BackupArgs { file: path, encrypt_to, place } = args;
     // Parse the keys here instead of in clap. clap's error message would print the invalid value,
     // which could be a private key.
@@ -57,7 +57,7 @@ pub(crate) async fn run(desk: &CliContext, args: BackupArgs) -> Result<Exit, Cli
         return Err(CliError::NoFile(named.clone()));
     }
     let taken_at_ms = SystemClock.unix_ms();
-    let records = records(desk, &state_dir, &ca).await?;
+    let records = records(context, &state_dir, &ca).await?;
     let count = records.len();
     let next_ca = rotation::next_ca(&state_dir.join("ca"))?;
     let mut bytes =
@@ -113,15 +113,15 @@ pub(super) fn own_ca(state_dir: &Path) -> Result<KeyAndCertificate, CliError> {
 /// Asks the running coordinator for all records of its store. `ca` is the CA in `state_dir`. Fails
 /// if the coordinator has a different CA, because `state_dir` then belongs to another coordinator.
 async fn records(
-    desk: &CliContext,
+    context: &CliContext,
     state_dir: &Path,
     ca: &KeyAndCertificate,
 ) -> Result<BTreeMap<String, Vec<u8>>, CliError> {
-    let mut whereabouts = desk.whereabouts.clone();
+    let mut connect_options = context.connect_options.clone();
     // Use the identity in the state folder. Root's default identity may belong to another
     // coordinator.
-    whereabouts.identity.get_or_insert_with(|| state_dir.join("operator"));
-    let mut client = whereabouts.connect().await?;
+    connect_options.identity.get_or_insert_with(|| state_dir.join("operator"));
+    let mut client = connect_options.connect().await?;
     let mut messages = client.read_store(ReadStoreRequest {}).await?.into_inner();
     let own = ca.fingerprint();
     let mut records = BTreeMap::new();

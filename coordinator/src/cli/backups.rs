@@ -72,31 +72,31 @@ struct PruneArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: BackupsArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: BackupsArgs) -> Result<Exit, CliError> {
     match args.verb {
-        BackupsVerb::List(args) => list(desk, args).await,
-        BackupsVerb::Verify(args) => verify(desk, args).await,
-        BackupsVerb::Prune(args) => prune(desk, args).await,
+        BackupsVerb::List(args) => list(context, args).await,
+        BackupsVerb::Verify(args) => verify(context, args).await,
+        BackupsVerb::Prune(args) => prune(context, args).await,
     }
 }
 
-async fn list(desk: &CliContext, args: NodeArgs) -> Result<Exit, CliError> {
-    let mut client = desk.whereabouts.connect().await?;
+async fn list(context: &CliContext, args: NodeArgs) -> Result<Exit, CliError> {
+    let mut client = context.connect_options.connect().await?;
     let asked = Kind::ListBackups(ListBackups {});
     let backups = ask(&mut client, &args.node, asked, answer!(Backups)).await?;
-    desk.show(&BackupsView::new(&args.node, backups), args.output)
+    context.show(&BackupsView::new(&args.node, backups), args.output)
 }
 
-async fn verify(desk: &CliContext, args: VerifyArgs) -> Result<Exit, CliError> {
-    let mut client = desk.whereabouts.connect().await?;
+async fn verify(context: &CliContext, args: VerifyArgs) -> Result<Exit, CliError> {
+    let mut client = context.connect_options.connect().await?;
     let asked = Kind::VerifyBackups(VerifyBackups { backup: args.backup.unwrap_or_default() });
     let verdicts = ask(&mut client, &args.node, asked, answer!(Verdicts)).await?;
     let view = VerdictsView::new(&args.node, verdicts);
-    desk.show(&view, args.output)?;
+    context.show(&view, args.output)?;
     Ok(if view.all_intact() { Exit::Done } else { Exit::NotRaised })
 }
 
-async fn prune(desk: &CliContext, args: PruneArgs) -> Result<Exit, CliError> {
+async fn prune(context: &CliContext, args: PruneArgs) -> Result<Exit, CliError> {
     args.confirm.check()?;
     let retention = Retention { keep: args.keep, age: args.older_than, size: args.max_size };
     let mut wanted = PruneBackups {
@@ -104,7 +104,7 @@ async fn prune(desk: &CliContext, args: PruneArgs) -> Result<Exit, CliError> {
         kubeadm_leftovers: args.kubeadm_leftovers,
         dry_run: true,
     };
-    let mut client = desk.whereabouts.connect().await?;
+    let mut client = context.connect_options.connect().await?;
     let mut asked = async |wanted: PruneBackups| {
         let pruned = ask(&mut client, &args.node, Kind::PruneBackups(wanted), answer!(Pruned)).await?;
         Ok::<_, CliError>(PrunedView::new(&args.node, pruned))
@@ -112,11 +112,11 @@ async fn prune(desk: &CliContext, args: PruneArgs) -> Result<Exit, CliError> {
     let mut view = asked(wanted).await?;
     if !args.confirm.dry_run && !view.pruned.is_empty() {
         if !args.confirm.yes {
-            output::note(view.table(desk.error_paint).trim_end());
+            output::note(view.table(context.error_paint).trim_end());
             confirm(format!("Permanently delete {}? [y/N] ", view.count())).await?;
         }
         wanted.dry_run = false;
         view = asked(wanted).await?;
     }
-    desk.show(&view, args.output)
+    context.show(&view, args.output)
 }

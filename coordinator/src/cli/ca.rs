@@ -41,10 +41,10 @@ enum CaVerb {
     },
 }
 
-pub(crate) async fn run(desk: &CliContext, args: CaArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: CaArgs) -> Result<Exit, CliError> {
     match args.verb {
         CaVerb::Rotate(place) => rotate(&place.state_dir()?)?,
-        CaVerb::Finish { force, place } => finish(desk, &place.state_dir()?, force).await?,
+        CaVerb::Finish { force, place } => finish(context, &place.state_dir()?, force).await?,
     }
     Ok(Exit::Done)
 }
@@ -61,16 +61,16 @@ fn rotate(state_dir: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-async fn finish(desk: &CliContext, state_dir: &Path, force: bool) -> Result<(), CliError> {
+async fn finish(context: &CliContext, state_dir: &Path, force: bool) -> Result<(), CliError> {
     become_owner(state_dir)?;
     let ca = state_dir.join("ca");
     let next = rotation::next_ca(&ca)?.ok_or_else(|| {
         CliError::Refused("no CA rotation is in progress. Hint: Run `liftlock ca rotate` first".to_owned())
     })?;
-    let mut whereabouts = desk.whereabouts.clone();
-    whereabouts.identity.get_or_insert_with(|| state_dir.join("operator"));
+    let mut connect_options = context.connect_options.clone();
+    connect_options.identity.get_or_insert_with(|| state_dir.join("operator"));
     let answer =
-        whereabouts.connect().await?.check_coordinator(CheckCoordinatorRequest {}).await?.into_inner();
+        connect_options.connect().await?.check_coordinator(CheckCoordinatorRequest {}).await?.into_inner();
     let state = answer.rotation.filter(|state| next.fingerprint().as_ref() == Some(&state.next_ca_sha256));
     let behind = state
         .ok_or_else(|| {

@@ -179,7 +179,7 @@ mod tests {
     use crate::identity::authority::Authority;
     use crate::testing::assert_fails;
 
-    fn whereabouts(folder: &Path) -> ConnectOptions {
+    fn connect_options(folder: &Path) -> ConnectOptions {
         ConnectOptions { identity: Some(folder.to_owned()), coordinator: None, own_folder: None }
     }
 
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn missing_identity_causes_an_error_that_suggests_liftlock_login() {
         let folder = tempfile::tempdir().unwrap();
-        let error = whereabouts(folder.path()).find().unwrap_err();
+        let error = connect_options(folder.path()).find().unwrap_err();
         let text = error.to_string();
         assert!(text.contains(&format!("{} (missing)", folder.path().display())), "{text}");
         assert!(text.contains("liftlock login"), "{text}");
@@ -218,7 +218,7 @@ mod tests {
         };
         let coordinator: CoordinatorUrl = "https://lift.example".parse().unwrap();
         store(folder.path(), &identity, &coordinator).unwrap();
-        let found = whereabouts(folder.path()).find().unwrap();
+        let found = connect_options(folder.path()).find().unwrap();
         assert_eq!((found.identity, found.coordinator), (identity, coordinator));
     }
 
@@ -229,7 +229,7 @@ mod tests {
             for part in [KEY, CERTIFICATE, CA, COORDINATOR].into_iter().filter(|part| *part != missing) {
                 files::write(&folder.path().join(part), "https://lift.example").unwrap();
             }
-            let text = whereabouts(folder.path()).find().unwrap_err().to_string();
+            let text = connect_options(folder.path()).find().unwrap_err().to_string();
             assert!(text.contains(&format!("{missing} is missing")), "{text}");
         }
     }
@@ -242,7 +242,7 @@ mod tests {
         }
         let file = folder.path().join(COORDINATOR).display().to_string();
         let why = "\"lift.example\" is not a coordinator's address";
-        assert_fails(whereabouts(folder.path()).find(), &[&file, why]);
+        assert_fails(connect_options(folder.path()).find(), &[&file, why]);
     }
 
     #[test]
@@ -251,7 +251,7 @@ mod tests {
         identity_made_at(NOON, folder.path());
         let operator = folder.path().join("operator");
         files::write(&operator.join(COORDINATOR), "https://lift.example").unwrap();
-        let found = whereabouts(&operator).find().unwrap();
+        let found = connect_options(&operator).find().unwrap();
         assert!(found.ensure_not_expired(NOON).is_ok());
         let in_a_hundred_years = NOON + 100 * 366 * 24 * 3_600 * 1_000;
         let error = found.ensure_not_expired(in_a_hundred_years).unwrap_err();

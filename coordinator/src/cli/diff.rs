@@ -24,21 +24,21 @@ pub struct DiffArgs {
 
 /// Runs `liftlock diff`. The command uses different exit codes for an error and for a difference,
 /// so that a script can tell them apart.
-pub(crate) async fn run(desk: &CliContext, args: DiffArgs) -> Result<Exit, CliError> {
-    diff(desk, args).await.map_err(|error| match error.exit() {
+pub(crate) async fn run(context: &CliContext, args: DiffArgs) -> Result<Exit, CliError> {
+    diff(context, args).await.map_err(|error| match error.exit() {
         Exit::Error => CliError::NotCompared(Box::new(error)),
         _ => error,
     })
 }
 
-async fn diff(desk: &CliContext, args: DiffArgs) -> Result<Exit, CliError> {
-    let view = compare(desk, &args.document.read()?.spec).await?;
-    desk.show(&view, args.output)?;
+async fn diff(context: &CliContext, args: DiffArgs) -> Result<Exit, CliError> {
+    let view = compare(context, &args.document.read()?.spec).await?;
+    context.show(&view, args.output)?;
     Ok(if view.differences.is_empty() { Exit::Done } else { Exit::Different })
 }
 
-async fn compare(desk: &CliContext, spec: &Spec) -> Result<DiffView, CliError> {
-    let mut client = desk.whereabouts.connect().await?;
+async fn compare(context: &CliContext, spec: &Spec) -> Result<DiffView, CliError> {
+    let mut client = context.connect_options.connect().await?;
     let newest = newest_rollout(&mut client).await?;
     if let Some(running) = newest.filter(|rollout| rollout.ended_at_ms == 0) {
         return Ok(DiffView::against_rollout(spec, running.try_into()?)?);

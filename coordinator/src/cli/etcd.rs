@@ -71,14 +71,14 @@ enum Accepted {
     DataLoss,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: EtcdArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: EtcdArgs) -> Result<Exit, CliError> {
     match args.verb {
-        EtcdVerb::Restore(args) => restore(desk, args).await,
+        EtcdVerb::Restore(args) => restore(context, args).await,
     }
 }
 
-async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError> {
-    let mut client = desk.whereabouts.connect().await?;
+async fn restore(context: &CliContext, args: RestoreArgs) -> Result<Exit, CliError> {
+    let mut client = context.connect_options.connect().await?;
     let situation = situation(&mut client).await?;
     if let Some(node) = &args.scope.node
         && !situation.members.iter().any(|member| member.node == *node)
@@ -99,7 +99,7 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
             )));
         }
         let stages = situation.replace(node).unwrap_or_default();
-        desk.show(&RestorationView::replacement(node, stages), args.output)?;
+        context.show(&RestorationView::replacement(node, stages), args.output)?;
         let why = format!(
             "the other etcd members are healthy and have newer data. Hint: Run the commands above, which \
              remove the member on {node} and add it again. The new member then copies the data from the \
@@ -121,7 +121,7 @@ async fn restore(desk: &CliContext, args: RestoreArgs) -> Result<Exit, CliError>
         )));
     }
     let stages = situation.restore(&snapshot);
-    desk.show(&RestorationView::restore(&backup.name, &snapshot, loss, description, stages), args.output)
+    context.show(&RestorationView::restore(&backup.name, &snapshot, loss, description, stages), args.output)
 }
 
 fn describe_loss(loss: Loss, snapshot: &Snapshot) -> String {

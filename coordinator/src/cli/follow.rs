@@ -66,13 +66,13 @@ pub(super) fn conclude(last: &RolloutView, format: Format, paint: Paint) -> Resu
 /// to standard output. If the upgrade spans several minor versions, the function shows the rollout
 /// of each version. Ctrl-C makes this function return early.
 pub(crate) async fn to_the_end(
-    desk: &CliContext,
+    context: &CliContext,
     client: Client,
     plan: &str,
     display: &mut dyn Display,
     format: Format,
 ) -> Result<Exit, CliError> {
-    let mut following = Following::new(desk, plan, display);
+    let mut following = Following::new(context, plan, display);
     let last = tokio::select! {
         last = following.watch(client) => Some(last),
         interrupted = tokio::signal::ctrl_c() => {
@@ -87,12 +87,12 @@ pub(crate) async fn to_the_end(
         Err(CliError::ReaderGone) => return Ok(Exit::StoppedFollowing),
         last => last?,
     };
-    if display.shows_documents() { Ok(exit(&last)) } else { conclude(&last, format, desk.paint) }
+    if display.shows_documents() { Ok(exit(&last)) } else { conclude(&last, format, context.paint) }
 }
 
 /// Receives each new state of a rollout from the coordinator, and passes it to a [`Display`].
 pub(super) struct Following<'a> {
-    desk: &'a CliContext,
+    context: &'a CliContext,
     /// The id of the current stop's plan.
     plan: String,
     /// The rollout's phase when the display was last updated.
@@ -111,8 +111,8 @@ enum Ended {
 impl<'a> Following<'a> {
     /// Prepares to follow the rollout of the plan with this id. In an upgrade with several stops,
     /// the rollouts of the later stops are followed too.
-    pub(super) fn new(desk: &'a CliContext, plan: &str, display: &'a mut dyn Display) -> Self {
-        Self { desk, plan: plan.to_owned(), phase: RolloutPhase::Unspecified, display, away_since: None }
+    pub(super) fn new(context: &'a CliContext, plan: &str, display: &'a mut dyn Display) -> Self {
+        Self { context, plan: plan.to_owned(), phase: RolloutPhase::Unspecified, display, away_since: None }
     }
 
     /// Shows each state of the rollout until [`Display::ends_with`] is true, and returns the last
@@ -125,7 +125,7 @@ impl<'a> Following<'a> {
                 Ended::Broken(status) => self.wait_to_retry(status).await?,
             }
             client = loop {
-                match self.desk.whereabouts.connect().await {
+                match self.context.connect_options.connect().await {
                     Err(CliError::Unreachable { why, .. }) => {
                         self.wait_to_retry(Status::unavailable(why)).await?;
                     }

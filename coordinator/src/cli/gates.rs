@@ -25,13 +25,13 @@ pub struct GatesArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: GatesArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: GatesArgs) -> Result<Exit, CliError> {
     let has_version = args.version.is_some();
     let to_version = args.version.map(|LenientVersion(version)| version.to_string()).unwrap_or_default();
     let request = ListGatesRequest { to_version, accepted: args.accept };
-    let gates = desk.whereabouts.connect().await?.list_gates(request).await?.into_inner();
+    let gates = context.connect_options.connect().await?.list_gates(request).await?.into_inner();
     let view = GatesView::from(gates);
-    desk.show(&view, args.output)?;
+    context.show(&view, args.output)?;
     // The command also succeeds if the user named no version and the cluster already runs the
     // newest available version.
     let is_up_to_date = !has_version && view.nothing_to_do();

@@ -19,8 +19,8 @@ pub struct GetArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: GetArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: GetArgs) -> Result<Exit, CliError> {
     let request = GetRequest { plan_id: args.plan };
-    let rollout = desk.whereabouts.connect().await?.get(request).await?.into_inner();
-    desk.show(&UpgradePlanView::try_from(rollout)?, args.output)
+    let rollout = context.connect_options.connect().await?.get(request).await?.into_inner();
+    context.show(&UpgradePlanView::try_from(rollout)?, args.output)
 }

@@ -21,9 +21,9 @@ pub struct HistoryArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: HistoryArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: HistoryArgs) -> Result<Exit, CliError> {
     let request = HistoryRequest { plan_id: args.about.plan(), node: args.about.node(), newest: 0 };
-    let history = desk.whereabouts.connect().await?.history(request).await?.into_inner();
+    let history = context.connect_options.connect().await?.history(request).await?.into_inner();
     let missing = match &args.about {
         PlanOrNode::Node(node) => Some(format!("about a node named {node}. Hint: See `liftlock nodes`")),
         PlanOrNode::Plan(id) => {
@@ -34,5 +34,5 @@ pub(crate) async fn run(desk: &CliContext, args: HistoryArgs) -> Result<Exit, Cl
     if let Some(missing) = missing.filter(|_| history.events.is_empty()) {
         return Err(CliError::NotFound(format!("the history has no event {missing}")));
     }
-    desk.show(&HistoryView::from(history), args.output)
+    context.show(&HistoryView::from(history), args.output)
 }

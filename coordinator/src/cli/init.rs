@@ -149,11 +149,11 @@ fn difference(before: &str, after: &str) -> String {
 /// Waits until the coordinator answers. Connects with the key and certificate in the folder
 /// `operator`.
 async fn wait_for_coordinator(operator: &Path) -> Result<(), CliError> {
-    let whereabouts =
+    let connect_options =
         ConnectOptions { identity: Some(operator.to_owned()), coordinator: None, own_folder: None };
     let end = Instant::now() + STARTUP_TIMEOUT;
     loop {
-        let Err(error) = ping_coordinator(&whereabouts).await else { return Ok(()) };
+        let Err(error) = ping_coordinator(&connect_options).await else { return Ok(()) };
         if Instant::now() >= end {
             return Err(CliError::Failed(format!(
                 "the service has started, but the coordinator has not answered within {} s. Cause: {}. \
@@ -166,8 +166,8 @@ async fn wait_for_coordinator(operator: &Path) -> Result<(), CliError> {
     }
 }
 
-async fn ping_coordinator(whereabouts: &ConnectOptions) -> Result<(), CliError> {
-    whereabouts.connect().await?.list_nodes(ListNodesRequest { ask_anew: false }).await?;
+async fn ping_coordinator(connect_options: &ConnectOptions) -> Result<(), CliError> {
+    connect_options.connect().await?.list_nodes(ListNodesRequest { ask_anew: false }).await?;
     Ok(())
 }
 

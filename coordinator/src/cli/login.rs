@@ -30,15 +30,16 @@ pub struct LoginArgs {
     name: String,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: LoginArgs) -> Result<Exit, CliError> {
-    let whereabouts = &desk.whereabouts;
-    let coordinator = whereabouts.coordinator.as_ref().ok_or(CliError::NoCoordinator)?;
-    let folder = whereabouts.identity.as_ref().or(whereabouts.own_folder.as_ref()).ok_or_else(|| {
-        CliError::Usage(
-            "cannot store the identity, because this user has no home folder. Hint: Give --identity DIR"
-                .to_owned(),
-        )
-    })?;
+pub(crate) async fn run(context: &CliContext, args: LoginArgs) -> Result<Exit, CliError> {
+    let connect_options = &context.connect_options;
+    let coordinator = connect_options.coordinator.as_ref().ok_or(CliError::NoCoordinator)?;
+    let folder =
+        connect_options.identity.as_ref().or(connect_options.own_folder.as_ref()).ok_or_else(|| {
+            CliError::Usage(
+                "cannot store the identity, because this user has no home folder. Hint: Give --identity DIR"
+                    .to_owned(),
+            )
+        })?;
     let token: JoinToken = read_token(&args.token_file)?.parse()?;
     // Create the folder before using the token. The token works only once, so it would be wasted if
     // the folder could not be created afterwards.

@@ -45,12 +45,12 @@ pub struct LogsArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: LogsArgs) -> Result<Exit, CliError> {
-    let client = desk.whereabouts.connect().await?;
+pub(crate) async fn run(context: &CliContext, args: LogsArgs) -> Result<Exit, CliError> {
+    let client = context.connect_options.connect().await?;
     let mut source = Source::new(client, args.node, args.step);
     if args.follow {
         let format = args.output.output;
-        let mut following = Following { desk, source, format, read: None, away_since: None };
+        let mut following = Following { context, source, format, read: None, away_since: None };
         return tokio::select! {
             ended = following.follow() => ended.map(|()| Exit::Done),
             interrupted = tokio::signal::ctrl_c() => {
@@ -59,7 +59,7 @@ pub(crate) async fn run(desk: &CliContext, args: LogsArgs) -> Result<Exit, CliEr
             }
         };
     }
-    desk.show(&source.read().await?, args.output)
+    context.show(&source.read().await?, args.output)
 }
 
 /// Reads a node's command log from its agent: the commands that the steps ran, and their output.
@@ -107,7 +107,7 @@ async fn output_of(mut client: Client, node: &NodeName, wanted: ReadOutput) -> R
 }
 
 struct Following<'a> {
-    desk: &'a CliContext,
+    context: &'a CliContext,
     source: Source,
     format: Format,
     /// For each command, how much of its output has been printed; `None` before the agent's first
@@ -155,7 +155,7 @@ impl Following<'_> {
             output::note(&format!("the upgrade or rollback of {} has not started yet", self.source.node));
         }
         if view.commands.is_empty() && !more {
-            output::write(&output::render(&view, self.format, self.desk.paint)?)?;
+            output::write(&output::render(&view, self.format, self.context.paint)?)?;
         }
         for command in view.commands {
             let listed_only = first && command.output.is_none();
@@ -183,7 +183,7 @@ impl Following<'_> {
             Some(Read::UpTo(offset)) => *offset,
             None => {
                 if !listed_only && self.format == Format::Table {
-                    output::write_wrapped(&command.heading(self.desk.paint))?;
+                    output::write_wrapped(&command.heading(self.context.paint))?;
                 }
                 0
             }
@@ -203,7 +203,7 @@ impl Following<'_> {
     }
 
     fn print_document(&self, command: &CommandView) -> Result<(), CliError> {
-        output::write(&output::render_one_of_many(command, self.format, self.desk.paint)?)
+        output::write(&output::render_one_of_many(command, self.format, self.context.paint)?)
     }
 
     /// Decides whether to keep following the log after `error`. If the agent or the coordinator has
@@ -230,7 +230,7 @@ impl Following<'_> {
             ));
         }
         // A failure to connect is ignored here, because the next request reports it.
-        if let Ok(client) = self.desk.whereabouts.connect().await {
+        if let Ok(client) = self.context.connect_options.connect().await {
             self.source.client = client;
         }
         Ok(())

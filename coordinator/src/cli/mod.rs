@@ -313,7 +313,7 @@ pub enum OperatorVerb {
 #[derive(Debug, Clone)]
 pub struct CliContext {
     /// Where to look for the user's identity, and which coordinator to connect to.
-    pub whereabouts: ConnectOptions,
+    pub connect_options: ConnectOptions,
     /// The colour settings for standard output.
     pub paint: Paint,
     /// The colour settings for output to standard error.
@@ -335,7 +335,7 @@ impl CliContext {
         let set = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let config = set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config")));
         Self {
-            whereabouts: ConnectOptions {
+            connect_options: ConnectOptions {
                 identity: globals.identity,
                 coordinator: globals.coordinator,
                 own_folder: config.map(|config| config.join("liftlock")),
@@ -359,44 +359,44 @@ impl CliContext {
 
 /// Runs the subcommand and prints its error, if any, to standard error.
 pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
-    let desk = CliContext::new(globals);
+    let context = CliContext::new(globals);
     let done = match verb {
         OperatorVerb::Init(args) => init::run(args).await,
-        OperatorVerb::Plan(args) => plan::run(&desk, args).await,
-        OperatorVerb::Gates(args) => gates::run(&desk, args).await,
-        OperatorVerb::Apply(args) => Box::pin(apply::run(&desk, args)).await,
-        OperatorVerb::Approve(args) => approve::run(&desk, args).await,
-        OperatorVerb::Diff(args) => diff::run(&desk, args).await,
-        OperatorVerb::Edit(args) => orders::edit(&desk, args).await,
-        OperatorVerb::Status(args) => status::run(&desk, args).await,
-        OperatorVerb::Get(args) => get::run(&desk, args).await,
-        OperatorVerb::Nodes(args) => nodes::run(&desk, args).await,
-        OperatorVerb::Versions(args) => versions::run(&desk, args).await,
-        OperatorVerb::Pause(args) => orders::pause(&desk, args).await,
-        OperatorVerb::Resume(args) => orders::resume(&desk, args).await,
-        OperatorVerb::Abort(args) => orders::abort(&desk, args).await,
-        OperatorVerb::Retry(args) => orders::retry(&desk, args).await,
-        OperatorVerb::Rollback(args) => orders::rollback(&desk, args).await,
-        OperatorVerb::Replace(args) => Box::pin(replace::run(&desk, args)).await,
-        OperatorVerb::Backups(args) => backups::run(&desk, args).await,
-        OperatorVerb::Protect(args) => protect::run(&desk, args).await,
-        OperatorVerb::Etcd(args) => etcd::run(&desk, args).await,
-        OperatorVerb::Backup(args) => backup::run(&desk, args).await,
+        OperatorVerb::Plan(args) => plan::run(&context, args).await,
+        OperatorVerb::Gates(args) => gates::run(&context, args).await,
+        OperatorVerb::Apply(args) => Box::pin(apply::run(&context, args)).await,
+        OperatorVerb::Approve(args) => approve::run(&context, args).await,
+        OperatorVerb::Diff(args) => diff::run(&context, args).await,
+        OperatorVerb::Edit(args) => orders::edit(&context, args).await,
+        OperatorVerb::Status(args) => status::run(&context, args).await,
+        OperatorVerb::Get(args) => get::run(&context, args).await,
+        OperatorVerb::Nodes(args) => nodes::run(&context, args).await,
+        OperatorVerb::Versions(args) => versions::run(&context, args).await,
+        OperatorVerb::Pause(args) => orders::pause(&context, args).await,
+        OperatorVerb::Resume(args) => orders::resume(&context, args).await,
+        OperatorVerb::Abort(args) => orders::abort(&context, args).await,
+        OperatorVerb::Retry(args) => orders::retry(&context, args).await,
+        OperatorVerb::Rollback(args) => orders::rollback(&context, args).await,
+        OperatorVerb::Replace(args) => Box::pin(replace::run(&context, args)).await,
+        OperatorVerb::Backups(args) => backups::run(&context, args).await,
+        OperatorVerb::Protect(args) => protect::run(&context, args).await,
+        OperatorVerb::Etcd(args) => etcd::run(&context, args).await,
+        OperatorVerb::Backup(args) => backup::run(&context, args).await,
         OperatorVerb::Restore(args) => restore::run(&args),
-        OperatorVerb::Ca(args) => ca::run(&desk, args).await,
+        OperatorVerb::Ca(args) => ca::run(&context, args).await,
         OperatorVerb::RunHook => run_hook().await.map(|()| Exit::Done).map_err(|error| {
             CliError::Failed(format!("cannot talk to the coordinator over standard input. Cause: {error}"))
         }),
-        OperatorVerb::History(args) => history::run(&desk, args).await,
-        OperatorVerb::Logs(args) => logs::run(&desk, args).await,
-        OperatorVerb::Doctor(args) => doctor::run(&desk, args).await,
-        OperatorVerb::UpgradeAgents(args) => upgrade_agents::run(&desk, args).await,
-        OperatorVerb::Bundle(args) => bundle::run(&desk, args).await,
-        OperatorVerb::Notify(args) => notify::run(&desk, args).await,
-        OperatorVerb::Report(args) => report::run(&desk, args).await,
-        OperatorVerb::Page => page::run(&desk).await,
-        OperatorVerb::Token(args) => token::run(&desk, args).await,
-        OperatorVerb::Login(args) => login::run(&desk, args).await,
+        OperatorVerb::History(args) => history::run(&context, args).await,
+        OperatorVerb::Logs(args) => logs::run(&context, args).await,
+        OperatorVerb::Doctor(args) => doctor::run(&context, args).await,
+        OperatorVerb::UpgradeAgents(args) => upgrade_agents::run(&context, args).await,
+        OperatorVerb::Bundle(args) => bundle::run(&context, args).await,
+        OperatorVerb::Notify(args) => notify::run(&context, args).await,
+        OperatorVerb::Report(args) => report::run(&context, args).await,
+        OperatorVerb::Page => page::run(&context).await,
+        OperatorVerb::Token(args) => token::run(&context, args).await,
+        OperatorVerb::Login(args) => login::run(&context, args).await,
         OperatorVerb::Playground(args) => playground::run(args),
         OperatorVerb::Schema(args) => schema::run(&args),
         OperatorVerb::Completions(args) => completions::run(&args),
@@ -404,7 +404,7 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
     };
     done.unwrap_or_else(|error: CliError| {
         if !matches!(error, CliError::ReaderGone) {
-            print_error(&error, desk.error_paint);
+            print_error(&error, context.error_paint);
         }
         error.exit()
     })

@@ -10,12 +10,12 @@ use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
 use crate::view::nodes::NodesView;
 
-pub(crate) async fn run(desk: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
     let request = ListNodesRequest { ask_anew: false };
-    let mut client = desk.whereabouts.connect().await?;
+    let mut client = context.connect_options.connect().await?;
     let mut nodes = NodesView::from(client.list_nodes(request).await?.into_inner());
     if let Some(rollout) = newest_rollout(&mut client).await? {
         nodes.mark(&rollout.into(), Timestamp::now());
     }
-    desk.show(&nodes, args)
+    context.show(&nodes, args)
 }

@@ -19,11 +19,11 @@ pub struct NotifyArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: NotifyArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: NotifyArgs) -> Result<Exit, CliError> {
     let request = NotifyRequest { test: args.test };
-    let answer = desk.whereabouts.connect().await?.notify(request).await?.into_inner();
+    let answer = context.connect_options.connect().await?.notify(request).await?.into_inner();
     let destinations = answer.destinations.into_iter().map(Into::into).collect();
     let view = NotifyView { tested: args.test, destinations };
-    desk.show(&view, args.output)?;
+    context.show(&view, args.output)?;
     Ok(if args.test && view.any_failed() { Exit::Error } else { Exit::Done })
 }

@@ -91,41 +91,41 @@ pub struct EditArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn pause(desk: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
-    show(desk, desk.whereabouts.connect().await?.pause(PauseRequest {}).await?, args)
+pub(crate) async fn pause(context: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
+    show(context, context.connect_options.connect().await?.pause(PauseRequest {}).await?, args)
 }
 
-pub(crate) async fn resume(desk: &CliContext, args: OrderArgs) -> Result<Exit, CliError> {
-    args.carry_out(desk, Order::Resume(ResumeRequest {}), None).await
+pub(crate) async fn resume(context: &CliContext, args: OrderArgs) -> Result<Exit, CliError> {
+    args.carry_out(context, Order::Resume(ResumeRequest {}), None).await
 }
 
-pub(crate) async fn abort(desk: &CliContext, args: OrderArgs) -> Result<Exit, CliError> {
-    args.carry_out(desk, Order::Abort(AbortRequest {}), None).await
+pub(crate) async fn abort(context: &CliContext, args: OrderArgs) -> Result<Exit, CliError> {
+    args.carry_out(context, Order::Abort(AbortRequest {}), None).await
 }
 
-pub(crate) async fn retry(desk: &CliContext, args: RetryArgs) -> Result<Exit, CliError> {
+pub(crate) async fn retry(context: &CliContext, args: RetryArgs) -> Result<Exit, CliError> {
     let RetryArgs { target: Target { node, named }, order } = args;
     let request = RetryRequest { node: node.or(named).map(String::from).unwrap_or_default() };
-    order.carry_out(desk, Order::Retry(request), None).await
+    order.carry_out(context, Order::Retry(request), None).await
 }
 
-pub(crate) async fn rollback(desk: &CliContext, args: RollbackArgs) -> Result<Exit, CliError> {
+pub(crate) async fn rollback(context: &CliContext, args: RollbackArgs) -> Result<Exit, CliError> {
     let RollbackArgs { scope: Scope { node, named, cluster: _ }, order, signing } = args;
     let request = RollbackRequest { node: node.or(named).map(String::from).unwrap_or_default() };
-    order.carry_out(desk, Order::Rollback(request), signing.signer()?).await?;
+    order.carry_out(context, Order::Rollback(request), signing.signer()?).await?;
     output::note("`liftlock status --watch` follows the rollback.");
     Ok(Exit::Done)
 }
 
-pub(crate) async fn edit(desk: &CliContext, args: EditArgs) -> Result<Exit, CliError> {
+pub(crate) async fn edit(context: &CliContext, args: EditArgs) -> Result<Exit, CliError> {
     let wanted = document::request(args.document.read()?);
     let request =
         EditRequest { to_version: wanted.to_version, policy: wanted.policy, conduct: wanted.conduct };
-    show(desk, desk.whereabouts.connect().await?.edit(request).await?, args.output)
+    show(context, context.connect_options.connect().await?.edit(request).await?, args.output)
 }
 
-fn show(desk: &CliContext, answer: Response<Rollout>, args: OutputArgs) -> Result<Exit, CliError> {
-    desk.show(&RolloutView::from(answer.into_inner()), args)
+fn show(context: &CliContext, answer: Response<Rollout>, args: OutputArgs) -> Result<Exit, CliError> {
+    context.show(&RolloutView::from(answer.into_inner()), args)
 }
 
 impl OrderArgs {
@@ -135,19 +135,19 @@ impl OrderArgs {
     /// command to the coordinator and prints the rollout. Fails if the coordinator refuses.
     async fn carry_out(
         self,
-        desk: &CliContext,
+        context: &CliContext,
         order: Order,
         signer: Option<Signer>,
     ) -> Result<Exit, CliError> {
-        let mut client = desk.whereabouts.connect().await?;
-        output::note(preview(&mut client, &order, desk.error_paint).await?.trim_end());
+        let mut client = context.connect_options.connect().await?;
+        output::note(preview(&mut client, &order, context.error_paint).await?.trim_end());
         if !self.yes && can_ask() {
             confirm(format!("{} [y/N] ", question(&order))).await?;
         }
         if let Some(signer) = signer {
-            signer.approve_rollback(desk, &mut client).await?;
+            signer.approve_rollback(context, &mut client).await?;
         }
-        show(desk, send_order(&mut client, order).await?, self.output)
+        show(context, send_order(&mut client, order).await?, self.output)
     }
 }
 

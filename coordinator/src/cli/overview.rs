@@ -37,12 +37,12 @@ const NAMED: usize = 5;
 /// Prints the overview. If no client certificate is found, prints instructions for starting a
 /// coordinator.
 pub async fn run(globals: Globals) -> Exit {
-    let desk = CliContext::new(globals);
-    let error = match overview(&desk).await {
+    let context = CliContext::new(globals);
+    let error = match overview(&context).await {
         Ok(()) | Err(CliError::ReaderGone) => return Exit::Done,
         Err(error) => error,
     };
-    print_error(&error, desk.error_paint);
+    print_error(&error, context.error_paint);
     match error {
         CliError::NoIdentity(_) => {
             output::note(START);
@@ -54,12 +54,12 @@ pub async fn run(globals: Globals) -> Exit {
     error.exit()
 }
 
-async fn overview(desk: &CliContext) -> Result<(), CliError> {
-    let mut client = desk.whereabouts.connect().await?;
+async fn overview(context: &CliContext) -> Result<(), CliError> {
+    let mut client = context.connect_options.connect().await?;
     let request = ListNodesRequest { ask_anew: false };
     let NodesView(nodes) = client.list_nodes(request).await?.into_inner().into();
     let rollout = newest_rollout(&mut client).await?.map(RolloutView::from);
-    output::write_wrapped(&text(&nodes, rollout.as_ref(), Timestamp::now(), desk.paint))
+    output::write_wrapped(&text(&nodes, rollout.as_ref(), Timestamp::now(), context.paint))
 }
 
 fn text(nodes: &[NodeView], rollout: Option<&RolloutView>, now: Timestamp, paint: Paint) -> String {

@@ -12,15 +12,15 @@ use crate::cli::exit::Exit;
 use crate::cli::{CliContext, output};
 use crate::page::is_loopback;
 
-pub(crate) async fn run(desk: &CliContext) -> Result<Exit, CliError> {
-    let host = desk.whereabouts.find()?.coordinator().host().to_owned();
-    let mut client = desk.whereabouts.connect().await?;
+pub(crate) async fn run(context: &CliContext) -> Result<Exit, CliError> {
+    let host = context.connect_options.find()?.coordinator().host().to_owned();
+    let mut client = context.connect_options.connect().await?;
     let page = client.open_page(OpenPageRequest { host: host.clone() }).await?.into_inner();
     let link = format!("{}/sign-in?code={}", page.url, page.code);
     output::write(&format!("{link}\n"))?;
     output::note(&notes(&page, &host));
     let is_root = nix::unistd::geteuid().is_root();
-    if desk.has_windows && !is_root && stdout().is_terminal() {
+    if context.has_windows && !is_root && stdout().is_terminal() {
         open(&link);
     }
     Ok(Exit::Done)

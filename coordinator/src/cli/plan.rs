@@ -24,20 +24,20 @@ pub struct PlanArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: PlanArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: PlanArgs) -> Result<Exit, CliError> {
     let (request, _) = args.wanted.request()?;
     let (to_version, conduct) = (request.to_version.clone(), request.conduct.clone());
-    let answer = desk.whereabouts.connect().await?.make_plan(request).await?.into_inner();
+    let answer = context.connect_options.connect().await?.make_plan(request).await?.into_inner();
     let view = PlanAnswerView { with_commands: args.commands, ..PlanAnswerView::new(answer, conduct)? };
     if view.plan.is_none() {
-        return refuse(desk, &upgrade_refused(&to_version), &view, args.output);
+        return refuse(context, &upgrade_refused(&to_version), &view, args.output);
     }
-    show(desk, &view, args.output)
+    show(context, &view, args.output)
 }
 
 /// Shows a plan, but does not apply it.
-pub(crate) fn show(desk: &CliContext, view: &PlanAnswerView, args: OutputArgs) -> Result<Exit, CliError> {
-    desk.show(view, args)?;
+pub(crate) fn show(context: &CliContext, view: &PlanAnswerView, args: OutputArgs) -> Result<Exit, CliError> {
+    context.show(view, args)?;
     if args.output == Format::Table && !view.with_commands {
         output::note("`--commands` also lists the commands of each step.");
     }
@@ -53,15 +53,15 @@ pub(crate) fn upgrade_refused(to_version: &str) -> String {
 /// Prints a refusal and its reasons to standard error. With `-o json` or `-o yaml`, also prints
 /// `view` to standard output.
 pub(crate) fn refuse(
-    desk: &CliContext,
+    context: &CliContext,
     what: &str,
     view: &PlanAnswerView,
     args: OutputArgs,
 ) -> Result<Exit, CliError> {
     if args.output != Format::Table {
-        desk.show(view, args)?;
+        context.show(view, args)?;
     }
-    output::note(reasons(what, &view.refusals, desk.error_paint).trim_end());
+    output::note(reasons(what, &view.refusals, context.error_paint).trim_end());
     Ok(Exit::Refused)
 }
 

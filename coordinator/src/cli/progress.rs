@@ -36,9 +36,9 @@ pub(crate) trait Display {
 
 /// Creates a display that prints a line for each change of the rollout. If the output format is a
 /// table, the lines go to standard output. If it is JSON or YAML, they go to standard error.
-pub(crate) fn lines(format: Format, desk: &CliContext) -> Box<dyn Display> {
+pub(crate) fn lines(format: Format, context: &CliContext) -> Box<dyn Display> {
     let to_stdout = format == Format::Table;
-    let paint = if to_stdout { desk.paint } else { desk.error_paint };
+    let paint = if to_stdout { context.paint } else { context.error_paint };
     Box::new(Lines { to_stdout, paint, shown: None, alarm: StuckWarning::default() })
 }
 

@@ -31,25 +31,25 @@ enum ProtectVerb {
     Verify(NodeArgs),
 }
 
-pub(crate) async fn run(desk: &CliContext, args: ProtectArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: ProtectArgs) -> Result<Exit, CliError> {
     match args.verb {
-        ProtectVerb::Show(args) => show(desk, args).await,
-        ProtectVerb::Verify(args) => verify(desk, args).await,
+        ProtectVerb::Show(args) => show(context, args).await,
+        ProtectVerb::Verify(args) => verify(context, args).await,
     }
 }
 
-async fn show(desk: &CliContext, args: NodeArgs) -> Result<Exit, CliError> {
-    let mut client = desk.whereabouts.connect().await?;
+async fn show(context: &CliContext, args: NodeArgs) -> Result<Exit, CliError> {
+    let mut client = context.connect_options.connect().await?;
     let asked = Kind::ShowProtectedPaths(ShowProtectedPaths {});
     let paths = ask(&mut client, &args.node, asked, answer!(ProtectedPaths)).await?;
-    desk.show(&ProtectedPathsView::new(&args.node, paths), args.output)
+    context.show(&ProtectedPathsView::new(&args.node, paths), args.output)
 }
 
-async fn verify(desk: &CliContext, args: NodeArgs) -> Result<Exit, CliError> {
-    let mut client = desk.whereabouts.connect().await?;
+async fn verify(context: &CliContext, args: NodeArgs) -> Result<Exit, CliError> {
+    let mut client = context.connect_options.connect().await?;
     let asked = Kind::CompareProtectedPaths(CompareProtectedPaths {});
     let verdict = ask(&mut client, &args.node, asked, answer!(ProtectedPathsVerdict)).await?;
     let view = ProtectionVerdictView::new(&args.node, verdict);
-    desk.show(&view, args.output)?;
+    context.show(&view, args.output)?;
     Ok(if view.intact { Exit::Done } else { Exit::NotRaised })
 }

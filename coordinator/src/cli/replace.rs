@@ -50,13 +50,13 @@ impl ReplaceArgs {
     }
 }
 
-pub(crate) async fn run(desk: &CliContext, args: ReplaceArgs) -> Result<Exit, CliError> {
-    let mut client = desk.whereabouts.connect().await?;
+pub(crate) async fn run(context: &CliContext, args: ReplaceArgs) -> Result<Exit, CliError> {
+    let mut client = context.connect_options.connect().await?;
     let planned = Planned::ask(&mut client, args.request(), String::new()).await?;
     if planned.view.plan.is_none() {
         let what = format!("{} cannot replace {}", args.with, args.old);
-        return plan::refuse(desk, &what, &planned.view, args.start.output);
+        return plan::refuse(context, &what, &planned.view, args.start.output);
     }
     let question = format!("Add {} to the cluster and remove {}? [y/N] ", args.with, args.old);
-    args.start.start(desk, client, planned, question).await
+    args.start.start(context, client, planned, question).await
 }

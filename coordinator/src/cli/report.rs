@@ -33,12 +33,12 @@ pub struct ReportArgs {
     file: PathBuf,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: ReportArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: ReportArgs) -> Result<Exit, CliError> {
     let to_stdout = args.file == Path::new("-");
     if !to_stdout {
         output::check_file(&args.file)?;
     }
-    let mut client = desk.whereabouts.connect().await?;
+    let mut client = context.connect_options.connect().await?;
     let message = masking::rollout(client.get(GetRequest { plan_id: args.plan }).await?.into_inner());
     let plan = PlanView::from(Plan::try_from(message.plan.clone().unwrap_or_default())?);
     let rollout = RolloutView::from(message);

@@ -56,9 +56,9 @@ impl From<StatusFormat> for Format {
     }
 }
 
-pub(crate) async fn run(desk: &CliContext, args: StatusArgs) -> Result<Exit, CliError> {
-    let wide = CliContext { paint: desk.paint.widened(), ..desk.clone() };
-    let desk = if args.format == StatusFormat::Wide { &wide } else { desk };
+pub(crate) async fn run(context: &CliContext, args: StatusArgs) -> Result<Exit, CliError> {
+    let wide = CliContext { paint: context.paint.widened(), ..context.clone() };
+    let context = if args.format == StatusFormat::Wide { &wide } else { context };
     let format = Format::from(args.format);
     let output = OutputArgs { output: format };
     if let PlanOrNode::Node(node) = &args.about
@@ -69,23 +69,23 @@ pub(crate) async fn run(desk: &CliContext, args: StatusArgs) -> Result<Exit, Cli
              logs {node} --follow`"
         )));
     }
-    let mut client = desk.whereabouts.connect().await?;
+    let mut client = context.connect_options.connect().await?;
     let rollout = client.get(GetRequest { plan_id: args.about.plan() }).await?.into_inner();
     let view = RolloutView::from(rollout);
     if let PlanOrNode::Node(node) = &args.about {
-        return desk.show(&details(&mut client, view, node).await?, output);
+        return context.show(&details(&mut client, view, node).await?, output);
     }
     if !args.watch {
-        return desk.show(&view, output);
+        return context.show(&view, output);
     }
-    if format == Format::Table && !args.plain && screen::is_possible(desk) {
-        return screen::follow(desk, client, view).await;
+    if format == Format::Table && !args.plain && screen::is_possible(context) {
+        return screen::follow(context, client, view).await;
     }
     let mut display = match format {
-        Format::Table => progress::lines(format, desk),
+        Format::Table => progress::lines(format, context),
         Format::Json | Format::Yaml => Box::new(Documents(format)),
     };
-    follow::to_the_end(desk, client, &view.plan, display.as_mut(), format).await
+    follow::to_the_end(context, client, &view.plan, display.as_mut(), format).await
 }
 
 async fn details(

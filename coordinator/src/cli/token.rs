@@ -116,25 +116,25 @@ fn parse_lifetime(text: &str) -> Result<u32, String> {
     Ok(seconds)
 }
 
-pub(crate) async fn run(desk: &CliContext, args: TokenArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: TokenArgs) -> Result<Exit, CliError> {
     match args.verb {
-        TokenVerb::Create(args) => create(desk, args).await,
-        TokenVerb::List(args) => list(desk, args).await,
-        TokenVerb::Revoke(args) => revoke(desk, args).await,
+        TokenVerb::Create(args) => create(context, args).await,
+        TokenVerb::List(args) => list(context, args).await,
+        TokenVerb::Revoke(args) => revoke(context, args).await,
     }
 }
 
-async fn create(desk: &CliContext, args: CreateArgs) -> Result<Exit, CliError> {
+async fn create(context: &CliContext, args: CreateArgs) -> Result<Exit, CliError> {
     let nodes = match &args.subject {
         SubjectArgs { nodes: Some(nodes), .. } => nodes.clone(),
         SubjectArgs { nodes_file: Some(file), .. } => node_list::read(file)?,
-        SubjectArgs { all_nodes: true, .. } => nodes::without_agent(desk, &args.kubeconfig).await?,
-        _ => return create_one(desk, args).await,
+        SubjectArgs { all_nodes: true, .. } => nodes::without_agent(context, &args.kubeconfig).await?,
+        _ => return create_one(context, args).await,
     };
-    nodes::invite(desk, nodes, &args.scope(), args.ttl, args.output).await
+    nodes::invite(context, nodes, &args.scope(), args.ttl, args.output).await
 }
 
-async fn create_one(desk: &CliContext, args: CreateArgs) -> Result<Exit, CliError> {
+async fn create_one(context: &CliContext, args: CreateArgs) -> Result<Exit, CliError> {
     let scope = args.scope();
     let (subject, name) = args.subject.subject()?;
     let request = CreateTokenRequest {
@@ -143,10 +143,10 @@ async fn create_one(desk: &CliContext, args: CreateArgs) -> Result<Exit, CliErro
         ttl_seconds: args.ttl,
         scope: scope.clone(),
     };
-    let answer = desk.whereabouts.connect().await?.create_token(request).await?.into_inner();
+    let answer = context.connect_options.connect().await?.create_token(request).await?.into_inner();
     nodes::check_scope(&answer, &scope)?;
     let view = NewTokenView::from(answer);
-    desk.show(&view, args.output)?;
+    context.show(&view, args.output)?;
     if args.output.output == Format::Table {
         output::note(&format!(
             "The token works once, until {}. {}",
@@ -186,15 +186,16 @@ impl SubjectArgs {
     }
 }
 
-async fn list(desk: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
-    let tokens = desk.whereabouts.connect().await?.list_tokens(ListTokensRequest {}).await?.into_inner();
-    desk.show(&TokensView::from(tokens), args)
+async fn list(context: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
+    let tokens =
+        context.connect_options.connect().await?.list_tokens(ListTokensRequest {}).await?.into_inner();
+    context.show(&TokensView::from(tokens), args)
 }
 
-async fn revoke(desk: &CliContext, args: RevokeArgs) -> Result<Exit, CliError> {
+async fn revoke(context: &CliContext, args: RevokeArgs) -> Result<Exit, CliError> {
     let RevokeArgs { id, fenced } = args;
     let request = RevokeTokenRequest { id: id.clone(), fenced, unused: Vec::new() };
-    let answer = desk.whereabouts.connect().await?.revoke_token(request).await?.into_inner();
+    let answer = context.connect_options.connect().await?.revoke_token(request).await?.into_inner();
     output::note(&format!(
         "Revoked token {id}. If an agent or a user has already used this token, their certificates are \
          revoked, too."

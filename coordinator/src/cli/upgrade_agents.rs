@@ -64,9 +64,9 @@ pub struct UpgradeAgentsArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: UpgradeAgentsArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: UpgradeAgentsArgs) -> Result<Exit, CliError> {
     args.confirm.check()?;
-    let mut client = desk.whereabouts.connect().await?;
+    let mut client = context.connect_options.connect().await?;
     let known = client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes;
     let nodes = if args.nodes.is_empty() { with_agents(&known)? } else { args.nodes };
     let wanted = args.to.unwrap_or_default().trim_start_matches('v').to_owned();
@@ -80,13 +80,13 @@ pub(crate) async fn run(desk: &CliContext, args: UpgradeAgentsArgs) -> Result<Ex
     }
     let due = agents.iter().filter(|agent| matches!(agent.state, AgentState::Outdated(_))).count();
     if due > 0 && !args.confirm.dry_run {
-        output::note(AgentsView::from(agents.as_slice()).table(desk.error_paint).trim_end());
+        output::note(AgentsView::from(agents.as_slice()).table(context.error_paint).trim_end());
         if !args.confirm.yes {
             confirm(format!("Upgrade {}? [y/N] ", counted(due, "agent"))).await?;
         }
         upgrade_all(&mut client, &mut agents, Duration::from_secs(args.timeout.into())).await;
     }
-    desk.show(&AgentsView::from(agents.as_slice()), args.output)?;
+    context.show(&AgentsView::from(agents.as_slice()), args.output)?;
     if wanted.is_empty() && agents.iter().all(|agent| agent.state == AgentState::Current) {
         output::note(NOTHING_OFFERED);
     }

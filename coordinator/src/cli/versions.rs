@@ -8,8 +8,8 @@ use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
 use crate::view::versions::VersionsView;
 
-pub(crate) async fn run(desk: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
     let request = ListVersionsRequest {};
-    let versions = desk.whereabouts.connect().await?.list_versions(request).await?.into_inner();
-    desk.show(&VersionsView::from(versions), args)
+    let versions = context.connect_options.connect().await?.list_versions(request).await?.into_inner();
+    context.show(&VersionsView::from(versions), args)
 }

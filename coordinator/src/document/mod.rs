@@ -134,7 +134,7 @@ impl UpgradePlan {
     /// Replaces the document's maintenance windows, alerts and coordinator hooks with those in
     /// `conduct`.
     #[must_use]
-    pub fn conducted(mut self, conduct: Conduct) -> Self {
+    pub fn with_conduct(mut self, conduct: Conduct) -> Self {
         let Conduct { windows, alerts, hooks } = conduct;
         self.spec.windows = windows.into_iter().map(Into::into).collect();
         self.spec.alerts = alerts.into();

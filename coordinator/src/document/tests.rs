@@ -275,7 +275,7 @@ fn maintenance_windows_in_an_upgradeplan_do_not_change_its_version_or_policy() {
     let shown: Vec<String> = document.conduct().windows.iter().map(ToString::to_string).collect();
     assert_eq!(shown, ["sat, sun 22:00–04:00 Europe/Berlin"]);
     let (version, policy) = document.clone().wanted();
-    let again = UpgradePlan::new(version, policy).conducted(document.conduct());
+    let again = UpgradePlan::new(version, policy).with_conduct(document.conduct());
     assert_eq!(parse(&printed(&again)).unwrap(), again);
     assert_eq!(again.spec, document.spec);
     assert!(!printed(&parse(PLAN).unwrap()).contains("windows"), "a default is not printed");
@@ -386,7 +386,7 @@ fn printing_and_parsing_a_document_preserves_its_hooks() {
     let on_node = NodeHook { name: "stop-batch".to_owned(), timeout_seconds: 5 };
     assert_eq!(policy.node_hooks, NodeHooks { before: vec![on_node], after: Vec::new() });
     assert_eq!(
-        UpgradePlan::new(version, policy).conducted(conduct).spec,
+        UpgradePlan::new(version, policy).with_conduct(conduct).spec,
         document.spec,
         "every hook is kept"
     );
@@ -504,14 +504,14 @@ proptest! {
     fn upgrade_plan_survives_a_round_trip_through_yaml_json_or_protobuf(
         version in versions(), policy in policies(), conduct in conducts(),
     ) {
-        let document = UpgradePlan::new(version, policy.clone()).conducted(conduct.clone());
+        let document = UpgradePlan::new(version, policy.clone()).with_conduct(conduct.clone());
         prop_assert_eq!(&parse(&printed(&document)).unwrap(), &document);
         prop_assert_eq!(&parse(&serde_json::to_string(&document).unwrap()).unwrap(), &document);
         prop_assert_eq!(document.clone().wanted(), (version, policy.clone()));
         let wire = (v1::Policy::from(policy).encode_to_vec(), v1::Conduct::from(conduct).encode_to_vec());
         let policy = v1::Policy::decode(wire.0.as_slice()).unwrap().try_into().unwrap();
         let conduct = v1::Conduct::decode(wire.1.as_slice()).unwrap().try_into().unwrap();
-        prop_assert_eq!(UpgradePlan::new(version, policy).conducted(conduct), document);
+        prop_assert_eq!(UpgradePlan::new(version, policy).with_conduct(conduct), document);
     }
 
     #[test]

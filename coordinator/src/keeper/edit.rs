@@ -105,7 +105,7 @@ impl Keeper {
 /// The document that describes this rollout.
 fn wanted(rollout: &Rollout) -> UpgradePlan {
     let target = rollout.path.onward.last().map_or(rollout.plan.to_version, |stop| stop.to_version);
-    UpgradePlan::new(target, rollout.plan.policy.clone()).conducted(rollout.conduct.clone())
+    UpgradePlan::new(target, rollout.plan.policy.clone()).with_conduct(rollout.conduct.clone())
 }
 
 /// Returns whether `field` equals `whole` or is nested in `whole`, as `a.b` is nested in `a`.

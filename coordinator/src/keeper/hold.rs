@@ -19,7 +19,7 @@ impl Keeper {
     /// Plans an upgrade from the current facts, but does not start it. Also checks that the upgrade
     /// is possible with the maintenance windows, alerts and hooks in `conduct`. If the upgrade is
     /// not possible, returns all refusals.
-    pub fn plan_conducted(
+    pub fn plan_with_conduct(
         &self,
         target: KubernetesVersion,
         policy: &Policy,

@@ -87,7 +87,7 @@ impl Keeper {
     ///
     /// `conduct` holds the maintenance windows, alerts and hooks. `name` is the name of the
     /// `UpgradePlan` document.
-    pub fn apply_conducted(
+    pub fn apply_with_conduct(
         &self,
         path: &Path,
         conduct: &Conduct,
@@ -98,7 +98,7 @@ impl Keeper {
     }
 
     /// Starts the rollout for a watched `UpgradePlan`. `document` is the hash of the `UpgradePlan`.
-    /// Makes the same checks as [`Keeper::apply_conducted`].
+    /// Makes the same checks as [`Keeper::apply_with_conduct`].
     ///
     /// An `UpgradePlan` that was already applied starts a new rollout only if its hash has changed.
     /// An `UpgradePlan` cannot start a rollout while another rollout is active, or while an upgrade
@@ -221,7 +221,7 @@ impl Keeper {
         let rollout = Rollout::start(now.first, operator.to_owned(), at_ms);
         let rollout = rollout.with_file_baseline(&state.report(), None);
         let rollout = rollout.with_document(name.map(ToString::to_string));
-        change.rollouts.insert(number, rollout.with_path(path).conducted(conduct.clone()));
+        change.rollouts.insert(number, rollout.with_path(path).with_conduct(conduct.clone()));
         state.last_output.clear();
         state.ahead.clear();
         state.reset_gate_recheck();

@@ -124,7 +124,8 @@ impl Keeper {
         match (now, against) {
             (Ok(plan), None) => {
                 let rollout = Rollout::start(plan, reached.started_by.clone(), self.clock.unix_ms());
-                let rollout = rollout.with_path(reached.path.following()).conducted(reached.conduct.clone());
+                let rollout =
+                    rollout.with_path(reached.path.following()).with_conduct(reached.conduct.clone());
                 let rollout = rollout.with_document(reached.document.clone());
                 let rollout = rollout.with_file_baseline(&state.report(), Some(&reached));
                 self.begin(state, number, &reached, rollout)?;

@@ -176,7 +176,7 @@ impl Coordinator {
     }
 
     fn apply_path(&self, path: &Path) -> Result<()> {
-        self.keeper.apply_conducted(path, &Conduct::default(), None, "alice")
+        self.keeper.apply_with_conduct(path, &Conduct::default(), None, "alice")
     }
 
     fn order(&self, order: &Order) {
@@ -398,7 +398,7 @@ fn prepared(coordinator: Coordinator) -> (Coordinator, Vec<Agent>) {
 fn prepared_with(coordinator: Coordinator, policy: &Policy, conduct: &Conduct) -> (Coordinator, Vec<Agent>) {
     let agents = coordinator.connect_all();
     let path = coordinator.keeper.plan(TARGET, policy).unwrap();
-    coordinator.keeper.apply_conducted(&path, conduct, None, "alice").unwrap();
+    coordinator.keeper.apply_with_conduct(&path, conduct, None, "alice").unwrap();
     prepare_all(&coordinator, &agents);
     (coordinator, agents)
 }

@@ -69,7 +69,7 @@ impl Attempts {
     ) -> Result<(), NotStarted> {
         let conduct = document.conduct();
         let (target, policy) = document.clone().wanted();
-        let known = keeper.plan_conducted(target, &policy, &conduct).err().unwrap_or_default();
+        let known = keeper.plan_with_conduct(target, &policy, &conduct).err().unwrap_or_default();
         if let Some(before) = &self.failed
             && before.hash == hash
             && before.known == known
@@ -124,7 +124,7 @@ async fn begin(
     let name = document.name().cloned();
     blocking(move || {
         let because = |error: KeeperError| NotStarted::NotNow(vec![error.to_string()]);
-        match keeper.plan_conducted(target, &policy, &conduct) {
+        match keeper.plan_with_conduct(target, &policy, &conduct) {
             Ok(path) => {
                 keeper.apply_document(&path, &conduct, name.as_ref(), &followed, hash).map_err(because)?;
                 tracing::info!(%followed, plan = %path.first.id, "started an upgrade because an UpgradePlan is new or has changed");

@@ -114,9 +114,9 @@ impl AgentService for Agents {
             .parse()
             .map_err(|error: NameError| Status::unauthenticated(error.to_string()))?;
         let (outbox, answers) = mpsc::channel(OUTBOX);
-        let conversation =
-            Conversation { keeper: Arc::clone(&self.keeper), peer, node, incoming: request.into_inner() };
-        tokio::spawn(conversation.run(outbox));
+        let agent_stream =
+            AgentStream { keeper: Arc::clone(&self.keeper), peer, node, incoming: request.into_inner() };
+        tokio::spawn(agent_stream.run(outbox));
         let answers = ReceiverStream::new(answers)
             .map(|answer| answer.map(|message| v1::CoordinatorMessage { message: Some(message) }));
         Ok(Response::new(Box::pin(answers)))
@@ -124,14 +124,14 @@ impl AgentService for Agents {
 }
 
 /// The gRPC stream of one agent, from the agent's first message (`Hello`) until the stream ends.
-struct Conversation {
+struct AgentStream {
     keeper: Arc<Keeper>,
     peer: Peer,
     node: NodeName,
     incoming: Streaming<v1::AgentMessage>,
 }
 
-impl Conversation {
+impl AgentStream {
     async fn run(mut self, outbox: Outbox) {
         let ended = tokio::select! {
             ended = self.listen(&outbox) => ended,

@@ -128,7 +128,7 @@ impl OperatorService for Operators {
         };
         let wanted = conduct.clone();
         let planned =
-            with_keeper(&self.keeper, move |keeper| Ok(keeper.plan_conducted(target, &policy, &wanted)));
+            with_keeper(&self.keeper, move |keeper| Ok(keeper.plan_with_conduct(target, &policy, &wanted)));
         let path = match planned.await? {
             Ok(path) if refusals.is_empty() => Some(path),
             Ok(_) => None,
@@ -208,7 +208,7 @@ impl OperatorService for Operators {
         let operator = peer.subject.name;
         require_fresh_facts(&self.keeper, false).await?;
         let rollout = with_keeper(&self.keeper, move |keeper| {
-            keeper.apply_conducted(&path, &conduct, name.as_ref(), &operator)?;
+            keeper.apply_with_conduct(&path, &conduct, name.as_ref(), &operator)?;
             keeper.rollout(None)
         });
         Ok(Response::new(rollout.await?))
@@ -239,7 +239,7 @@ impl OperatorService for Operators {
         let v1::EditRequest { to_version, policy, conduct } = request.into_inner();
         let target = to_version.parse().map_err(invalid)?;
         let policy = Policy::try_from(policy.unwrap_or_default()).map_err(invalid)?;
-        let document = UpgradePlan::new(target, policy).conducted(read_conduct(conduct)?);
+        let document = UpgradePlan::new(target, policy).with_conduct(read_conduct(conduct)?);
         let rollout = with_keeper(&self.keeper, move |keeper| {
             keeper.edit(&document, &operator)?;
             keeper.rollout(None)

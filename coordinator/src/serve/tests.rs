@@ -171,8 +171,8 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     });
     let identity = Some(folder.path().join("operator"));
     let served = Served::serve(coordinator, folder);
-    let whereabouts = connect::ConnectOptions { identity, coordinator: url, own_folder: None };
-    let mut client = whereabouts.connect().await.unwrap();
+    let connect_options = connect::ConnectOptions { identity, coordinator: url, own_folder: None };
+    let mut client = connect_options.connect().await.unwrap();
     let ignored = [
         "CoreDNSMigration",
         "CoreDNSUnsupportedPlugins",

@@ -13,7 +13,7 @@ use liftlock_proto::v1::{self, NodePhase, RetryRequest, RollbackRequest, Rollout
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::core::rollout::point_of_no_return::{
-    Cause, PointOfNoReturn, irreversible_step, point_of_no_return, why_not_the_cluster,
+    Cause, PointOfNoReturn, cluster_rollback_refusal, irreversible_step, point_of_no_return,
 };
 use crate::view::counted;
 use crate::view::paint::{Paint, Tone};
@@ -227,7 +227,7 @@ impl Preview {
     /// If a rollback of the whole cluster was already impossible when the rollout started, returns
     /// the reason. Otherwise returns `None`.
     fn rollback_refusal(&self) -> Option<String> {
-        why_not_the_cluster(&self.plan)
+        cluster_rollback_refusal(&self.plan)
     }
 
     /// The nodes whose phase satisfies `wanted`, in the order of the plan.

@@ -47,7 +47,7 @@ fn wanted(plan: &Plan, rollout: &v1::Rollout) -> Result<UpgradePlan, MessageErro
     let target = target.map_err(MessageError::of)?;
     let conduct = Conduct::try_from(rollout.conduct.clone().unwrap_or_default())?;
     let document =
-        UpgradePlan::new(target.unwrap_or(plan.to_version), plan.policy.clone()).conducted(conduct);
+        UpgradePlan::new(target.unwrap_or(plan.to_version), plan.policy.clone()).with_conduct(conduct);
     Ok(document.named(rollout.document.clone()))
 }
 

@@ -50,7 +50,7 @@ pub fn to_coordinator(mut bytes: &[u8]) -> Option<()> {
         Some((Arc::new(authority), connection))
     });
     let (authority, connection) = SHARED.clone()?;
-    let keeper = Arc::new(Keeper::open(Box::new(Forgetful), authority, Box::new(SystemClock)).ok()?);
+    let keeper = Arc::new(Keeper::open(Box::new(NullStore), authority, Box::new(SystemClock)).ok()?);
     let operators = Operators::new(Arc::clone(&keeper));
     let mut coordinator = Coordinator { keeper, operators, connection, agents: BTreeMap::new() };
     // Pause tokio's clock, so that waiting for an unresponsive agent takes no real time.
@@ -201,9 +201,9 @@ async fn connect_operator(authority: &Authority, folder: &std::path::Path) -> Op
 }
 
 /// A store that keeps nothing.
-struct Forgetful;
+struct NullStore;
 
-impl Store for Forgetful {
+impl Store for NullStore {
     fn load(&self) -> Result<BTreeMap<String, Vec<u8>>, StoreError> {
         Ok(BTreeMap::new())
     }

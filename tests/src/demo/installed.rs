@@ -31,9 +31,9 @@ pub fn main() -> ExitCode {
         return programs::main();
     }
     let options = Options::parse();
-    let Some(tempo) = checked(options.pace, options.releases) else { return ExitCode::from(2) };
+    let Some(delays) = checked(options.pace, options.releases) else { return ExitCode::from(2) };
     match tokio::runtime::Runtime::new() {
-        Ok(runtime) => runtime.block_on(hold(&Narrator::new(false), options.releases, tempo)),
+        Ok(runtime) => runtime.block_on(hold(&Narrator::new(false), options.releases, delays)),
         Err(error) => {
             eprintln(&format_args!("error: cannot start the simulated cluster: {error}"));
             ExitCode::FAILURE

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::demo::narrator::Narrator;
 use crate::demo::playground::Releases;
-use crate::standin::node::Tempo;
+use crate::standin::node::Delays;
 
 /// Upgrades a simulated cluster of 3 control planes and 3 workers with the real coordinator and
 /// agents. Kills one agent during the upgrade. The demo needs neither root nor a network, and
@@ -49,16 +49,16 @@ fn with_hold(option: Arg) -> Arg {
 /// Runs the demo.
 pub async fn main() -> ExitCode {
     let options = Options::parse();
-    let Some(tempo) = checked(options.pace, options.releases) else { return ExitCode::from(2) };
+    let Some(delays) = checked(options.pace, options.releases) else { return ExitCode::from(2) };
     let narrator = Narrator::new(options.json);
     if options.hold {
         narrator.line("Building the programs, if they are not built yet");
-        return hold(&narrator, options.releases, tempo).await;
+        return hold(&narrator, options.releases, delays).await;
     }
     // The fleet is dropped no matter how the demo ends. Dropping the fleet stops all its processes
     // and removes its folders.
     let ended = tokio::select! {
-        ended = story::run(&narrator, tempo) => ended,
+        ended = story::run(&narrator, delays) => ended,
         () = interrupted() => return was_interrupted(&narrator),
     };
     match ended {
@@ -81,8 +81,8 @@ pub async fn main() -> ExitCode {
 
 /// Starts a simulated cluster on which the user can try commands. Keeps the cluster running until
 /// the user presses Ctrl-C.
-async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) -> ExitCode {
-    playground::hold(narrator, releases, tempo).await.unwrap_or_else(|error| {
+async fn hold(narrator: &Narrator, releases: Releases, delays: Delays) -> ExitCode {
+    playground::hold(narrator, releases, delays).await.unwrap_or_else(|error| {
         eprintln(&format_args!("error: {error:#}"));
         ExitCode::FAILURE
     })
@@ -90,7 +90,7 @@ async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) -> ExitCode
 
 /// Checks the demo's options, and returns the durations of operations on the simulated nodes. If an
 /// option is invalid, prints an error and returns `None`.
-fn checked(pace: f64, releases: Releases) -> Option<Tempo> {
+fn checked(pace: f64, releases: Releases) -> Option<Delays> {
     if !(0.1..=100.0).contains(&pace) {
         eprintln(&"error: --pace must be a number from 0.1 to 100");
         return None;
@@ -99,7 +99,7 @@ fn checked(pace: f64, releases: Releases) -> Option<Tempo> {
         eprintln(&format_args!("error: {error}"));
         return None;
     }
-    Some(Tempo::paced(2.5 * pace))
+    Some(Delays::paced(2.5 * pace))
 }
 
 fn was_interrupted(narrator: &Narrator) -> ExitCode {

@@ -19,7 +19,7 @@ use crate::fleet::Fleet;
 use crate::fleet::binaries::Binaries;
 use crate::standin::cluster::Shape;
 use crate::standin::fault::{Fault, Point};
-use crate::standin::node::Tempo;
+use crate::standin::node::Delays;
 
 /// The ports of API servers and of etcd. Each stand-in node uses them at its own loopback address.
 const PORTS: [u16; 2] = [6443, 2379];
@@ -72,7 +72,7 @@ impl Releases {
 
 /// Starts the cluster and prints how to use it. Stops the cluster when this process receives a
 /// signal.
-pub(super) async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) -> Result<ExitCode> {
+pub(super) async fn hold(narrator: &Narrator, releases: Releases, delays: Delays) -> Result<ExitCode> {
     // Build the programs before the signal handlers are installed, so that Ctrl-C during the build
     // ends both this program and cargo.
     let binaries = Binaries::find()?;
@@ -80,7 +80,7 @@ pub(super) async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) 
     narrator.line("Starting 3 control planes, 2 workers, their agents and a coordinator");
     let mut interrupted = pin!(interrupted());
     let mut fleet = tokio::select! {
-        started = start(releases, tempo) => started?,
+        started = start(releases, delays) => started?,
         () = &mut interrupted => return Ok(was_interrupted(narrator)),
     };
     let liftlock = camino::absolute_utf8(&binaries.liftlock)?;
@@ -107,9 +107,14 @@ pub(super) async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) 
     Ok(ExitCode::SUCCESS)
 }
 
-async fn start(releases: Releases, tempo: Tempo) -> Result<Fleet> {
-    let shape =
-        Shape { version: releases.from, offered: releases.offered(), machines: 1, tempo, ..Shape::new(3, 2) };
+async fn start(releases: Releases, delays: Delays) -> Result<Fleet> {
+    let shape = Shape {
+        version: releases.from,
+        offered: releases.offered(),
+        machines: 1,
+        delays,
+        ..Shape::new(3, 2)
+    };
     let fleet = Fleet::start(&shape).await?;
     cluster::add_shop(&fleet.cluster).await?;
     Ok(fleet)

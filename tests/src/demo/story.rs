@@ -15,7 +15,7 @@ use crate::fleet::binaries::Binaries;
 use crate::fleet::proofs;
 use crate::standin::cluster::Shape;
 use crate::standin::fault::{Action, Fault, Point};
-use crate::standin::node::Tempo;
+use crate::standin::node::Delays;
 
 // The help text of `liftlock playground` lists these two versions as the defaults.
 pub(super) const FROM: KubernetesVersion = KubernetesVersion::new(1, 35, 3);
@@ -31,14 +31,14 @@ struct Killed {
     token: u64,
 }
 
-pub(super) async fn run(narrator: &Narrator, tempo: Tempo) -> Result<Report> {
+pub(super) async fn run(narrator: &Narrator, delays: Delays) -> Result<Report> {
     // Build the programs before the timer starts, so that the demo's reported duration excludes the
     // build.
     narrator.line("Building the programs, if they are not built yet");
     Binaries::find()?;
     let start = Instant::now();
     narrator.heading("Starting a simulated cluster of 3 control planes and 3 workers");
-    let shape = Shape { version: FROM, offered: vec![TO], tempo, ..Shape::new(3, 3) };
+    let shape = Shape { version: FROM, offered: vec![TO], delays, ..Shape::new(3, 3) };
     let mut fleet = Fleet::without_agents(&shape).await?;
     add_shop(&fleet.cluster).await?;
     fleet.cluster.cordon(CORDONED, true);

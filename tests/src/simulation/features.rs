@@ -13,7 +13,7 @@ use liftlock_agent::twin::{Machine, World, redeploy};
 use serde_json::json;
 
 use super::random::Random;
-use super::schedule::{Misfortune, Schedule, Verb};
+use super::schedule::{Schedule, ScheduledFault, Verb};
 use super::workload::Wanted;
 
 /// The name of the hook in the coordinator's configuration.
@@ -43,7 +43,7 @@ pub struct Features {
     pub redeploy: bool,
     /// The behaviour of the coordinator's hook, if there is one. The hook runs before and after the
     /// whole plan, and also before and after each node.
-    pub hooks: Option<HookTerms>,
+    pub hooks: Option<HookSettings>,
     /// The offset that is added to the coordinator's clock when the simulation starts. This offset
     /// decides whether a maintenance window is open at that time.
     pub clock_ahead: Duration,
@@ -54,7 +54,7 @@ pub struct Features {
 
 /// The behaviour of a hook.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct HookTerms {
+pub struct HookSettings {
     /// How long a successful call takes.
     pub takes: Duration,
     /// The number of calls that fail before a call succeeds. Each hook point, such as
@@ -94,7 +94,7 @@ impl Features {
             return schedule;
         }
         let redeploy = plain && random.percent(20);
-        let hooks = random.percent(50).then(|| HookTerms {
+        let hooks = random.percent(50).then(|| HookSettings {
             takes: random.time(100..20_000),
             fails: u32::try_from(random.within(0..3)).unwrap_or_default(),
             hangs: random.percent(30),
@@ -118,7 +118,7 @@ impl Features {
         let mut schedule = Schedule { around, ..schedule };
         if edits {
             let verb = Verb::Edit;
-            schedule.misfortunes.push(Misfortune::Order { at: random.time(0..span), verb });
+            schedule.faults.push(ScheduledFault::Order { at: random.time(0..span), verb });
         }
         schedule
     }

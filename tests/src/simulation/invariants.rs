@@ -12,7 +12,7 @@ use liftlock_proto::step::Step;
 
 use super::lease_invariants::{Bounds, LeaseInvariants, Written};
 use super::lock;
-use super::schedule::{Arrives, End, Misfortune, Moment, Schedule};
+use super::schedule::{Arrives, End, Moment, Schedule, ScheduledFault};
 use super::violation::{Invariant, Violation};
 use super::workload::{NEW, Wanted};
 use crate::standin::release::STATIC_PODS;
@@ -27,7 +27,7 @@ pub(super) struct State {
     violations: Vec<Violation>,
     /// The log of everything that happens in the run, if it was requested.
     pub(super) story: Option<Vec<String>>,
-    nodes: BTreeMap<String, NodeLaws>,
+    nodes: BTreeMap<String, NodeInvariants>,
     /// The fencing token of every lease that was ever in the store.
     committed: BTreeSet<u64>,
     /// A description of each lease that an agent has started, by fencing token.
@@ -43,13 +43,13 @@ pub(super) struct State {
     pub(super) struck: BTreeMap<&'static str, u64>,
     /// The faults that are scheduled for agents. Each fault is triggered at a certain point in the
     /// agent's work: a change to the node, a write to the journal, or an `await`.
-    pub(super) misfortunes: Vec<Misfortune>,
+    pub(super) faults: Vec<ScheduledFault>,
     /// The agents and machines that a fault has just hit. The simulation must stop them next.
     pub(super) ended: Vec<(String, End, Duration)>,
 }
 
 #[derive(Default)]
-struct NodeLaws {
+struct NodeInvariants {
     journal: Option<JournalSeen>,
     /// Maps each of the agent's leases to its expiry time, as the agent last learned it.
     held_until: BTreeMap<u64, Duration>,
@@ -94,7 +94,7 @@ impl Invariants {
     pub(super) fn new(schedule: &Schedule, keep_log: bool, began: Duration) -> Self {
         let invariants = Self::default();
         let mut state = invariants.lock();
-        state.misfortunes.clone_from(&schedule.misfortunes);
+        state.faults.clone_from(&schedule.faults);
         state.leases = LeaseInvariants::new(Bounds::of(schedule), began);
         state.wanted = Some(schedule.wanted.clone());
         state.story = keep_log.then(Vec::new);
@@ -129,8 +129,8 @@ impl Invariants {
     }
 
     /// Counts a fault that has occurred.
-    pub(super) fn strikes(&self, misfortune: &Misfortune) {
-        self.lock().strikes(misfortune);
+    pub(super) fn strikes(&self, fault: &ScheduledFault) {
+        self.lock().strikes(fault);
     }
 
     /// Records that an agent has read the message that grants it a lease. From then on the agent
@@ -319,7 +319,7 @@ impl JournalSeen {
 }
 
 impl State {
-    fn node(&mut self, node: &str) -> &mut NodeLaws {
+    fn node(&mut self, node: &str) -> &mut NodeInvariants {
         self.nodes.entry(node.to_owned()).or_default()
     }
 
@@ -335,23 +335,22 @@ impl State {
         self.violations.push(Violation { invariant, seen });
     }
 
-    fn strikes(&mut self, misfortune: &Misfortune) {
-        *self.struck.entry(misfortune.kind()).or_default() += 1;
-        self.log(|| format!("fault: {misfortune:?}"));
+    fn strikes(&mut self, fault: &ScheduledFault) {
+        *self.struck.entry(fault.kind()).or_default() += 1;
+        self.log(|| format!("fault: {fault:?}"));
     }
 
     /// Injects a planned fault that kills a node's agent or stops its machine. The callback `now`
     /// decides whether the fault is due. Each fault occurs only once. Returns whether a fault
     /// occurred.
     fn end_at(&mut self, node: &str, mut now: impl FnMut(&Moment) -> bool) -> bool {
-        let position = self
-            .misfortunes
-            .iter()
-            .position(|one| matches!(one, Misfortune::Ends { node: on, at, .. } if on == node && now(at)));
+        let position = self.faults.iter().position(
+            |one| matches!(one, ScheduledFault::Ends { node: on, at, .. } if on == node && now(at)),
+        );
         let Some(position) = position else { return false };
-        let struck = self.misfortunes.remove(position);
+        let struck = self.faults.remove(position);
         self.strikes(&struck);
-        if let Misfortune::Ends { node, what, away, .. } = struck {
+        if let ScheduledFault::Ends { node, what, away, .. } = struck {
             self.ended.push((node, what, away));
         }
         true
@@ -368,14 +367,14 @@ impl State {
             let power = self.ended.last().is_some_and(|(_, what, _)| what.cuts_power());
             return Some(if power { Fault::PowerFails } else { Fault::AgentDies });
         }
-        let position = self.misfortunes.iter().position(|one| match one {
-            Misfortune::ChangeFails { node: on, nth } => on == node && *nth == changes,
-            Misfortune::ChildDies { node: on, nth } => child && on == node && *nth == child_changes,
+        let position = self.faults.iter().position(|one| match one {
+            ScheduledFault::ChangeFails { node: on, nth } => on == node && *nth == changes,
+            ScheduledFault::ChildDies { node: on, nth } => child && on == node && *nth == child_changes,
             _ => false,
         })?;
-        let struck = self.misfortunes.remove(position);
+        let struck = self.faults.remove(position);
         self.strikes(&struck);
-        Some(if matches!(struck, Misfortune::ChildDies { .. }) { Fault::ChildDies } else { Fault::Fails })
+        Some(if matches!(struck, ScheduledFault::ChildDies { .. }) { Fault::ChildDies } else { Fault::Fails })
     }
 
     fn check_change(&mut self, world: &World, node: &str, change: &str, child: bool) {
@@ -498,7 +497,7 @@ fn removes(change: &str, start: &str) -> bool {
     path.and_then(|path| path.strip_prefix(start)).is_some_and(|name| !name.contains('/'))
 }
 
-impl NodeLaws {
+impl NodeInvariants {
     /// Whether the agent holds a lease that has neither ended nor expired.
     fn may_act(&self, now: Duration) -> bool {
         self.journal.as_ref().is_some_and(|journal| {

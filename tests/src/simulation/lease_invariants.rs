@@ -11,7 +11,7 @@ use liftlock_proto::plan::Purpose;
 use liftlock_proto::workers::{Canary, Share};
 
 use super::features::Alarm;
-use super::schedule::{Misfortune, Schedule};
+use super::schedule::{Schedule, ScheduledFault};
 use super::violation::{Invariant, Violation};
 use super::workload::{ends_inside, inside};
 
@@ -107,12 +107,12 @@ pub(super) struct RolloutState {
 
 impl Bounds {
     pub(super) fn of(schedule: &Schedule) -> Self {
-        let sets_clock = |one: &Misfortune| matches!(one, Misfortune::ClockSet { node: None, .. });
+        let sets_clock = |one: &ScheduledFault| matches!(one, ScheduledFault::ClockSet { node: None, .. });
         let common = Self {
             hooks: schedule.around.hooks.is_some(),
             alarms: schedule.around.alarms.clone().unwrap_or_default(),
             replaces: schedule.wanted.joins().is_some(),
-            clock_is_set: schedule.misfortunes.iter().any(sets_clock),
+            clock_is_set: schedule.faults.iter().any(sets_clock),
             ..Self::default()
         };
         let names = (1..=schedule.workers).map(|number| format!("w{number}"));
@@ -126,7 +126,7 @@ impl Bounds {
             (name, Worker { pool: standing.pool, zone: standing.zone.map(str::to_owned) })
         });
         let workers: BTreeMap<String, Worker> = workers.collect();
-        let bound = |(position, terms): (usize, &super::workload::PoolTerms)| {
+        let bound = |(position, terms): (usize, &super::workload::PoolSettings)| {
             let size = workers.values().filter(|worker| worker.pool == position).count();
             let limit = match terms.max_unavailable {
                 Share::Nodes(nodes) => usize::try_from(nodes).unwrap_or(usize::MAX),

@@ -16,7 +16,7 @@ use liftlock_proto::plan::OnFailure;
 
 use super::lock;
 use super::run::Outcome;
-use super::schedule::{Arrives, Commit, End, Misfortune, Moment, Outage, Schedule, Way};
+use super::schedule::{Arrives, Commit, End, Moment, Outage, Schedule, ScheduledFault, Way};
 use super::search::{Report, in_parallel, run_one};
 use super::violation::{Invariant, Violation};
 
@@ -34,33 +34,35 @@ const FAILS: u64 = 6;
 
 /// Returns one fault of each kind. The caller uses [`at_point`] to schedule each fault at a point
 /// in the rollout.
-fn faults() -> Vec<Misfortune> {
+fn faults() -> Vec<ScheduledFault> {
     let mut faults = Vec::new();
     for node in ["cp1", "cp2", "w1"].map(str::to_owned) {
         for what in End::ALL {
-            let ends = |at| Misfortune::Ends { node: node.clone(), at, what, away: Duration::from_secs(10) };
+            let ends =
+                |at| ScheduledFault::Ends { node: node.clone(), at, what, away: Duration::from_secs(10) };
             faults.push(ends(Moment::Change(0)));
             faults.extend(Arrives::ALL.map(|arrives| ends(Moment::Append(0, arrives))));
         }
         let (at, lasts) = (Duration::ZERO, AWAY);
-        faults.push(Misfortune::ChildDies { node: node.clone(), nth: 0 });
+        faults.push(ScheduledFault::ChildDies { node: node.clone(), nth: 0 });
         let outages = Way::ALL.map(|way| Outage::Network(node.clone(), way));
         let outages = outages.into_iter().chain([Outage::Agent(node)]);
-        faults.extend(outages.map(|of| Misfortune::Outage { of, at, lasts }));
+        faults.extend(outages.map(|of| ScheduledFault::Outage { of, at, lasts }));
     }
     let away = Duration::from_secs(5);
-    faults.extend([Commit::Before(0), Commit::After(0)].map(|at| Misfortune::CoordinatorEnds { at, away }));
+    faults
+        .extend([Commit::Before(0), Commit::After(0)].map(|at| ScheduledFault::CoordinatorEnds { at, away }));
     faults
 }
 
 /// Makes `fault` occur at the `n`th possible point, such as the `n`th commit to the store. `n`
 /// starts at 1.
-fn at_point(mut fault: Misfortune, n: u64) -> Misfortune {
+fn at_point(mut fault: ScheduledFault, n: u64) -> ScheduledFault {
     match &mut fault {
-        Misfortune::Ends { at: Moment::Change(nth) | Moment::Append(nth, _), .. }
-        | Misfortune::ChildDies { nth, .. }
-        | Misfortune::CoordinatorEnds { at: Commit::Before(nth) | Commit::After(nth), .. } => *nth = n,
-        Misfortune::Outage { at, .. } => *at = EVERY * u32::try_from(n).unwrap_or(u32::MAX),
+        ScheduledFault::Ends { at: Moment::Change(nth) | Moment::Append(nth, _), .. }
+        | ScheduledFault::ChildDies { nth, .. }
+        | ScheduledFault::CoordinatorEnds { at: Commit::Before(nth) | Commit::After(nth), .. } => *nth = n,
+        ScheduledFault::Outage { at, .. } => *at = EVERY * u32::try_from(n).unwrap_or(u32::MAX),
         _ => {}
     }
     fault
@@ -71,9 +73,9 @@ fn at_point(mut fault: Misfortune, n: u64) -> Misfortune {
 /// needs an operator.
 pub fn every_point(stride: usize, jobs: usize, authority: &Arc<Authority>) -> Report {
     let upgrade = Schedule::plain(2, 1);
-    let fails = Misfortune::ChangeFails { node: "w1".to_owned(), nth: FAILS };
+    let fails = ScheduledFault::ChangeFails { node: "w1".to_owned(), nth: FAILS };
     let rollback =
-        Schedule { on_failure: OnFailure::RollBackCluster, misfortunes: vec![fails], ..upgrade.clone() };
+        Schedule { on_failure: OnFailure::RollBackCluster, faults: vec![fails], ..upgrade.clone() };
     let with_faults = |quiet: Schedule| faults().into_iter().map(move |fault| (quiet.clone(), fault));
     let series: Vec<_> = [upgrade, rollback].into_iter().flat_map(with_faults).collect();
     let next = AtomicUsize::new(0);
@@ -84,7 +86,7 @@ pub fn every_point(stride: usize, jobs: usize, authority: &Arc<Authority>) -> Re
                     return;
                 }
                 let mut schedule = quiet.clone();
-                schedule.misfortunes.push(at_point(fault.clone(), n));
+                schedule.faults.push(at_point(fault.clone(), n));
                 let mut ended = run_one(&schedule, None, authority, false);
                 if !ended.struck.contains_key(fault.kind()) {
                     break;

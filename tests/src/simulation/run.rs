@@ -31,7 +31,7 @@ use super::network::{Arrived, Network, NodeTransport};
 use super::process::{Polled, Process, Started};
 use super::random::Random;
 use super::sabotage::{Sabotage, step_table};
-use super::schedule::{Commit, End, Misfortune, Moment, Outage, Schedule, Verb};
+use super::schedule::{Commit, End, Moment, Outage, Schedule, ScheduledFault, Verb};
 use super::store::SimulatedStore;
 use super::violation::{Invariant, Violation};
 use super::workload::{FROM, NEW, TO, TOO_LONG, WINDOW, Wanted};
@@ -106,7 +106,7 @@ struct Simulation<'a> {
     /// The time at which the stopped coordinator starts again.
     coordinator_back: Option<Duration>,
     /// The faults that are scheduled for a fixed time, earliest first.
-    timed: BTreeMap<(Duration, usize), Misfortune>,
+    timed: BTreeMap<(Duration, usize), ScheduledFault>,
     began: Duration,
     now: Duration,
     operator: Operator,
@@ -160,12 +160,12 @@ struct Operator {
 }
 
 /// The coordinator's clock.
-struct Wall {
+struct WallClock {
     twin: Twin,
     ahead_ms: i64,
 }
 
-impl CoordinatorClock for Wall {
+impl CoordinatorClock for WallClock {
     fn unix_ms(&self) -> u64 {
         self.twin.world().unix_ms("coordinator").saturating_add_signed(self.ahead_ms)
     }
@@ -248,7 +248,7 @@ impl<'a> Simulation<'a> {
             let node = Node { disk, process: None, back, stopped_until: None, disk_full_until: None };
             (name.clone(), node)
         };
-        let timed = schedule.misfortunes.iter().enumerate();
+        let timed = schedule.faults.iter().enumerate();
         let timed = timed.filter_map(|(index, one)| Some(((began + one.at()?, index), one.clone())));
         Self {
             schedule,
@@ -257,7 +257,7 @@ impl<'a> Simulation<'a> {
             random: Random::apart(schedule.seed, 3),
             network: Network::new(schedule.seed, &invariants, sabotage),
             nodes: names.iter().map(node).collect(),
-            store: SimulatedStore::new(&invariants, &schedule.misfortunes),
+            store: SimulatedStore::new(&invariants, &schedule.faults),
             clock_ahead_ms: i64::try_from(schedule.around.clock_ahead.as_millis()).unwrap_or_default(),
             keeper: None,
             outside: Outside::new(&schedule.around, sabotage, &invariants, began),
@@ -283,7 +283,7 @@ impl<'a> Simulation<'a> {
         self.network.tick(self.now);
         loop {
             let mut moved = self.come_back();
-            moved |= self.misfortunes();
+            moved |= self.faults();
             moved |= self.processes();
             moved |= self.network.pump();
             moved |= self.arrivals();
@@ -312,7 +312,8 @@ impl<'a> Simulation<'a> {
                     }
                     return;
                 }
-                let seen = format!("the rollout has not ended after {PATIENCE:?}: {}", self.whereabouts());
+                let seen =
+                    format!("the rollout has not ended after {PATIENCE:?}: {}", self.describe_progress());
                 return self.invariants.broken(Invariant::Ends, seen);
             }
             self.time_passes();
@@ -505,7 +506,7 @@ impl<'a> Simulation<'a> {
     fn start_coordinator(&mut self) {
         self.invariants.log(|| "the coordinator starts".to_owned());
         self.store.coordinator_starts();
-        let clock = Wall { twin: self.twin.clone(), ahead_ms: self.clock_ahead_ms };
+        let clock = WallClock { twin: self.twin.clone(), ahead_ms: self.clock_ahead_ms };
         let keeper = Keeper::open(Box::new(self.store.clone()), Arc::clone(self.authority), Box::new(clock));
         match keeper {
             Ok(keeper) => {
@@ -707,46 +708,48 @@ impl<'a> Simulation<'a> {
     }
 
     /// Carries out the faults whose time has come.
-    fn misfortunes(&mut self) -> bool {
+    fn faults(&mut self) -> bool {
         let mut moved = false;
         while let Some(entry) = self.timed.first_entry() {
             if entry.key().0 > self.now {
                 break;
             }
-            let misfortune = entry.remove();
+            let fault = entry.remove();
             moved = true;
-            self.invariants.strikes(&misfortune);
-            self.strike(misfortune);
+            self.invariants.strikes(&fault);
+            self.strike(fault);
         }
         moved
     }
 
-    fn strike(&mut self, misfortune: Misfortune) {
+    fn strike(&mut self, fault: ScheduledFault) {
         let now = self.now;
-        match misfortune {
-            Misfortune::Ends { node, what, away, .. } => {
+        match fault {
+            ScheduledFault::Ends { node, what, away, .. } => {
                 if self.nodes.get(&node).is_some_and(|node| node.process.is_some()) {
                     self.end_process(&node, what, away);
                 }
             }
-            Misfortune::Outage { of, lasts, .. } => self.interrupt(&of, now + lasts),
-            Misfortune::Reset { node, .. } => self.network.reset(&node),
-            Misfortune::CoordinatorEnds { away, .. } => self.end_coordinator(away),
-            Misfortune::CoordinatorRestored { copy, away, .. } => {
+            ScheduledFault::Outage { of, lasts, .. } => self.interrupt(&of, now + lasts),
+            ScheduledFault::Reset { node, .. } => self.network.reset(&node),
+            ScheduledFault::CoordinatorEnds { away, .. } => self.end_coordinator(away),
+            ScheduledFault::CoordinatorRestored { copy, away, .. } => {
                 if self.store.put_back(copy) {
                     self.end_coordinator(away);
                 }
             }
-            Misfortune::ClockSet { node, by_ms, .. } => {
+            ScheduledFault::ClockSet { node, by_ms, .. } => {
                 let machine = node.unwrap_or_else(|| "coordinator".to_owned());
                 self.twin.world().wall_clock_off_by.insert(machine, by_ms);
             }
-            Misfortune::Order { verb, .. } => {
+            ScheduledFault::Order { verb, .. } => {
                 self.order(&verb);
             }
             // These faults have no fixed time. They are triggered elsewhere, by a change on a node
             // or by a commit to the store.
-            Misfortune::ChangeFails { .. } | Misfortune::ChildDies { .. } | Misfortune::StoreFull { .. } => {}
+            ScheduledFault::ChangeFails { .. }
+            | ScheduledFault::ChildDies { .. }
+            | ScheduledFault::StoreFull { .. } => {}
         }
     }
 
@@ -809,7 +812,7 @@ impl<'a> Simulation<'a> {
             Some(Sabotage::EditsAbort) => {
                 keeper.order(&Order::Abort, "simulated").map_err(|error| error.to_string())
             }
-            _ => keeper.edit(&document.conducted(conduct), "simulated").map_err(|error| error.to_string()),
+            _ => keeper.edit(&document.with_conduct(conduct), "simulated").map_err(|error| error.to_string()),
         };
         self.invariants.log(|| format!("an operator edits: {result:?}"));
         if let (Ok(()), Ok(before), Ok(after)) = (&result, before, keeper.rollout(None)) {
@@ -852,7 +855,7 @@ impl<'a> Simulation<'a> {
             if self.sabotage == Some(Sabotage::LongWindows) && !conduct.windows.is_empty() {
                 conduct = self.schedule.conduct_inside(WINDOW + TOO_LONG);
             }
-            let path = match keeper.plan_conducted(self.schedule.wanted.target(), &policy, &conduct) {
+            let path = match keeper.plan_with_conduct(self.schedule.wanted.target(), &policy, &conduct) {
                 Ok(path) => path,
                 Err(refusals) => {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
@@ -867,7 +870,7 @@ impl<'a> Simulation<'a> {
                     return false;
                 }
             };
-            let applied = keeper.apply_conducted(&path, &conduct, None, "simulated");
+            let applied = keeper.apply_with_conduct(&path, &conduct, None, "simulated");
             self.invariants.log(|| format!("an operator applies the plan: {applied:?}"));
             self.operator.applied = applied.is_ok();
             self.operator.ever_applied |= applied.is_ok();
@@ -923,7 +926,7 @@ impl<'a> Simulation<'a> {
         self.operator.ended_at = Some(self.now);
         // The rollout has ended, so cancel the faults that have not occurred yet.
         self.timed.clear();
-        self.invariants.lock().misfortunes.clear();
+        self.invariants.lock().faults.clear();
         true
     }
 
@@ -980,7 +983,7 @@ impl<'a> Simulation<'a> {
 
     /// Describes the state of the rollout and its nodes. The simulation reports this text if the
     /// rollout never ends.
-    fn whereabouts(&self) -> String {
+    fn describe_progress(&self) -> String {
         let Some(rollout) = self.rollout() else { return "there is no rollout".to_owned() };
         let nodes = rollout.nodes.iter().map(|node| {
             let connected = if node.connected { "" } else { " (not connected)" };
@@ -1166,7 +1169,7 @@ fn set_up_pools(world: &mut World, schedule: &Schedule) {
     world.cluster.budgets.insert("guarded".to_owned(), budget);
 }
 
-impl Misfortune {
+impl ScheduledFault {
     /// The time of the fault, if it has a fixed one.
     fn at(&self) -> Option<Duration> {
         match self {

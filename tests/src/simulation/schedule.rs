@@ -31,12 +31,12 @@ pub struct Schedule {
     /// How many workers may be unavailable at the same time.
     pub max_unavailable: u32,
     /// The faults that occur during the rollout.
-    pub misfortunes: Vec<Misfortune>,
+    pub faults: Vec<ScheduledFault>,
 }
 
 /// A fault that occurs during a simulated rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Misfortune {
+pub enum ScheduledFault {
     /// A node's agent, or its whole machine, stops and later starts again.
     Ends {
         /// The node's name.
@@ -265,7 +265,7 @@ impl Schedule {
             around: Features::default(),
             on_failure: OnFailure::Halt,
             max_unavailable: 1,
-            misfortunes: Vec::new(),
+            faults: Vec::new(),
         }
     }
 
@@ -275,7 +275,7 @@ impl Schedule {
         let mut nodes = self.nodes();
         nodes.retain(|node| self.wanted.dead() != Some(node));
         let count = random.within(0..5);
-        self.misfortunes = (0..count).map(|_| misfortune(&mut random, &nodes)).collect();
+        self.faults = (0..count).map(|_| fault(&mut random, &nodes)).collect();
         self
     }
 
@@ -311,10 +311,10 @@ impl Schedule {
         }
         let count = random.within(1..6);
         for _ in 0..count {
-            schedule.misfortunes.push(misfortune(&mut random, &nodes));
+            schedule.faults.push(fault(&mut random, &nodes));
         }
         if random.percent(5) {
-            schedule.misfortunes.extend(restored_in_a_pause(&mut random));
+            schedule.faults.extend(restored_in_a_pause(&mut random));
         }
         schedule
     }
@@ -334,16 +334,17 @@ impl Schedule {
     /// - If the rollout replaces operating systems, the power never fails.
     pub fn needs_nobody(&self) -> bool {
         let children =
-            self.misfortunes.iter().filter(|one| matches!(one, Misfortune::ChildDies { .. })).count();
+            self.faults.iter().filter(|one| matches!(one, ScheduledFault::ChildDies { .. })).count();
         // If the power fails while a node's operating system is being replaced, nobody knows
         // whether the replacement command has changed anything. So an operator must decide how to
         // continue.
-        let power = |one: &Misfortune| matches!(one, Misfortune::Ends { what, .. } if what.cuts_power());
-        let unclear = self.around.redeploy && self.misfortunes.iter().any(power);
+        let power =
+            |one: &ScheduledFault| matches!(one, ScheduledFault::Ends { what, .. } if what.cuts_power());
+        let unclear = self.around.redeploy && self.faults.iter().any(power);
         !self.wanted.asks()
             && !unclear
             && children <= 1
-            && self.misfortunes.iter().all(Misfortune::needs_nobody)
+            && self.faults.iter().all(ScheduledFault::needs_nobody)
     }
 
     /// Returns whether the simulation expects a plan to be applied eventually. This is normally
@@ -351,15 +352,15 @@ impl Schedule {
     /// restores the coordinator from an old copy of its store. The restored coordinator may have
     /// forgotten a running rollout, and then cannot make another plan.
     pub fn must_be_applied(&self) -> bool {
-        !self.misfortunes.iter().any(|one| matches!(one, Misfortune::CoordinatorRestored { .. }))
+        !self.faults.iter().any(|one| matches!(one, ScheduledFault::CoordinatorRestored { .. }))
     }
 
     /// Returns a copy of the schedule without the fault at `index`.
     #[must_use]
     pub fn without(&self, index: usize) -> Self {
         let mut less = self.clone();
-        if index < less.misfortunes.len() {
-            less.misfortunes.remove(index);
+        if index < less.faults.len() {
+            less.faults.remove(index);
         }
         less
     }
@@ -371,17 +372,17 @@ impl Schedule {
 /// In this case the coordinator has little evidence that its store is outdated. If a node held a
 /// lease, its journal would show that the store is outdated. Without a lease, the coordinator can
 /// rely only on the fencing tokens that the nodes have seen.
-fn restored_in_a_pause(random: &mut Random) -> [Misfortune; 2] {
+fn restored_in_a_pause(random: &mut Random) -> [ScheduledFault; 2] {
     let paused = random.time(START_SPAN..START_SPAN + NODE_SPAN);
     let restored = paused + random.time(NODE_SPAN..3 * NODE_SPAN);
     let (copy, away) = (random.within(3..30), random.time(200..60_000));
     [
-        Misfortune::Order { at: paused, verb: Verb::Pause },
-        Misfortune::CoordinatorRestored { copy, at: restored, away },
+        ScheduledFault::Order { at: paused, verb: Verb::Pause },
+        ScheduledFault::CoordinatorRestored { copy, at: restored, away },
     ]
 }
 
-fn misfortune(random: &mut Random, nodes: &[String]) -> Misfortune {
+fn fault(random: &mut Random, nodes: &[String]) -> ScheduledFault {
     let node = random.one(nodes).cloned().unwrap_or_default();
     let span = START_SPAN + NODE_SPAN * u64::try_from(nodes.len()).unwrap_or(1);
     let at = random.time(0..span);
@@ -400,36 +401,40 @@ fn misfortune(random: &mut Random, nodes: &[String]) -> Misfortune {
                 End::Agent | End::AgentOnly => random.time(200..40_000),
                 _ => random.time(10_000..90_000),
             };
-            Misfortune::Ends { node, at: moment, what, away }
+            ScheduledFault::Ends { node, at: moment, what, away }
         }
-        30..=34 => Misfortune::ChangeFails { node, nth: random.within(1..110) },
-        35..=42 => Misfortune::ChildDies { node, nth: random.within(1..50) },
-        43..=45 => Misfortune::Outage { of: Outage::Disk(node), at, lasts: random.time(1_000..60_000) },
-        46..=52 => Misfortune::Outage { of: Outage::Agent(node), at, lasts: random.time(500..90_000) },
+        30..=34 => ScheduledFault::ChangeFails { node, nth: random.within(1..110) },
+        35..=42 => ScheduledFault::ChildDies { node, nth: random.within(1..50) },
+        43..=45 => ScheduledFault::Outage { of: Outage::Disk(node), at, lasts: random.time(1_000..60_000) },
+        46..=52 => ScheduledFault::Outage { of: Outage::Agent(node), at, lasts: random.time(500..90_000) },
         53..=62 => {
             let way = *random.one(&Way::ALL).unwrap_or(&Way::Both);
-            Misfortune::Outage { of: Outage::Network(node, way), at, lasts: random.time(500..90_000) }
+            ScheduledFault::Outage { of: Outage::Network(node, way), at, lasts: random.time(500..90_000) }
         }
-        63..=66 => Misfortune::Reset { node, at },
+        63..=66 => ScheduledFault::Reset { node, at },
         67..=78 => {
             let at = match random.within(0..5) {
                 0 | 1 => Commit::Before(random.within(1..90)),
                 2 | 3 => Commit::After(random.within(1..90)),
                 _ => Commit::At(at),
             };
-            Misfortune::CoordinatorEnds { at, away: random.time(200..60_000) }
+            ScheduledFault::CoordinatorEnds { at, away: random.time(200..60_000) }
         }
-        79..=82 => {
-            Misfortune::CoordinatorRestored { copy: random.within(3..80), at, away: random.time(200..60_000) }
+        79..=82 => ScheduledFault::CoordinatorRestored {
+            copy: random.within(3..80),
+            at,
+            away: random.time(200..60_000),
+        },
+        83..=84 => {
+            ScheduledFault::StoreFull { commit: random.within(3..90), lasts: random.time(1_000..60_000) }
         }
-        83..=84 => Misfortune::StoreFull { commit: random.within(3..90), lasts: random.time(1_000..60_000) },
         85..=88 => {
             let node = if random.percent(70) { Some(node) } else { None };
             let hour = 3_600_000;
             let ahead = i64::try_from(random.within(0..48 * hour)).unwrap_or_default();
-            Misfortune::ClockSet { node, at, by_ms: ahead - 24 * 3_600_000 }
+            ScheduledFault::ClockSet { node, at, by_ms: ahead - 24 * 3_600_000 }
         }
-        89..=91 => Misfortune::Outage { of: Outage::Api, at, lasts: random.time(500..90_000) },
+        89..=91 => ScheduledFault::Outage { of: Outage::Api, at, lasts: random.time(500..90_000) },
         _ => {
             let verbs = [
                 Verb::Pause,
@@ -439,12 +444,12 @@ fn misfortune(random: &mut Random, nodes: &[String]) -> Misfortune {
                 Verb::RollBackNode(node),
                 Verb::RollBackCluster,
             ];
-            Misfortune::Order { at, verb: random.one(&verbs).cloned().unwrap_or(Verb::Pause) }
+            ScheduledFault::Order { at, verb: random.one(&verbs).cloned().unwrap_or(Verb::Pause) }
         }
     }
 }
 
-impl Misfortune {
+impl ScheduledFault {
     /// The name of this kind of fault in the report.
     pub fn kind(&self) -> &'static str {
         match self {
@@ -499,8 +504,8 @@ impl fmt::Display for Schedule {
         if self.around != Features::default() {
             writeln!(f, "  around: {:?}", self.around)?;
         }
-        for misfortune in &self.misfortunes {
-            writeln!(f, "  {misfortune:?}")?;
+        for fault in &self.faults {
+            writeln!(f, "  {fault:?}")?;
         }
         Ok(())
     }

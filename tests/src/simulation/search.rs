@@ -183,7 +183,7 @@ pub fn shortest(
 ) -> Schedule {
     let mut shortest = schedule.clone();
     loop {
-        let mut shorter = (0..shortest.misfortunes.len()).map(|index| shortest.without(index));
+        let mut shorter = (0..shortest.faults.len()).map(|index| shortest.without(index));
         let still = shorter.find(|less| {
             run_one(less, sabotage, authority, false)
                 .violation

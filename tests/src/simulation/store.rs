@@ -13,7 +13,7 @@ use serde::Deserialize;
 use super::invariants::Invariants;
 use super::lease_invariants::{RolloutState, Written};
 use super::lock;
-use super::schedule::{Commit, Misfortune};
+use super::schedule::{Commit, ScheduledFault};
 
 type Entries = BTreeMap<String, Vec<u8>>;
 
@@ -34,7 +34,7 @@ struct State {
     commits: u64,
     copies: BTreeMap<u64, Entries>,
     /// The faults to inject at certain commits to the store.
-    misfortunes: Vec<Misfortune>,
+    faults: Vec<ScheduledFault>,
     /// How long the coordinator stays down after it crashed at a commit. `None` if there was no
     /// such crash.
     dead: Option<std::time::Duration>,
@@ -43,17 +43,17 @@ struct State {
 }
 
 impl SimulatedStore {
-    pub(super) fn new(invariants: &Invariants, misfortunes: &[Misfortune]) -> Self {
-        let at_commit = |one: &&Misfortune| {
+    pub(super) fn new(invariants: &Invariants, faults: &[ScheduledFault]) -> Self {
+        let at_commit = |one: &&ScheduledFault| {
             matches!(
                 one,
-                Misfortune::StoreFull { .. }
-                    | Misfortune::CoordinatorRestored { .. }
-                    | Misfortune::CoordinatorEnds { at: Commit::Before(_) | Commit::After(_), .. }
+                ScheduledFault::StoreFull { .. }
+                    | ScheduledFault::CoordinatorRestored { .. }
+                    | ScheduledFault::CoordinatorEnds { at: Commit::Before(_) | Commit::After(_), .. }
             )
         };
-        let misfortunes = misfortunes.iter().filter(at_commit).cloned().collect();
-        let state = State { misfortunes, ..State::default() };
+        let faults = faults.iter().filter(at_commit).cloned().collect();
+        let state = State { faults, ..State::default() };
         Self { invariants: invariants.clone(), state: Arc::new(Mutex::new(state)) }
     }
 
@@ -185,10 +185,10 @@ impl State {
     fn strike(
         &mut self,
         invariants: &Invariants,
-        wanted: impl Fn(&Misfortune) -> bool,
-    ) -> Option<Misfortune> {
-        let position = self.misfortunes.iter().position(wanted)?;
-        let struck = self.misfortunes.remove(position);
+        wanted: impl Fn(&ScheduledFault) -> bool,
+    ) -> Option<ScheduledFault> {
+        let position = self.faults.iter().position(wanted)?;
+        let struck = self.faults.remove(position);
         invariants.strikes(&struck);
         Some(struck)
     }
@@ -196,8 +196,9 @@ impl State {
     /// Crashes the coordinator if a crash is scheduled for this commit. Returns whether the
     /// coordinator is down.
     fn ends_at(&mut self, invariants: &Invariants, commit: Commit) -> bool {
-        let ends = |one: &Misfortune| matches!(one, Misfortune::CoordinatorEnds { at, .. } if *at == commit);
-        if let Some(Misfortune::CoordinatorEnds { away, .. }) = self.strike(invariants, ends) {
+        let ends =
+            |one: &ScheduledFault| matches!(one, ScheduledFault::CoordinatorEnds { at, .. } if *at == commit);
+        if let Some(ScheduledFault::CoordinatorEnds { away, .. }) = self.strike(invariants, ends) {
             self.dead = Some(away);
         }
         self.dead.is_some()
@@ -222,18 +223,16 @@ impl Store for SimulatedStore {
         if state.ends_at(&self.invariants, Commit::Before(number)) {
             return Err(refused());
         }
-        let fills =
-            |one: &Misfortune| matches!(one, Misfortune::StoreFull { commit, .. } if *commit == number);
-        if let Some(Misfortune::StoreFull { lasts, .. }) = state.strike(&self.invariants, fills) {
+        let fills = |one: &ScheduledFault| matches!(one, ScheduledFault::StoreFull { commit, .. } if *commit == number);
+        if let Some(ScheduledFault::StoreFull { lasts, .. }) = state.strike(&self.invariants, fills) {
             state.full = Some(lasts);
             return Err(refused());
         }
         state.commits = number;
         let leases_before = batch.writes().any(|(key, _)| key.contains("/node/")).then(|| state.leases());
         state.entries.extend(batch.writes().map(|(key, value)| (key.to_owned(), value.to_vec())));
-        let copies =
-            |one: &Misfortune| matches!(one, Misfortune::CoordinatorRestored { copy, .. } if *copy == number);
-        if state.misfortunes.iter().any(copies) {
+        let copies = |one: &ScheduledFault| matches!(one, ScheduledFault::CoordinatorRestored { copy, .. } if *copy == number);
+        if state.faults.iter().any(copies) {
             let entries = state.entries.clone();
             state.copies.insert(number, entries);
         }

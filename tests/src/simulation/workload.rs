@@ -73,7 +73,7 @@ pub enum Wanted {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pools {
     /// The pools, in upgrade order. The last pool contains all remaining workers.
-    pub pools: Vec<PoolTerms>,
+    pub pools: Vec<PoolSettings>,
     /// The pool and zone of each worker, `w1` first.
     pub workers: Vec<Standing>,
     /// How many workers may fail.
@@ -86,7 +86,7 @@ pub struct Pools {
 
 /// The settings of a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PoolTerms {
+pub struct PoolSettings {
     /// The pool's name.
     pub name: String,
     /// How many workers may be unavailable at the same time.
@@ -201,7 +201,7 @@ fn pools(raise: Schedule, random: &mut Random) -> Schedule {
         });
         let name = ["a", "b"].get(position).filter(|_| position < named).copied().unwrap_or(OTHERS);
         let pause_after = name != OTHERS && random.percent(30);
-        PoolTerms { name: name.to_owned(), max_unavailable: share(random), canary, pause_after }
+        PoolSettings { name: name.to_owned(), max_unavailable: share(random), canary, pause_after }
     };
     let pools = (0..=named).map(|position| terms(random, position)).collect();
     let zones = random.percent(50);
@@ -322,7 +322,7 @@ impl Pools {
             None => (None, self.pools.as_slice()),
         };
         let none = Canary { nodes: 0, soak_seconds: 0 };
-        let pool = |terms: &PoolTerms| Pool {
+        let pool = |terms: &PoolSettings| Pool {
             name: terms.name.clone(),
             selector: format!("{POOL_LABEL}={}", terms.name),
             max_unavailable: Some(terms.max_unavailable),

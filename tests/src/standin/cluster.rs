@@ -24,7 +24,7 @@ use crate::standin::controllers::{Controllers, Workload, count_budgets};
 use crate::standin::cri::{Container, Runtime};
 use crate::standin::etcd::Ensemble;
 use crate::standin::kubelet::{Kubelet, Shared, status};
-use crate::standin::node::{NodeFacts, NodeTree, Tempo, user_kubeconfig};
+use crate::standin::node::{Delays, NodeFacts, NodeTree, user_kubeconfig};
 use crate::standin::objects::{Key, Objects, merge, text};
 use crate::standin::packages::Repository;
 use crate::standin::pki::Authority;
@@ -50,7 +50,7 @@ pub struct Shape {
     /// Their names are `n1`, `n2`, …
     pub machines: usize,
     /// How long operations take.
-    pub tempo: Tempo,
+    pub delays: Delays,
 }
 
 impl Shape {
@@ -63,7 +63,7 @@ impl Shape {
             version: KubernetesVersion::new(1, 30, 4),
             offered: vec![KubernetesVersion::new(1, 31, 2)],
             machines: 0,
-            tempo: Tempo::default(),
+            delays: Delays::default(),
         }
     }
 }
@@ -134,7 +134,7 @@ impl Cluster {
                     load_balancer: Ipv4Addr::new(a, b, c, 10),
                     control_plane,
                     repository: repository.clone(),
-                    tempo: shape.tempo,
+                    delays: shape.delays,
                 })
             })
             .collect::<Result<_>>()?;

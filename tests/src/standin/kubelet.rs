@@ -238,7 +238,7 @@ impl Kubelet {
         let pending = self.looks_at.filter(|(starts, _)| *starts == service.starts);
         let (_, at) = *self
             .looks_at
-            .insert(pending.unwrap_or((service.starts, now + self.facts.tempo.container_start * 4)));
+            .insert(pending.unwrap_or((service.starts, now + self.facts.delays.container_start * 4)));
         if now >= at {
             (self.minor, self.looks_at) = (Some(own), None);
             return own;
@@ -280,7 +280,7 @@ impl Kubelet {
             let pod = self.static_pods.entry(*component).or_insert_with(|| {
                 let image = image_of(manifest).unwrap_or_default().to_owned();
                 _ = self.tree.add_image(&image);
-                let ready_at = now + self.facts.tempo.container_start;
+                let ready_at = now + self.facts.delays.container_start;
                 StaticPod { image, hash: hash(manifest), ready_at, since_ns: None }
             });
             if pod.since_ns.is_none() && now >= pod.ready_at {
@@ -384,7 +384,7 @@ impl Kubelet {
     }
 
     fn sync_bound_pods(&mut self, now: Instant) {
-        let tempo = self.facts.tempo;
+        let delays = self.facts.delays;
         for pod in self.bound_pods() {
             let part = |pointer| text(&pod, pointer).unwrap_or_default().to_owned();
             let key = Key::of("pods", &pod);
@@ -393,7 +393,7 @@ impl Kubelet {
                 continue;
             }
             let uid = part("/metadata/uid");
-            let at = now + if starts { tempo.container_start } else { tempo.pod_grace };
+            let at = now + if starts { delays.container_start } else { delays.pod_grace };
             let pending = self.api_pods.entry(uid.clone()).or_insert(Pending { starts, at });
             if pending.starts != starts {
                 *pending = Pending { starts, at };
@@ -419,7 +419,7 @@ impl Kubelet {
         if service.starts == self.reported_starts || self.held.load(Ordering::Acquire) {
             return;
         }
-        let at = *self.report_at.get_or_insert(now + self.facts.tempo.container_start);
+        let at = *self.report_at.get_or_insert(now + self.facts.delays.container_start);
         if now < at {
             return;
         }

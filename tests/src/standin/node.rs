@@ -66,7 +66,7 @@ pub struct NodeFacts {
     /// The folder that apt-get reads its packages from.
     pub repository: Utf8PathBuf,
     /// How long operations take.
-    pub tempo: Tempo,
+    pub delays: Delays,
 }
 
 impl NodeFacts {
@@ -78,7 +78,7 @@ impl NodeFacts {
 
 /// How long operations take in a stand-in cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tempo {
+pub struct Delays {
     /// How long a container takes to start after its manifest has changed. A pod takes the same
     /// time to become ready after it is bound to a node.
     pub container_start: Duration,
@@ -88,13 +88,13 @@ pub struct Tempo {
     pub stage: Duration,
 }
 
-impl Default for Tempo {
+impl Default for Delays {
     fn default() -> Self {
         Self::paced(1.0)
     }
 }
 
-impl Tempo {
+impl Delays {
     /// Returns the usual duration of each operation, multiplied by `factor`.
     pub fn paced(factor: f64) -> Self {
         Self {

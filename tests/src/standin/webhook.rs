@@ -25,7 +25,7 @@ pub struct Webhook {
 }
 
 #[derive(Clone)]
-struct Ear {
+struct WebhookState {
     received: Arc<watch::Sender<Vec<Value>>>,
     answer: Arc<AtomicU16>,
 }
@@ -37,8 +37,8 @@ impl Webhook {
         let url = format!("http://{}/hooks/T0", listener.local_addr()?);
         let (sender, received) = watch::channel(Vec::new());
         let answer = Arc::new(AtomicU16::new(200));
-        let ear = Ear { received: Arc::new(sender), answer: Arc::clone(&answer) };
-        let router = Router::new().route("/hooks/T0", post(hear)).with_state(ear);
+        let state = WebhookState { received: Arc::new(sender), answer: Arc::clone(&answer) };
+        let router = Router::new().route("/hooks/T0", post(hear)).with_state(state);
         let running = Running::spawn(async move {
             let _ = axum::serve(listener, router).await;
         });
@@ -60,14 +60,14 @@ impl Webhook {
     }
 }
 
-async fn hear(State(ear): State<Ear>, Json(body): Json<Value>) -> (StatusCode, &'static str) {
-    ear.received.send_modify(|received| {
+async fn hear(State(state): State<WebhookState>, Json(body): Json<Value>) -> (StatusCode, &'static str) {
+    state.received.send_modify(|received| {
         let is_known =
             body.get("id").is_some_and(|id| received.iter().any(|earlier| earlier.get("id") == Some(id)));
         if !is_known {
             received.push(body);
         }
     });
-    let status = StatusCode::from_u16(ear.answer.load(Ordering::Relaxed)).unwrap_or_default();
+    let status = StatusCode::from_u16(state.answer.load(Ordering::Relaxed)).unwrap_or_default();
     (status, "as it was told\nto answer\n")
 }

@@ -19,9 +19,9 @@ use crate::steps::runner;
 use crate::twin::{Fault, Meanwhile, Outcome};
 
 /// An observer that ignores all events.
-struct Deaf;
+struct NullObserver;
 
-impl Observer for Deaf {
+impl Observer for NullObserver {
     fn journalled(&self, _: &str, _: u32, _: &Event) {}
 }
 
@@ -38,7 +38,7 @@ fn granted(leased: &Leased, disk: &MemoryDisk) -> Outcome<Result<End, Stopped>> 
     };
     let resources = leased.twin.resources(leased.node);
     let steps = Arc::new(move |step: &Step| runner(step, &resources));
-    let gear = EngineDeps { host, node, lease, reporter, observer: Arc::new(Deaf), steps };
+    let gear = EngineDeps { host, node, lease, reporter, observer: Arc::new(NullObserver), steps };
     leased.twin.drive(async { Engine::new(journal, gear).run().await })
 }
 

@@ -39,13 +39,13 @@ pub struct BundleArgs {
     file: Option<PathBuf>,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: BundleArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &CliContext, args: BundleArgs) -> Result<Exit, CliError> {
     let name = format!("liftlock-bundle-{}", Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
     let file = args.file.unwrap_or_else(|| format!("{name}.tar.gz").into());
     output::check_file(&file)?;
     output::note("Collecting data from the coordinator and from every agent. This can take some minutes.");
     let mut archive = Archive::new(&name);
-    let coordinator = match doctor::examine(&desk.whereabouts, None).await {
+    let coordinator = match doctor::examine(&context.connect_options, None).await {
         Ok(Examination { view, coordinator, .. }) => {
             archive.json("doctor.json", "the output of `liftlock doctor`", &view)?;
             coordinator
@@ -65,13 +65,13 @@ pub(crate) async fn run(desk: &CliContext, args: BundleArgs) -> Result<Exit, Cli
         Some(log) => archive.text("coordinator/log.txt", "`journalctl -u liftlock`", &log, starts_entry)?,
         None => archive.leave_out("coordinator/log.txt", why_no_log(geteuid().is_root())),
     }
-    match desk.whereabouts.connect().await {
+    match context.connect_options.connect().await {
         Ok(client) => ask_everyone(client, version.as_deref(), &mut archive).await?,
         Err(error) => archive.leave_out("the data of the coordinator and the agents", &error.to_string()),
     }
-    let (content, list) = archive.finish(desk.paint)?;
-    files::write_named(&file, &content)?;
-    let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
+    let (tarball, list) = archive.finish(context.paint)?;
+    files::write_named(&file, &tarball)?;
+    let bytes = u64::try_from(tarball.len()).unwrap_or(u64::MAX);
     output::write_wrapped(&format!("{list}\nWrote {} ({}).\n", file.display(), size(bytes)))?;
     output::note(masking::WARNING);
     Ok(Exit::Done)

@@ -25,13 +25,13 @@ const EXPIRY_WARNING_MS: u64 = 5 * 24 * 3600 * 1000;
 
 /// Checks the user's identity: the key and certificate that `liftlock` uses to connect to the
 /// coordinator.
-pub(super) fn identity(whereabouts: &ConnectOptions) -> Check {
+pub(super) fn identity(connect_options: &ConnectOptions) -> Check {
     const NAME: &str = "identity";
     let now_ms = SystemClock.unix_ms();
     let valid = |found: LoadedIdentity| {
         found.ensure_not_expired(now_ms).and_then(|()| Ok((found.expires_at_ms()?, found)))
     };
-    match whereabouts.find().and_then(valid) {
+    match connect_options.find().and_then(valid) {
         Ok((end_ms, found)) => {
             let (folder, end) = (found.folder().display(), format_timestamp(from_unix_ms(end_ms)));
             if end_ms.saturating_sub(now_ms) > EXPIRY_WARNING_MS {
@@ -53,10 +53,10 @@ pub(super) fn identity(whereabouts: &ConnectOptions) -> Check {
 /// Finds out why the connection to the coordinator failed with `error`. Checks the user's key and
 /// certificate, and the coordinator's host name and port. If these checks find no cause, reports
 /// `error` itself as a failed check.
-pub(super) async fn explain(whereabouts: &ConnectOptions, error: &CliError) -> Vec<CheckView> {
-    let mut checks = vec![identity(whereabouts)];
-    let address = whereabouts.coordinator.clone();
-    let address = address.or_else(|| Some(whereabouts.find().ok()?.coordinator().clone()));
+pub(super) async fn explain(connect_options: &ConnectOptions, error: &CliError) -> Vec<CheckView> {
+    let mut checks = vec![identity(connect_options)];
+    let address = connect_options.coordinator.clone();
+    let address = address.or_else(|| Some(connect_options.find().ok()?.coordinator().clone()));
     if let Some(address) = address {
         checks.extend(reach(&address).await);
     }
@@ -134,12 +134,12 @@ mod tests {
     /// Runs the doctor's connection checks against `address`, where no coordinator answers. Returns
     /// the names of the checks that failed.
     async fn failures(folder: &Path, address: SocketAddr) -> Vec<String> {
-        let whereabouts = ConnectOptions {
+        let connect_options = ConnectOptions {
             identity: Some(folder.to_owned()),
             coordinator: format!("https://{address}").parse().ok(),
             own_folder: None,
         };
-        let checks = explain(&whereabouts, &CliError::Lost("it was cut".to_owned())).await;
+        let checks = explain(&connect_options, &CliError::Lost("it was cut".to_owned())).await;
         let failed = checks.into_iter().filter(|check| check.state == State::Failed);
         failed.map(|check| check.check).collect()
     }

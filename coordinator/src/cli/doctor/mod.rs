@@ -45,9 +45,9 @@ pub struct DoctorArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(desk: &CliContext, args: DoctorArgs) -> Result<Exit, CliError> {
-    let Examination { view, failure, .. } = examine(&desk.whereabouts, args.node.as_ref()).await?;
-    desk.show(&view, args.output)?;
+pub(crate) async fn run(context: &CliContext, args: DoctorArgs) -> Result<Exit, CliError> {
+    let Examination { view, failure, .. } = examine(&context.connect_options, args.node.as_ref()).await?;
+    context.show(&view, args.output)?;
     Ok(match failure {
         Some(exit) => exit,
         None if view.first_failure().is_some() => Exit::Refused,
@@ -69,19 +69,19 @@ pub(super) struct Examination {
 
 /// Runs all checks of `liftlock doctor`. If a node is given, checks only that node.
 pub(super) async fn examine(
-    whereabouts: &ConnectOptions,
+    connect_options: &ConnectOptions,
     node: Option<&NodeName>,
 ) -> Result<Examination, CliError> {
     let mut checks = if node.is_some() { Vec::new() } else { machine::check().await };
-    let (mut client, exchange, coordinator) = match reach(whereabouts).await {
+    let (mut client, exchange, coordinator) = match reach(connect_options).await {
         Ok(reached) => reached,
         Err(error) => {
-            checks.extend(connection::explain(whereabouts, &error).await);
+            checks.extend(connection::explain(connect_options, &error).await);
             let (view, failure) = (DoctorView { checks }, Some(error.exit()));
             return Ok(Examination { view, coordinator: None, failure });
         }
     };
-    checks.push(Component::Here.checked(connection::identity(whereabouts)));
+    checks.push(Component::Here.checked(connection::identity(connect_options)));
     let checkup = coordinator.as_ref().and_then(|coordinator| coordinator.checkup.clone());
     if node.is_none() || checkup.is_none() {
         checks.extend(of_coordinator(checkup.as_ref()));
@@ -118,9 +118,9 @@ pub(super) async fn examine(
 /// Connects to the coordinator and asks it to check itself. The answer is `None` if the
 /// coordinator's version is too old to support this request.
 async fn reach(
-    whereabouts: &ConnectOptions,
+    connect_options: &ConnectOptions,
 ) -> Result<(Client, Exchange, Option<CheckCoordinatorResponse>), CliError> {
-    let mut client = whereabouts.connect().await?;
+    let mut client = connect_options.connect().await?;
     let exchange = Exchange::begin();
     match client.check_coordinator(CheckCoordinatorRequest {}).await {
         Ok(answer) => Ok((client, exchange.end(), Some(answer.into_inner()))),

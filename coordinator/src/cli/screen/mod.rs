@@ -45,26 +45,26 @@ use crate::view::rollout::RolloutView;
 const TICK: Duration = Duration::from_millis(500);
 
 /// Whether the terminal can show the full-screen view.
-pub(crate) fn is_possible(desk: &CliContext) -> bool {
+pub(crate) fn is_possible(context: &CliContext) -> bool {
     let stdin = io::stdin();
     // A background process cannot show the view: the kernel would suspend it as soon as it changed
     // the terminal's settings.
     let in_background = tcgetpgrp(&stdin).is_ok_and(|group| group != getpgrp());
     // `columns()` is `Some` only if the output goes to a terminal.
-    let on_terminal = stdin.is_terminal() && desk.paint.columns().is_some();
-    on_terminal && !desk.dumb_terminal && !in_background
+    let on_terminal = stdin.is_terminal() && context.paint.columns().is_some();
+    on_terminal && !context.dumb_terminal && !in_background
 }
 
 /// Shows a rollout in the full-screen view until the rollout ends or the user closes the view.
 /// Afterwards, prints the rollout's state if the rollout has ended or halted.
 pub(crate) async fn follow(
-    desk: &CliContext,
+    context: &CliContext,
     client: Client,
     rollout: RolloutView,
 ) -> Result<Exit, CliError> {
-    let last = if is_over(&rollout) { rollout } else { show(desk, client, rollout).await? };
+    let last = if is_over(&rollout) { rollout } else { show(context, client, rollout).await? };
     if last.is_at_rest() {
-        follow::conclude(&last, Format::Table, desk.paint)
+        follow::conclude(&last, Format::Table, context.paint)
     } else {
         Ok(follow::stop(last.phase))
     }
@@ -97,10 +97,10 @@ impl Display for Feed {
 
 /// Shows the full-screen view. When the view ends, restores the terminal and returns the rollout's
 /// last state.
-async fn show(desk: &CliContext, client: Client, rollout: RolloutView) -> Result<RolloutView, CliError> {
+async fn show(context: &CliContext, client: Client, rollout: RolloutView) -> Result<RolloutView, CliError> {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let mut feed = Feed(sender);
-    let mut following = Following::new(desk, &rollout.plan, &mut feed);
+    let mut following = Following::new(context, &rollout.plan, &mut feed);
     let mut model = Model::new(rollout, Timestamp::now());
     let (node, progress) = (watch::Sender::new(None), watch::Sender::new(reader::Progress::default()));
     update_reader(&model, &node, &progress);
@@ -118,7 +118,7 @@ async fn show(desk: &CliContext, client: Client, rollout: RolloutView) -> Result
         if model.is_over(now) {
             return Ok(model.rollout);
         }
-        terminal.draw(|frame| draw::draw(&model, now, desk.paint, frame))?;
+        terminal.draw(|frame| draw::draw(&model, now, context.paint, frame))?;
         let message = tokio::select! {
             last = &mut rollouts => return last,
             Some(message) = inbox.recv() => message,
@@ -137,7 +137,7 @@ async fn show(desk: &CliContext, client: Client, rollout: RolloutView) -> Result
         match model.update(message, now) {
             Some(Effect::Close) => return Ok(model.rollout),
             Some(Effect::Send(request)) => {
-                requests.push(answer(client.clone(), request, desk.paint).boxed_local());
+                requests.push(answer(client.clone(), request, context.paint).boxed_local());
             }
             None => {}
         }

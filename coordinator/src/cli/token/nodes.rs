@@ -28,7 +28,7 @@ use crate::view::tokens::{JoinCommandView, JoinCommandsView};
 /// Creates a token for each node, and prints the node's enrolment command. If printing fails,
 /// revokes the unprinted tokens, because nobody could use them.
 pub(super) async fn invite(
-    desk: &CliContext,
+    context: &CliContext,
     NodeList(nodes): NodeList,
     scope: &str,
     ttl: u32,
@@ -41,12 +41,12 @@ pub(super) async fn invite(
             nodes.len()
         )));
     }
-    let mut client = desk.whereabouts.connect().await?;
+    let mut client = context.connect_options.connect().await?;
     let created = create(&mut client, &nodes, scope, ttl).await?;
     created.iter().try_for_each(|token| check_scope(token, scope))?;
     let until = format_timestamp(created.last().and_then(|token| from_unix_ms(token.expires_at_ms)));
     let mut printed = 0;
-    if let Err(error) = print(desk, &nodes, &created, args, &mut printed) {
+    if let Err(error) = print(context, &nodes, &created, args, &mut printed) {
         revoke(&mut client, created.get(printed..).unwrap_or_default()).await;
         return Err(error);
     }
@@ -102,7 +102,7 @@ async fn create(
 /// Prints one command per node. Each command connects the node's agent to the coordinator. If
 /// printing fails, `printed` says how many commands were already printed.
 fn print(
-    desk: &CliContext,
+    context: &CliContext,
     nodes: &[NodeName],
     created: &[CreateTokenResponse],
     args: OutputArgs,
@@ -113,10 +113,10 @@ fn print(
     // For JSON and YAML output, print all commands in a single document, so that programs can parse
     // it.
     if args.output != Format::Table {
-        return desk.show(&JoinCommandsView(commands), args).map(drop);
+        return context.show(&JoinCommandsView(commands), args).map(drop);
     }
     for command in commands {
-        desk.show(&JoinCommandsView(vec![command]), args)?;
+        context.show(&JoinCommandsView(vec![command]), args)?;
         *printed += 1;
     }
     Ok(())
@@ -162,14 +162,14 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
 }
 
 /// The cluster's Nodes whose agents have not enrolled yet.
-pub(super) async fn without_agent(desk: &CliContext, kubeconfig: &Path) -> Result<NodeList, CliError> {
+pub(super) async fn without_agent(context: &CliContext, kubeconfig: &Path) -> Result<NodeList, CliError> {
     let nodes = resource::nodes(kubeconfig).await.map_err(|why| {
         CliError::Failed(format!(
             "cannot list the Nodes of the cluster. Cause: {why}. Hint: Give another kubeconfig with \
              --kubeconfig. Hint: Or run `kubectl get nodes -o name | liftlock token create --nodes-file -`"
         ))
     })?;
-    let mut client = desk.whereabouts.connect().await?;
+    let mut client = context.connect_options.connect().await?;
     let known = client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes;
     let enrolled: BTreeSet<&str> =
         known.iter().filter(|node| node.enrolled).map(|node| node.name.as_str()).collect();

@@ -2,7 +2,7 @@
 
 use liftlock_proto::name::NodeName;
 
-use super::point_of_no_return::why_not_the_cluster;
+use super::point_of_no_return::cluster_rollback_refusal;
 use super::{Event, Intent, NodeState, Phase, Rollout, TransitionError};
 
 /// The maximum number of failed nodes for which the coordinator checks whether a rollback is
@@ -80,7 +80,7 @@ impl Rollout {
 
     /// Whether every changed node can be rolled back.
     pub(super) fn accepts_rollback_of_all(&self) -> bool {
-        why_not_the_cluster(&self.plan).is_none()
+        cluster_rollback_refusal(&self.plan).is_none()
             && self.after(&Event::RollbackOrdered { node: None }).is_ok()
     }
 

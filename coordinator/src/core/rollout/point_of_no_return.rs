@@ -80,7 +80,7 @@ pub fn point_of_no_return(plan: &Plan) -> PointOfNoReturn {
 
 /// Explains why the cluster cannot be rolled back, if a rollback was already impossible before this
 /// rollout started. Otherwise returns `None`.
-pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
+pub fn cluster_rollback_refusal(plan: &Plan) -> Option<String> {
     (point_of_no_return(plan) == PointOfNoReturn::Behind).then(|| {
         format!(
             "the cluster cannot be rolled back, because its first control plane already ran {} before this \
@@ -118,7 +118,7 @@ pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
 /// Whether a new minor version of etcd may already have run on this node. If it has, the previous
 /// etcd version refuses the node's data, so no automatic rollback is possible. `reached` is the
 /// position of the last step that was started, counted from 0.
-pub fn etcd_has_moved_on(plan: &Plan, node: &PlannedNode, reached: usize) -> bool {
+pub fn etcd_may_have_new_minor(plan: &Plan, node: &PlannedNode, reached: usize) -> bool {
     let upgrades = |step: &Step| {
         matches!(
             step,
@@ -134,7 +134,7 @@ pub fn irreversible_step<'a>(plan: &Plan, node: &'a PlannedNode, reached: usize)
     let stays = |step: &&Step| match step {
         Step::Redeploy { .. } => is_replaced(node, reached),
         Step::KubeadmUpgradeApply { .. } | Step::KubeadmUpgradeNode { .. } => {
-            etcd_has_moved_on(plan, node, reached)
+            etcd_may_have_new_minor(plan, node, reached)
         }
         step => is_final(step),
     };
@@ -186,17 +186,17 @@ mod tests {
 
     #[test]
     fn etcd_minor_upgrade_prevents_the_rollback_of_control_planes_but_not_of_workers() {
-        let moved_on = |from, to, node: usize, step| {
+        let has_new_minor = |from, to, node: usize, step| {
             let plan = plan(from, to, &WHOLE);
             let node = &plan.nodes[node];
             let reached = node.steps.iter().position(|planned| planned.name() == step).unwrap();
-            etcd_has_moved_on(&plan, node, reached)
+            etcd_may_have_new_minor(&plan, node, reached)
         };
-        assert!(!moved_on("v1.21.1", "v1.22.0", 0, "install-kubeadm"));
-        assert!(moved_on("v1.21.1", "v1.22.0", 0, "kubeadm-upgrade-apply"));
-        assert!(moved_on("v1.21.1", "v1.22.0", 1, "drain"));
-        assert!(!moved_on("v1.21.1", "v1.22.0", 2, "verify-node"));
-        assert!(!moved_on("v1.19.7", "v1.20.2", 0, "verify-node"));
+        assert!(!has_new_minor("v1.21.1", "v1.22.0", 0, "install-kubeadm"));
+        assert!(has_new_minor("v1.21.1", "v1.22.0", 0, "kubeadm-upgrade-apply"));
+        assert!(has_new_minor("v1.21.1", "v1.22.0", 1, "drain"));
+        assert!(!has_new_minor("v1.21.1", "v1.22.0", 2, "verify-node"));
+        assert!(!has_new_minor("v1.19.7", "v1.20.2", 0, "verify-node"));
     }
 
     #[test]

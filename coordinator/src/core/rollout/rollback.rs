@@ -5,7 +5,7 @@ use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{OnFailure, PlannedNode, Purpose};
 
-use super::point_of_no_return::{etcd_has_moved_on, is_replaced};
+use super::point_of_no_return::{etcd_may_have_new_minor, is_replaced};
 use super::{Intent, NodeState, Phase, Progress, Rollout, TransitionError};
 use crate::core::lists::counted;
 use crate::core::plan::membership::Membership;
@@ -114,7 +114,7 @@ impl Rollout {
         let started = nodes.filter_map(|(planned, state)| Some((planned, state.reached(planned)?)));
         let started: Vec<(&PlannedNode, usize)> = started.collect();
         if let Some((planned, _)) =
-            started.iter().find(|(planned, at)| etcd_has_moved_on(&self.plan, planned, *at))
+            started.iter().find(|(planned, at)| etcd_may_have_new_minor(&self.plan, planned, *at))
         {
             return refused(format!(
                 "{} already runs another minor version of etcd, and the previous etcd version cannot read \

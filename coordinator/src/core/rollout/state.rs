@@ -343,7 +343,7 @@ impl Rollout {
 
     /// Sets the rollout's maintenance windows, alert settings and hooks.
     #[must_use]
-    pub fn conducted(self, conduct: Conduct) -> Self {
+    pub fn with_conduct(self, conduct: Conduct) -> Self {
         Self { conduct, ..self }
     }
 

@@ -575,3 +575,16 @@ fn long_list_of_node_failures_is_shortened() {
     let many = in_short(&failures(40));
     assert!(many.len() < 4200 && many.ends_with("é. Also: 37 more nodes failed"), "{many}");
 }
+
+#[test]
+fn automatic_rollback_works_if_an_earlier_rollout_upgraded_the_control_plane() {
+    let mut workers_only = plan(3);
+    workers_only.nodes.remove(0);
+    workers_only.policy.on_failure = OnFailure::RollBackCluster;
+    assert!(point_of_no_return::cluster_rollback_refusal(&workers_only).is_some());
+    let events = [granted("n1", 1), ended("n1", 1, None), granted("n2", 2), ended("n2", 2, Some("no disk"))];
+    let failed = after(&fixtures::ready(workers_only), &events);
+    let events =
+        [granted_rollback("n2", 3), ended("n2", 3, None), granted_rollback("n1", 4), ended("n1", 4, None)];
+    assert_eq!(after(&failed, &events).phase(), Phase::RolledBack);
+}

@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 
-use super::path::{Journey, TOO_LONG};
+use super::path::{InstantCluster, TOO_LONG};
 use super::*;
 use crate::core::plan::catalogue::Checksum;
 use crate::core::plan::refusal::Refusal;
 use crate::identity::files;
 
-/// A catalogue that approves both target versions of the test upgrade ([`Journey`]).
+/// A catalogue that approves both target versions of the test upgrade ([`InstantCluster`]).
 const BOTH: &str = "[[approved]]\nversion = \"v1.30.4\"\n[[approved]]\nversion = \"v1.31.2\"\n";
 
 const SECOND_IS_BAD: &str =
@@ -127,16 +127,16 @@ fn plan_cannot_be_applied_after_the_catalogue_marks_its_version_as_bad() {
 // Invariant: PATH-5
 #[test]
 fn upgrade_path_halts_if_its_next_version_was_marked_as_bad() {
-    let mut journey = Journey::new();
-    journey.coordinator = journey.coordinator.keeping_a_catalogue(BOTH);
-    journey.coordinator.apply();
-    journey.coordinator.write_catalogue(SECOND_IS_BAD);
-    journey.goes_on();
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops), "the current stop is complete");
-    journey.time_passes(TOO_LONG);
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::Halted));
-    assert_has(&journey.coordinator.reason(), &["lists v1.31.2 as bad. Cause: it loses pods"]);
-    assert_eq!(journey.leases.len(), NODES.len());
+    let mut upgrade = InstantCluster::new();
+    upgrade.coordinator = upgrade.coordinator.keeping_a_catalogue(BOTH);
+    upgrade.coordinator.apply();
+    upgrade.coordinator.write_catalogue(SECOND_IS_BAD);
+    upgrade.goes_on();
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::BetweenStops), "the current stop is complete");
+    upgrade.time_passes(TOO_LONG);
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::Halted));
+    assert_has(&upgrade.coordinator.reason(), &["lists v1.31.2 as bad. Cause: it loses pods"]);
+    assert_eq!(upgrade.leases.len(), NODES.len());
 }
 
 #[test]

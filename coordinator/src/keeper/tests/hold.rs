@@ -101,9 +101,9 @@ fn plan_is_refused_if_every_maintenance_window_is_too_short() {
     let _agents = coordinator.connect_all();
     let mut conduct = saturday_nights();
     conduct.windows[0].to = "22:39".to_owned().try_into().unwrap();
-    let refused = coordinator.keeper.plan_conducted(TARGET, &Policy::default(), &conduct).unwrap_err();
+    let refused = coordinator.keeper.plan_with_conduct(TARGET, &Policy::default(), &conduct).unwrap_err();
     assert!(refused.iter().all(|refusal| refusal.rule == "window-too-short"), "{refused:?}");
-    let applied = coordinator.keeper.apply_conducted(&coordinator.plan(), &conduct, None, "alice");
+    let applied = coordinator.keeper.apply_with_conduct(&coordinator.plan(), &conduct, None, "alice");
     assert_fails(
         applied,
         &["no maintenance window is long enough", "The longest window in the field `spec.windows`"],
@@ -186,7 +186,7 @@ fn ignored_alert_does_not_block_the_rollout() {
 
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
-    let refused = coordinator.keeper.plan_conducted(TARGET, &Policy::default(), &ignoring).unwrap_err();
+    let refused = coordinator.keeper.plan_with_conduct(TARGET, &Policy::default(), &ignoring).unwrap_err();
     assert_eq!(refused[0].rule, "alerts-not-configured");
     assert_has(&refused[0].message, &["/etc/liftlock/coordinator.toml"]);
 }

@@ -142,9 +142,9 @@ fn error_about_an_unknown_hook_lists_the_allowed_hooks() {
         (pool, ["hooks-without-pools", "spec.hooks.beforePool", "Use `beforeNode`"]),
     ] {
         let conduct = Conduct { hooks, ..Conduct::default() };
-        let refused = coordinator.keeper.plan_conducted(TARGET, &Policy::default(), &conduct).unwrap_err();
+        let refused = coordinator.keeper.plan_with_conduct(TARGET, &Policy::default(), &conduct).unwrap_err();
         assert_has(&format!("{}: {}", refused[0].rule, refused[0].message), &parts);
-        assert!(coordinator.keeper.apply_conducted(&coordinator.plan(), &conduct, None, "alice").is_err());
+        assert!(coordinator.keeper.apply_with_conduct(&coordinator.plan(), &conduct, None, "alice").is_err());
     }
 }
 

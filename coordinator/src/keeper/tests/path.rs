@@ -10,7 +10,7 @@ const STOPS: [&str; 3] = ["v1.29.9", "v1.30.4", "v1.31.2"];
 const WAY: usize = STOPS.len() - 1;
 
 /// A cluster whose agents immediately do what the coordinator tells them.
-pub(super) struct Journey {
+pub(super) struct InstantCluster {
     pub(super) coordinator: Coordinator,
     agents: BTreeMap<&'static str, Agent>,
     /// The number of times that each node was upgraded.
@@ -26,10 +26,10 @@ pub(super) struct Journey {
     unready: Option<&'static str>,
 }
 
-impl Journey {
+impl InstantCluster {
     /// Starts a cluster in which all agents are connected. No plan is applied.
     pub(super) fn new() -> Self {
-        let mut journey = Self {
+        let mut upgrade = Self {
             coordinator: Coordinator::new(),
             agents: BTreeMap::new(),
             raised: NODES.map(|node| (node, 0)).into(),
@@ -39,19 +39,19 @@ impl Journey {
             unready: None,
         };
         for node in NODES {
-            journey.connect(node);
+            upgrade.connect(node);
         }
-        journey
+        upgrade
     }
 
     /// Starts an upgrade path and completes its first stop. The next stop cannot start, because cp2
     /// sends no new facts.
     fn waiting() -> Self {
-        let mut journey = Self::new();
-        journey.coordinator.apply();
-        journey.mute = vec!["cp2"];
-        journey.goes_on();
-        journey
+        let mut upgrade = Self::new();
+        upgrade.coordinator.apply();
+        upgrade.mute = vec!["cp2"];
+        upgrade.goes_on();
+        upgrade
     }
 
     fn order(&mut self, order: &Order) {
@@ -183,13 +183,13 @@ pub(super) const TOO_LONG: usize = 400;
 
 #[test]
 fn one_apply_command_upgrades_every_node_at_each_stop_of_a_path() {
-    let mut journey = Journey::new();
-    journey.coordinator.apply();
-    journey.goes_on();
-    journey.has_arrived();
-    let rollout = journey.coordinator.rollout();
+    let mut upgrade = InstantCluster::new();
+    upgrade.coordinator.apply();
+    upgrade.goes_on();
+    upgrade.has_arrived();
+    let rollout = upgrade.coordinator.rollout();
     assert_eq!((rollout.started_by.as_str(), rollout.onward.len()), ("alice", 0));
-    let history = journey.coordinator.keeper.history(None);
+    let history = upgrade.coordinator.keeper.history(None);
     let texts: Vec<&str> = history.iter().map(|(_, record)| record.text.as_str()).collect();
     let reached = "reached stop 1 of 2 (v1.30.4); next: v1.31.2 on 4 nodes";
     assert!(texts.contains(&reached), "{texts:#?}");
@@ -198,136 +198,136 @@ fn one_apply_command_upgrades_every_node_at_each_stop_of_a_path() {
 // Invariant: PATH-1
 #[test]
 fn upgrade_continues_to_the_next_version_only_after_every_node_has_sent_new_facts() {
-    let mut journey = Journey::waiting();
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops));
+    let mut upgrade = InstantCluster::waiting();
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::BetweenStops));
     assert_has(
-        &journey.coordinator.reason(),
+        &upgrade.coordinator.reason(),
         &["the upgrade to v1.31.2 has not started. Cause: cp2 has not reported"],
     );
-    journey.time_passes(TOO_LONG);
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops), "the path waits for a silent agent");
+    upgrade.time_passes(TOO_LONG);
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::BetweenStops), "the path waits for a silent agent");
 
-    journey.agents.remove("w1").unwrap().leaves(&journey.coordinator);
-    journey.mute.clear();
-    journey.sends_facts("cp2");
-    journey.goes_on();
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops), "w1 is not connected");
-    journey.connect("w1");
-    journey.goes_on();
-    journey.has_arrived();
+    upgrade.agents.remove("w1").unwrap().leaves(&upgrade.coordinator);
+    upgrade.mute.clear();
+    upgrade.sends_facts("cp2");
+    upgrade.goes_on();
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::BetweenStops), "w1 is not connected");
+    upgrade.connect("w1");
+    upgrade.goes_on();
+    upgrade.has_arrived();
 }
 
 #[test]
 fn temporary_problem_does_not_halt_a_multi_stop_upgrade() {
-    let mut journey = Journey::waiting();
-    journey.unready = Some("w1");
-    journey.all_speak();
-    journey.time_passes(3);
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops));
-    assert_has(&journey.coordinator.reason(), &["w1 is not Ready"]);
-    journey.unready = None;
-    journey.time_passes(1);
-    journey.has_arrived();
+    let mut upgrade = InstantCluster::waiting();
+    upgrade.unready = Some("w1");
+    upgrade.all_speak();
+    upgrade.time_passes(3);
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::BetweenStops));
+    assert_has(&upgrade.coordinator.reason(), &["w1 is not Ready"]);
+    upgrade.unready = None;
+    upgrade.time_passes(1);
+    upgrade.has_arrived();
 }
 
 // Invariant: PATH-1
 #[test]
 fn multi_stop_upgrade_halts_if_the_plan_for_the_next_stop_has_changed() {
-    let mut journey = Journey::waiting();
+    let mut upgrade = InstantCluster::waiting();
     // An operator upgrades a worker by hand.
-    *journey.raised.get_mut("w1").unwrap() += 1;
-    journey.all_speak();
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops));
-    journey.time_passes(TOO_LONG);
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::Halted));
-    let reason = journey.coordinator.reason();
+    *upgrade.raised.get_mut("w1").unwrap() += 1;
+    upgrade.all_speak();
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::BetweenStops));
+    upgrade.time_passes(TOO_LONG);
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::Halted));
+    let reason = upgrade.coordinator.reason();
     assert_has(&reason, &["reached stop 1 of 2 (v1.30.4)", "w1"]);
     assert_has(&reason, &["`liftlock plan v1.31.2`", "`liftlock apply v1.31.2`"]);
-    assert_eq!(journey.coordinator.kinds().last(), Some(&"path-halted"));
-    journey.restarts();
-    assert_eq!(journey.coordinator.reason(), reason);
+    assert_eq!(upgrade.coordinator.kinds().last(), Some(&"path-halted"));
+    upgrade.restarts();
+    assert_eq!(upgrade.coordinator.reason(), reason);
 
-    *journey.raised.get_mut("w1").unwrap() -= 1;
-    journey.all_speak();
-    journey.goes_on();
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::Halted), "the path waits for an operator");
-    journey.coordinator.apply();
-    assert_eq!(journey.coordinator.keeper.lock().saved.rollouts[&1].phase(), Phase::Aborted);
-    journey.goes_on();
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::Raised));
-    assert_eq!(journey.leases.len(), NODES.len() * WAY);
+    *upgrade.raised.get_mut("w1").unwrap() -= 1;
+    upgrade.all_speak();
+    upgrade.goes_on();
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::Halted), "the path waits for an operator");
+    upgrade.coordinator.apply();
+    assert_eq!(upgrade.coordinator.keeper.lock().saved.rollouts[&1].phase(), Phase::Aborted);
+    upgrade.goes_on();
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::Raised));
+    assert_eq!(upgrade.leases.len(), NODES.len() * WAY);
 }
 
 #[test]
 fn pausing_a_halted_rollout_does_not_change_its_halt_timestamp() {
-    let mut journey = Journey::waiting();
-    journey.unready = Some("w1");
-    journey.all_speak();
-    assert_eq!(journey.coordinator.rollout().halted_at_ms, 0);
-    journey.time_passes(TOO_LONG);
-    let halted = journey.coordinator.rollout();
+    let mut upgrade = InstantCluster::waiting();
+    upgrade.unready = Some("w1");
+    upgrade.all_speak();
+    assert_eq!(upgrade.coordinator.rollout().halted_at_ms, 0);
+    upgrade.time_passes(TOO_LONG);
+    let halted = upgrade.coordinator.rollout();
     assert_eq!(halted.halted_at_ms, halted.progressed_at_ms);
 
-    journey.time_passes(TOO_LONG);
-    journey.order(&Order::Pause);
-    let paused = journey.coordinator.rollout();
+    upgrade.time_passes(TOO_LONG);
+    upgrade.order(&Order::Pause);
+    let paused = upgrade.coordinator.rollout();
     assert!(paused.progressed_at_ms > halted.progressed_at_ms);
     assert_eq!((paused.phase(), paused.halted_at_ms), (v1::RolloutPhase::Halted, halted.halted_at_ms));
 }
 
 #[test]
 fn pausing_a_paused_rollout_does_not_change_its_pause_timestamp() {
-    let mut journey = Journey::waiting();
-    journey.order(&Order::Pause);
-    let paused_at_ms = journey.coordinator.rollout().progressed_at_ms;
-    journey.time_passes(TOO_LONG);
-    journey.order(&Order::Pause);
-    assert_eq!(journey.coordinator.rollout().progressed_at_ms, paused_at_ms);
+    let mut upgrade = InstantCluster::waiting();
+    upgrade.order(&Order::Pause);
+    let paused_at_ms = upgrade.coordinator.rollout().progressed_at_ms;
+    upgrade.time_passes(TOO_LONG);
+    upgrade.order(&Order::Pause);
+    assert_eq!(upgrade.coordinator.rollout().progressed_at_ms, paused_at_ms);
 }
 
 #[test]
 fn halted_upgrade_path_can_be_resumed_after_the_problem_is_fixed() {
-    let mut journey = Journey::waiting();
-    journey.unready = Some("w1");
-    journey.all_speak();
-    journey.time_passes(TOO_LONG);
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::Halted));
-    assert_has(&journey.coordinator.reason(), &["`liftlock resume`"]);
-    journey.order(&Order::Resume);
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops), "the path checks the next stop again");
-    journey.time_passes(TOO_LONG);
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::Halted), "the path halts again");
-    journey.unready = None;
-    journey.all_speak();
-    journey.order(&Order::Resume);
-    journey.has_arrived();
+    let mut upgrade = InstantCluster::waiting();
+    upgrade.unready = Some("w1");
+    upgrade.all_speak();
+    upgrade.time_passes(TOO_LONG);
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::Halted));
+    assert_has(&upgrade.coordinator.reason(), &["`liftlock resume`"]);
+    upgrade.order(&Order::Resume);
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::BetweenStops), "the path checks the next stop again");
+    upgrade.time_passes(TOO_LONG);
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::Halted), "the path halts again");
+    upgrade.unready = None;
+    upgrade.all_speak();
+    upgrade.order(&Order::Resume);
+    upgrade.has_arrived();
 }
 
 // Invariant: PATH-1
 #[test]
 fn pause_and_abort_also_work_between_two_stops() {
-    let mut journey = Journey::new();
-    journey.coordinator.apply();
-    journey.order(&Order::Pause);
-    journey.order(&Order::Resume);
-    journey.has_arrived();
+    let mut upgrade = InstantCluster::new();
+    upgrade.coordinator.apply();
+    upgrade.order(&Order::Pause);
+    upgrade.order(&Order::Resume);
+    upgrade.has_arrived();
 
-    let mut journey = Journey::waiting();
-    journey.order(&Order::Pause);
-    journey.all_speak();
-    journey.restarts();
-    journey.goes_on();
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::Paused));
-    let refused = journey.coordinator.keeper.order(&Order::Rollback(None), "alice");
+    let mut upgrade = InstantCluster::waiting();
+    upgrade.order(&Order::Pause);
+    upgrade.all_speak();
+    upgrade.restarts();
+    upgrade.goes_on();
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::Paused));
+    let refused = upgrade.coordinator.keeper.order(&Order::Rollback(None), "alice");
     assert_fails(refused, &["only an incomplete upgrade can be rolled back"]);
-    journey.order(&Order::Abort);
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::Aborted));
-    assert_eq!(journey.leases.len(), NODES.len());
+    upgrade.order(&Order::Abort);
+    assert_eq!(upgrade.phase(), (1, v1::RolloutPhase::Aborted));
+    assert_eq!(upgrade.leases.len(), NODES.len());
 }
 
 #[test]
 fn aborting_during_the_last_node_of_one_version_cancels_the_remaining_versions() {
-    let Journey { coordinator, mut agents, .. } = Journey::new();
+    let InstantCluster { coordinator, mut agents, .. } = InstantCluster::new();
     coordinator.apply();
     for agent in agents.values() {
         agent.prepared(&coordinator);
@@ -348,14 +348,14 @@ fn aborting_during_the_last_node_of_one_version_cancels_the_remaining_versions()
 #[test]
 fn multi_stop_upgrade_survives_a_coordinator_crash_at_any_write_to_the_store() {
     for commits in 0.. {
-        let mut journey = Journey::new();
-        journey.coordinator.apply();
-        journey.coordinator.store.fill_up_after(commits);
-        journey.goes_on();
-        let failed = journey.coordinator.keeper.failure().is_some();
-        journey.restarts();
-        journey.goes_on();
-        journey.has_arrived();
+        let mut upgrade = InstantCluster::new();
+        upgrade.coordinator.apply();
+        upgrade.coordinator.store.fill_up_after(commits);
+        upgrade.goes_on();
+        let failed = upgrade.coordinator.keeper.failure().is_some();
+        upgrade.restarts();
+        upgrade.goes_on();
+        upgrade.has_arrived();
         if !failed {
             assert!(commits > 2 * NODES.len() * WAY, "the test interrupted only {commits} commits");
             return;

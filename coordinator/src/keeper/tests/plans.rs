@@ -1,6 +1,6 @@
 //! Tests of what the keeper remembers about `UpgradePlan`s that have started a rollout.
 
-use super::path::Journey;
+use super::path::InstantCluster;
 use super::*;
 
 fn document() -> String {
@@ -95,16 +95,16 @@ fn status_says_why_an_upgrade_plan_document_is_refused() {
 
 #[test]
 fn upgradeplan_object_moves_on_to_the_rollout_of_the_next_minor_version() {
-    let mut journey = Journey::new();
-    journey.coordinator.apply_document(&object("1"), document()).unwrap();
+    let mut upgrade = InstantCluster::new();
+    upgrade.coordinator.apply_document(&object("1"), document()).unwrap();
     let version = |rollout: v1::Rollout| rollout.plan.unwrap().to_version;
-    assert_eq!(version(journey.coordinator.keeper.rollout_of("1").unwrap()), "v1.30.4");
-    journey.goes_on();
-    let rollout = journey.coordinator.keeper.rollout_of("1").unwrap();
+    assert_eq!(version(upgrade.coordinator.keeper.rollout_of("1").unwrap()), "v1.30.4");
+    upgrade.goes_on();
+    let rollout = upgrade.coordinator.keeper.rollout_of("1").unwrap();
     assert_eq!((rollout.phase(), version(rollout)), (v1::RolloutPhase::Raised, "v1.31.2".to_owned()));
     // An `UpgradePlan` object starts no rollout if the cluster already has the requested version.
-    journey.coordinator.keeper.fulfilled(&object("2"), document()).unwrap();
-    assert_eq!(journey.coordinator.keeper.rollout_of("2"), None);
+    upgrade.coordinator.keeper.fulfilled(&object("2"), document()).unwrap();
+    assert_eq!(upgrade.coordinator.keeper.rollout_of("2"), None);
 }
 
 // Invariant: SIZE-2

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::definition::API_VERSION;
 use super::object::Object;
-use super::status::{News, time};
+use super::status::{StateChange, time};
 
 /// The namespace in which Kubernetes keeps events about cluster-scoped objects
 /// (<https://github.com/kubernetes/kubernetes/blob/v1.30.0/pkg/apis/core/validation/events.go>).
@@ -22,7 +22,7 @@ const LONGEST_NAME: usize = 200;
 /// are too long.
 const LONGEST_MESSAGE: usize = 1000;
 
-pub(super) fn event(object: &Object, news: &News<'_>, now_ms: u64) -> Value {
+pub(super) fn event(object: &Object, news: &StateChange<'_>, now_ms: u64) -> Value {
     let Object { name, uid, .. } = object;
     let short = name.get(..LONGEST_NAME).unwrap_or(name).trim_end_matches(['-', '.']);
     let now = time(now_ms);

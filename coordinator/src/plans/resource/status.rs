@@ -91,7 +91,7 @@ struct Condition {
     #[serde(rename = "type")]
     kind: Kind,
     /// Whether the condition holds.
-    status: Is,
+    status: ConditionStatus,
     /// The reason in one word: the name of a phase, or the name of the gate that refuses the plan.
     reason: String,
     /// A message for people that explains the reason and says what to do.
@@ -124,7 +124,7 @@ enum Kind {
 
 /// The status of a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-enum Is {
+enum ConditionStatus {
     True,
     False,
     Unknown,
@@ -161,7 +161,7 @@ pub(super) struct Before {
 
 /// A change in the state of an `UpgradePlan` object.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct News<'a> {
+pub(super) struct StateChange<'a> {
     /// The reason in one word: the name of a phase, or the name of the gate that refuses the plan.
     pub(super) reason: &'a str,
     /// A description of the change, for people.
@@ -171,7 +171,7 @@ pub(super) struct News<'a> {
 }
 
 /// The status, reason and message of a condition.
-type Verdict = (Is, String, String);
+type Verdict = (ConditionStatus, String, String);
 
 impl Before {
     /// Reads an object's status, and ignores its invalid parts. Another program or another version
@@ -194,7 +194,7 @@ impl Before {
     pub(super) fn accepted(&self, generation: i64) -> bool {
         self.observed_generation == generation
             && self.condition(Kind::Accepted).is_some_and(|accepted| {
-                accepted.status == Is::True && accepted.observed_generation == generation
+                accepted.status == ConditionStatus::True && accepted.observed_generation == generation
             })
     }
 
@@ -202,25 +202,25 @@ impl Before {
     /// object's spec.
     pub(super) fn refusal(&self, generation: i64) -> Option<Acceptance> {
         let accepted = self.condition(Kind::Accepted)?;
-        (accepted.status == Is::False && accepted.observed_generation == generation)
+        (accepted.status == ConditionStatus::False && accepted.observed_generation == generation)
             .then(|| Acceptance::Refused { rule: accepted.reason.clone(), why: accepted.message.clone() })
     }
 
     /// Whether this status says that the upgrade has ended, with or without success.
     pub(super) fn ended(&self) -> bool {
-        self.condition(Kind::Succeeded).is_some_and(|succeeded| succeeded.status != Is::Unknown)
+        self.condition(Kind::Succeeded).is_some_and(|succeeded| succeeded.status != ConditionStatus::Unknown)
     }
 }
 
 impl Status {
     /// Compares this status with the previous status, `before`, and describes the change. Returns
     /// `None` if the object's state has not changed.
-    pub(super) fn news(&self, before: &Before) -> Option<News<'_>> {
+    pub(super) fn news(&self, before: &Before) -> Option<StateChange<'_>> {
         let condition = |kind| self.conditions.iter().find(|condition| condition.kind == kind);
         let Condition { reason, message, .. } = condition(Kind::Ready)?;
         let known = before.condition(Kind::Ready).is_some_and(|known| known.reason == *reason);
-        let is_warning = condition(Kind::Stalled)?.status == Is::True;
-        (!known).then_some(News { reason, message, is_warning })
+        let is_warning = condition(Kind::Stalled)?.status == ConditionStatus::True;
+        (!known).then_some(StateChange { reason, message, is_warning })
     }
 
     /// Returns whether both statuses are the same, except for the times of the conditions.
@@ -339,31 +339,37 @@ fn accepted(acceptance: &Acceptance, plan: Option<&v1::Plan>) -> Verdict {
     match acceptance {
         Acceptance::Started => {
             let plan = plan.map(|plan| format!("plan {} was applied", plan.id));
-            (Is::True, "Begun".to_owned(), plan.unwrap_or_else(|| "the upgrade has started".to_owned()))
+            (
+                ConditionStatus::True,
+                "Begun".to_owned(),
+                plan.unwrap_or_else(|| "the upgrade has started".to_owned()),
+            )
         }
-        Acceptance::AlreadyThere => {
-            (Is::True, "AlreadyThere".to_owned(), "every node already runs the target version".to_owned())
-        }
+        Acceptance::AlreadyThere => (
+            ConditionStatus::True,
+            "AlreadyThere".to_owned(),
+            "every node already runs the target version".to_owned(),
+        ),
         Acceptance::StartedElsewhere => (
-            Is::True,
+            ConditionStatus::True,
             "BegunElsewhere".to_owned(),
             "this upgrade was started, but the coordinator has no record of it. Cause: another coordinator \
              started it, or the database was lost. Note: The upgrade starts again only if you change the \
              spec, or delete the UpgradePlan and create it again"
                 .to_owned(),
         ),
-        Acceptance::Waiting(why) => (Is::Unknown, "Waiting".to_owned(), why.clone()),
-        Acceptance::Refused { rule, why } => (Is::False, in_camel_case(rule), why.clone()),
+        Acceptance::Waiting(why) => (ConditionStatus::Unknown, "Waiting".to_owned(), why.clone()),
+        Acceptance::Refused { rule, why } => (ConditionStatus::False, in_camel_case(rule), why.clone()),
     }
 }
 
 fn progressing(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     let goes_on = match phase {
         Phase::Preparing | Phase::Running | Phase::Aborting | Phase::BetweenStops | Phase::RollingBack => {
-            Is::True
+            ConditionStatus::True
         }
-        Phase::Unknown => Is::Unknown,
-        _ => Is::False,
+        Phase::Unknown => ConditionStatus::Unknown,
+        _ => ConditionStatus::False,
     };
     let message = rollout.map_or_else(|| "no upgrade is running for this object".to_owned(), progress);
     (goes_on, phase_reason(phase), message)
@@ -398,13 +404,13 @@ fn succeeded(acceptance: &Acceptance, phase: Phase) -> Verdict {
     // The upgrade of the current spec has not started. Any active rollout belongs to an earlier
     // spec, so ignore its result.
     if matches!(acceptance, Acceptance::Waiting(_) | Acceptance::Refused { .. }) {
-        return (Is::Unknown, phase_reason(phase), "the upgrade has not started".to_owned());
+        return (ConditionStatus::Unknown, phase_reason(phase), "the upgrade has not started".to_owned());
     }
     let (is, message) = match phase {
-        Phase::Raised => (Is::True, "every node runs the target version"),
-        Phase::Aborted => (Is::False, "an operator aborted the upgrade"),
-        Phase::RolledBack => (Is::False, "every changed node was rolled back"),
-        _ => (Is::Unknown, "the upgrade has not ended"),
+        Phase::Raised => (ConditionStatus::True, "every node runs the target version"),
+        Phase::Aborted => (ConditionStatus::False, "an operator aborted the upgrade"),
+        Phase::RolledBack => (ConditionStatus::False, "every changed node was rolled back"),
+        _ => (ConditionStatus::Unknown, "the upgrade has not ended"),
     };
     (is, phase_reason(phase), message.to_owned())
 }
@@ -426,15 +432,15 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
                 ),
                 None => "See `liftlock status`".to_owned(),
             };
-            (Is::True, phase_reason(phase), format!("{reason}. Hint: {todo}"))
+            (ConditionStatus::True, phase_reason(phase), format!("{reason}. Hint: {todo}"))
         }
         Phase::RollingBack | Phase::RolledBack if !reason.is_empty() => {
-            (Is::True, phase_reason(phase), reason)
+            (ConditionStatus::True, phase_reason(phase), reason)
         }
         Phase::Unknown => {
-            (Is::Unknown, phase_reason(phase), "the state of the upgrade is unknown".to_owned())
+            (ConditionStatus::Unknown, phase_reason(phase), "the state of the upgrade is unknown".to_owned())
         }
-        _ => (Is::False, phase_reason(phase), "no action is needed".to_owned()),
+        _ => (ConditionStatus::False, phase_reason(phase), "no action is needed".to_owned()),
     }
 }
 
@@ -446,30 +452,30 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
 /// (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
 fn ready(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     let (fulfilled, reason, message) = succeeded(acceptance, phase);
-    if fulfilled == Is::True {
-        return (Is::True, reason, message);
+    if fulfilled == ConditionStatus::True {
+        return (ConditionStatus::True, reason, message);
     }
     let (_, reason, message) = [stalled, reconciling]
         .map(|verdict| verdict(acceptance, phase, rollout))
         .into_iter()
-        .find(|(is, ..)| *is == Is::True)
-        .unwrap_or((Is::False, reason, message));
-    (Is::False, reason, message)
+        .find(|(is, ..)| *is == ConditionStatus::True)
+        .unwrap_or((ConditionStatus::False, reason, message));
+    (ConditionStatus::False, reason, message)
 }
 
 fn reconciling(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     match (acceptance, phase) {
-        (Acceptance::Waiting(why), _) => (Is::True, "Waiting".to_owned(), why.clone()),
+        (Acceptance::Waiting(why), _) => (ConditionStatus::True, "Waiting".to_owned(), why.clone()),
         (Acceptance::Refused { .. }, _) => {
-            (Is::False, "Refused".to_owned(), "the upgrade was refused".to_owned())
+            (ConditionStatus::False, "Refused".to_owned(), "the upgrade was refused".to_owned())
         }
         (_, Phase::Paused) => {
             let message = "the rollout is paused. Hint: To continue it, run `liftlock resume`";
-            (Is::True, phase_reason(phase), message.to_owned())
+            (ConditionStatus::True, phase_reason(phase), message.to_owned())
         }
         _ => {
             let (is, reason, message) = progressing(phase, rollout);
-            (if is == Is::True { is } else { Is::False }, reason, message)
+            (if is == ConditionStatus::True { is } else { ConditionStatus::False }, reason, message)
         }
     }
 }
@@ -477,11 +483,11 @@ fn reconciling(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollo
 fn stalled(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     if let Acceptance::Refused { .. } = acceptance {
         let (_, reason, message) = accepted(acceptance, None);
-        return (Is::True, reason, message);
+        return (ConditionStatus::True, reason, message);
     }
     match (acceptance, phase) {
         (Acceptance::Waiting(_), _) => {
-            (Is::False, "Waiting".to_owned(), "the upgrade is waiting to start".to_owned())
+            (ConditionStatus::False, "Waiting".to_owned(), "the upgrade is waiting to start".to_owned())
         }
         (_, Phase::Halted) => degraded(phase, rollout),
         (_, Phase::Aborted | Phase::RolledBack) => {
@@ -490,9 +496,9 @@ fn stalled(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>)
                 "{message}. Note: The upgrade starts again only if you change the spec, or delete the \
                  UpgradePlan and create it again"
             );
-            (Is::True, reason, message)
+            (ConditionStatus::True, reason, message)
         }
-        _ => (Is::False, phase_reason(phase), "no action is needed".to_owned()),
+        _ => (ConditionStatus::False, phase_reason(phase), "no action is needed".to_owned()),
     }
 }
 

@@ -182,7 +182,7 @@ fn install(call: &Call, packages: &[&str]) -> Result<()> {
         out("Download complete and in download only mode");
         return Ok(());
     }
-    let stage = call.node.facts()?.tempo.stage;
+    let stage = call.node.facts()?.delays.stage;
     for (package, version) in &changed {
         out(format_args!("Preparing to unpack ..././{} ...", archive_name(&package.name, version)));
         out(format_args!("Unpacking {} ({version}) over ({}) ...", package.name, package.version));

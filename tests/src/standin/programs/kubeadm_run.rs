@@ -150,7 +150,7 @@ impl<'a> Run<'a> {
     }
 
     fn point(&self, at: &Point) -> Result<()> {
-        std::thread::sleep(self.facts.tempo.stage);
+        std::thread::sleep(self.facts.delays.stage);
         point(&self.call.node, at).map_err(anyhow::Error::msg)
     }
 

@@ -56,7 +56,7 @@ pub(super) fn put_in_place(call: &Call, name: &str, version: &str) -> Result<()>
     both.packages.push(package);
     both.write(&call.node)?;
     call.point(&Point::AptUnpacked(name.to_owned()), 1)?;
-    std::thread::sleep(call.node.facts()?.tempo.stage);
+    std::thread::sleep(call.node.facts()?.delays.stage);
     both.packages.retain(|(installed, of)| installed != name || of == version);
     both.write(&call.node)
 }

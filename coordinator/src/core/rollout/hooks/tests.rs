@@ -28,7 +28,7 @@ fn one_each() -> Hooks {
 /// prepared.
 fn ready(hooks: Hooks) -> Rollout {
     let nodes = ["n0", "n1@others", "n2@others"];
-    pooled(&nodes, vec![pool("others", 2)], 0).conducted(Conduct { hooks, ..Conduct::default() })
+    pooled(&nodes, vec![pool("others", 2)], 0).with_conduct(Conduct { hooks, ..Conduct::default() })
 }
 
 fn began(call: &Call) -> Event {
