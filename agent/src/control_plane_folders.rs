@@ -24,9 +24,9 @@ const CERTIFICATE_FLAGS: [(&str, &str, &str); 2] = [
 /// The absolute path of this node's certificate folder. On a simulated node, the path is not
 /// prefixed with the node's root folder.
 ///
-/// On a worker, this is always kubeadm's default folder, even if the kubelet's CA is elsewhere. The
-/// reason is that `kubeadm reset` may empty the returned folder. A custom folder might also contain
-/// files that must be kept.
+/// On a worker, this is always kubeadm's default folder, even if the kubelet's CA is elsewhere.
+/// Returning the CA's folder would be unsafe: `kubeadm reset` may empty it, and it may hold
+/// unrelated files.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in CERTIFICATE_FLAGS {
         let pod = manifest(files, layout, pod).await?;

@@ -247,9 +247,9 @@ impl IdentityStore {
     /// Gets a new certificate after the agent's certificate has expired.
     ///
     /// The request must use the key of the last certificate that the coordinator issued to this
-    /// agent. This function tries the current key first. If that key is refused, the function tries
-    /// the new key from an unfinished renewal. The coordinator may have issued a certificate for
-    /// the new key, even if the agent never received it.
+    /// agent. That is usually the current key. But an unfinished renewal may have produced a
+    /// certificate that never reached the agent. So if the current key is refused, this function
+    /// tries that renewal's key.
     pub async fn replace_expired(
         &self,
         issuer: &dyn Issuer,

@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn forecast_keeps_a_drain_error_even_if_it_omits_warnings_to_limit_its_size() {
+    fn shortened_forecast_still_lists_drain_errors() {
         let finding = |number: usize, what| Finding {
             node: "w1".parse().unwrap(),
             to_version: "v1.31.2".parse().unwrap(),

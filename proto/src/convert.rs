@@ -27,10 +27,10 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// Generates conversions between a Rust type and the gRPC message that has the same name and
 /// fields.
 ///
-/// The form `CanarySpec = Canary` generates conversions between two Rust types instead. The first
-/// type is the one that documents use. The second type can have extra fields, for settings that a
-/// document stores in a different section. List the extra fields after the keyword `elsewhere`.
-/// They get their default values in a conversion to the second type.
+/// The form `CanarySpec = Canary` instead converts between a document's type (`CanarySpec`) and the
+/// internal type (`Canary`). After the keyword `elsewhere`, list any fields that the document's
+/// type lacks because they are in another section of the document. Converting to the internal type
+/// sets them to their defaults.
 ///
 /// By default a field is converted with `into` and `try_into`. A word after the field's name
 /// changes that:
@@ -115,8 +115,8 @@ macro_rules! read_field {
 /// Generates conversions between a Rust enum and the gRPC enum that has the same name and variants.
 ///
 /// A gRPC message stores a variant as a number. An unknown number is treated as 0. If the Rust enum
-/// has no variant for 0, add the keyword `or` to the macro call, followed by an error message.
-/// Converting 0 then fails with this message.
+/// has no variant for 0, write `, or "message"` after the braces. Converting 0 then fails with this
+/// message.
 macro_rules! same_variants {
     ($($Type:ident { $($Value:ident),+ } $(, or $why:tt)?)+) => {$(
         impl From<$Type> for $crate::v1::$Type {

@@ -9,9 +9,9 @@ use super::{Compared, Patch, PatchType, edit, pod};
 /// The first Kubernetes minor version in which kubeadm can patch the `CoreDNS` Deployment.
 const FIRST_PATCHABLE_MINOR: u16 = 32;
 
-/// The fields of the `CoreDNS` pod template that the agent checks for manual edits. The agent knows
-/// their default values only for a kubeadm that can patch the Deployment. With an older kubeadm, it
-/// skips the check.
+/// The fields of the `CoreDNS` pod template that the agent checks for manual edits. They are not
+/// checked if kubeadm is older than [`FIRST_PATCHABLE_MINOR`], because the agent does not know
+/// their defaults in those versions.
 const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologySpreadConstraints"];
 
 /// The values that kubeadm writes into the Deployment of `CoreDNS`

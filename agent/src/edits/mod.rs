@@ -281,8 +281,9 @@ async fn pod(host: &Host, component: &str, path: &str) -> HostResult<Option<Valu
     manifest.map(|manifest| parse_pod(component, path, &manifest)).transpose()
 }
 
-/// Parses the manifest of a static pod. Several facts depend on one manifest. If the manifest is
-/// invalid, they all report the same error text, so that the coordinator can remove the duplicates.
+/// Parses the manifest of a static pod. For an invalid manifest, prefers the error from
+/// `StaticPod::parse`. Other facts about this manifest report that error too, and the coordinator
+/// can remove duplicates only if their text is the same.
 fn parse_pod(component: &str, path: &str, manifest: &[u8]) -> HostResult<Value> {
     let found: HostResult<Value> = parse(path, manifest);
     if !found.as_ref().is_ok_and(|found| found.pointer("/spec/containers").is_some()) {

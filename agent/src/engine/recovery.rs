@@ -272,8 +272,9 @@ impl Journals {
 
 /// Checks a plan's newest journal for a sign that an earlier journal is lost.
 ///
-/// The sign is a backup that `back-up-node` found, although no journal records its creation. The
-/// lost journal may list steps that a rollback would have to undo.
+/// If `back-up-node` was skipped because the backup already existed, an earlier lease ran that
+/// step. If no journal records that run, the earlier lease's journal is lost, and a rollback could
+/// miss steps that it must undo.
 fn lacks_first_lease(JournalContents { header, state, .. }: &JournalContents) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })

@@ -49,9 +49,8 @@ impl Workload {
     }
 
     /// Whether the agent can stop waiting for the update of a `DaemonSet`. True if all its pods are
-    /// available and use the current template. The agent does not wait in large clusters, so the
-    /// result is also true if the `DaemonSet` runs on too many nodes. The argument `few` is the
-    /// limit.
+    /// available and use the current template. Also true if its desired number of pods exceeds the
+    /// limit `few`, because the agent does not wait in large clusters.
     pub(super) fn is_settled(&self, few: u32) -> bool {
         let Status { desired_number_scheduled: desired, updated_number_scheduled, .. } = self.status;
         desired > few

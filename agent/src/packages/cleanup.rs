@@ -171,7 +171,7 @@ mod tests {
 
     // Invariant: PKG-5
     #[test]
-    fn cleanup_deletes_no_packages_if_it_cannot_tell_which_ones_a_finished_backup_needs() {
+    fn cleanup_keeps_all_packages_if_the_packages_of_a_backup_are_unknown() {
         let twin = node_with_backups(&[(9, true)]);
         put_all(&twin, &["1.26.0"]);
         assert_eq!(removed(&twin), 0);

@@ -31,10 +31,8 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The agent searches for the package repositories of later Kubernetes minor versions. This
-/// constant limits how many minor versions it tries. The search starts after the newest minor
-/// version in the node's package sources. For comparison, Kubernetes releases about three minor
-/// versions a year.
+/// How many minor versions ahead the agent looks for package repositories, counted from the newest
+/// version in the node's package sources. Kubernetes releases about three minor versions a year.
 pub(super) const MAX_MINORS_AHEAD: u16 = 8;
 
 /// The operations that differ between package managers. A method without a comment does the same as

@@ -78,8 +78,8 @@ impl Rpm {
     }
 
     /// Copies the node's repository files into a separate folder, and changes the copies to point
-    /// to the repositories of `minor`. Files that need no change are copied only if `all` is true.
-    /// Returns the folder, or `None` if the node's own files can be used unchanged.
+    /// to the repositories of `minor`. If `all` is true, also adds links to the files that need no
+    /// change. Returns the folder, or `None` if the node's own files can be used unchanged.
     async fn copy_sources_for_minor(
         &self,
         found: &[PerMinorSource],

@@ -116,9 +116,9 @@ impl Finding {
 /// changes that the current protection rules allow. The operator may have added such a rule after
 /// the state was recorded.
 ///
-/// `manifest` comes from the backup that was made for `plan`. If that plan has replaced the node's
-/// whole system, a folder may have a new inode or be on another mount, because the agent has
-/// recreated the folder. In that case, these two differences do not count as changes.
+/// `manifest` comes from the backup that was made for `plan`. If that plan replaced the node's
+/// operating system, the agent had to recreate the saved folders. So for these folders, a different
+/// inode or mount does not count as a change.
 pub async fn find(
     host: &Host,
     plan: &PlanId,

@@ -39,8 +39,8 @@ const FOUND: &str = ".liftlock-found";
 /// Proof that this node's operating system is freshly installed. A fresh system has no newer data
 /// that an import could overwrite.
 ///
-/// The old system knew the lease under which the files were saved. So a system is fresh if it knows
-/// neither that lease nor a newer one.
+/// A system is fresh if it has received neither the lease that saved the files nor a later lease.
+/// [`seen_since`] checks this.
 struct FreshSystem(());
 
 impl Clearance for FreshSystem {}
@@ -212,8 +212,9 @@ pub async fn import(
 /// `fence` is the content of the fencing token file. If that file is missing or damaged, the
 /// function searches the journals instead.
 ///
-/// An interrupted import may have restored the open journal of the export's lease, but not yet the
-/// token file. So if the token file is missing, the function ignores that journal.
+/// If the token file is missing, an open journal of the export's own lease does not count. Even a
+/// new system can have that journal after an interrupted import, because the token file is restored
+/// last.
 async fn seen_since(
     host: &Host,
     export: &Export,

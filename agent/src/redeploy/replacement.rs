@@ -195,12 +195,12 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Whether `mount` shows a part of the files that `of` shows, as a bind mount of a subfolder does.
-/// The caller must check that both mounts belong to the same file system.
+/// Whether `mount` mounts the same source folder as `of`, or a subfolder of it. The caller must
+/// check that both mounts belong to the same file system.
 ///
-/// Sharing a file system is not enough to survive a replacement of the operating system. For
-/// example, a node in a container mounts many folders of its host's file system, and only some of
-/// them survive.
+/// Comparing file systems alone is not enough. A node in a container mounts many folders from one
+/// file system of its host, and only some of them survive when the node's operating system is
+/// replaced.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }

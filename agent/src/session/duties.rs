@@ -512,8 +512,8 @@ impl Duties {
     /// Closes the journal of the current lease and forgets the lease.
     ///
     /// If the coordinator revoked the lease, the agent also reports that none of the lease's steps
-    /// is running. This report matters if the coordinator's store was restored from an older copy.
-    /// In that case, the coordinator grants no other lease until the report arrives.
+    /// is running. A coordinator whose store was restored from an older copy waits for this report
+    /// before it grants another lease.
     async fn close_lease(&mut self) -> Result<(), StartError> {
         if let Some(Held { plan, token, stage }) = self.held.take() {
             if let Stage::Open = stage {

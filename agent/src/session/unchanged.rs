@@ -132,8 +132,8 @@ mod tests {
         }
     }
 
-    /// A node without a journal also counts as changed if its lease installs neither kubeadm nor
-    /// the kubelet. In that case, the agent cannot prove that the node is unchanged.
+    /// Also tests a lease that installs neither kubeadm nor the kubelet. Their versions then cannot
+    /// prove that the node is unchanged, so it counts as changed even without a journal.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_journal_counts_as_changed() {

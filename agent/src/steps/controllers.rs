@@ -65,8 +65,8 @@ async fn wait_for_leaders_within(cx: &Context, limit: Duration) -> HostResult<()
 /// Like [`MAX_NODES_TO_WAIT_FOR`], but for a drain that evicts only pods of `kube-system`, as is
 /// usual on a control plane.
 ///
-/// Such a drain needs the wait less. The important pods of `kube-system` have a second replica, and
-/// DNS clients retry.
+/// This limit is lower, because evicting these pods before kube-proxy is ready does less harm: the
+/// important ones have a second replica, and DNS clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by
@@ -74,10 +74,8 @@ const FEW_NODES_WITHOUT_APPS: u32 = 3;
 /// sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Before a drain evicts pods, it waits for the new kube-proxy pods. This function returns two
-/// limits for that wait: a maximum number of nodes, and a timeout. If the cluster has more nodes
-/// than this maximum, the drain does not wait. The argument `going` lists the pods that the drain
-/// will evict after the wait.
+/// A drain waits for the new kube-proxy pods before it evicts the pods in `going`. Returns the
+/// number of nodes above which it skips this wait, and the timeout.
 fn kube_proxy_wait_limits(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { MAX_NODES_TO_WAIT_FOR } else { FEW_NODES_WITHOUT_APPS };

@@ -147,10 +147,9 @@ impl InstallPackages {
     }
 }
 
-/// During a rollback, reinstalls the previous package versions. This is needed even if the packages
-/// look unchanged. An earlier agent process may have started a package manager command that is
-/// still running and can still change them. The reinstallation waits until that command releases
-/// its lock.
+/// During a rollback, reinstalls the previous package versions. Does so even if they look
+/// unchanged, because an installation from before the agent restarted may still be running. The
+/// reinstallation waits for the package manager's lock, so it runs last.
 pub(super) async fn restore(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {

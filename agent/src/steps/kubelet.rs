@@ -120,7 +120,7 @@ async fn set_cri_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
 /// longer has this path.
 ///
 /// From 1.34 on, kubeadm moves this path from the Node to instance-config.yaml. A rollback removes
-/// that file. But the older kubeadm refuses to run without the path.
+/// that file, and the older kubeadm refuses to run unless the path is back in the Node.
 pub(super) async fn restore_node(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let Some(json) = backup.read(cx, KEPT_NODE).await? else { return Ok(()) };
     let KeptNode { cri_socket: Some(socket) } = serde_json::from_slice(&json)? else { return Ok(()) };

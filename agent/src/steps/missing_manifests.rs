@@ -58,10 +58,9 @@ pub(super) async fn find(cx: &Context, backup: Option<&Backup>) -> HostResult<Ve
 /// the kubelet is not running, no wait is needed: the kubelet will read all manifests when it
 /// starts.
 ///
-/// The kubelet stops a static pod whose manifest is missing or invalid. It does so even if the
-/// manifest is restored a moment later. The old containers may run for another 30 s with no sign
-/// that they are about to stop. Without this wait, kubeadm would start while the old API server
-/// still answers, and would fail when that server stops.
+/// Once the kubelet has noticed such a manifest, it stops the pod even if the manifest is restored.
+/// But the pod may look healthy for another 30 s. Without this wait, kubeadm could start in that
+/// time, and fail when the API server stops.
 ///
 /// Sometimes the kubelet never stops the pods, for example if it has not reached an API server
 /// since it started. So this function gives up after two minutes and returns `Ok`. The manifests

@@ -9,8 +9,8 @@ use crate::engine::step::{Preparation, StepFailure};
 use crate::host::HostError;
 
 /// How long the step retries the update of the package lists if another package manager process is
-/// running. The step must retry, because `refresh` gives up quickly. `liftlock plan` also calls
-/// `refresh`, and can wait only one minute.
+/// running. A single call of `refresh` gives up quickly, because `liftlock plan` uses it too and
+/// can wait only one minute.
 const RETRY_TIMEOUT: Duration = Duration::from_mins(15);
 
 pub(super) struct RefreshPackages;

@@ -43,9 +43,9 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Checks the downloaded packages against `digests`. The check happens before the agent runs any
-/// program from these packages. It happens only if `step`, which has just ended, is
-/// `fetch-packages` and `digests` is not empty.
+/// Called after each preparation step. After `fetch-packages`, checks the downloaded packages
+/// against `digests`, before the agent runs any program from them. Does nothing if `digests` is
+/// empty.
 ///
 /// `all` lists the node's preparation steps. If they include `pull-images`, the kubeadm package is
 /// always checked, because that step runs the downloaded kubeadm.

@@ -121,9 +121,8 @@ pub(super) async fn stop_when_useless(cx: &Context, backup: &Backup) -> Result<(
     }
 }
 
-/// The kubelet polls the old etcd. When that etcd has stopped, the kubelet asks the API server to
-/// delete etcd's mirror pod. This function returns the latest time at which the kubelet sends this
-/// request.
+/// Returns the time by which the kubelet will have asked the API server to delete etcd's mirror
+/// pod. The kubelet asks at its first poll after the old etcd has stopped.
 fn mirror_pod_deletion_time(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = KUBELET_BACKOFF_RANGE;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };

@@ -40,9 +40,9 @@ const SECOND_CHECK: Duration = Duration::from_secs(5);
 const BROKEN_WATCH: Duration = Duration::from_secs(4);
 /// The time between a kubelet's start and its first status report.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
-/// How long a newly started kubelet waits before it stops unknown containers. It stops them only
-/// after its node has been Ready for some time. An example of an unknown container: a static pod's
-/// container that a kubelet of another minor version has started.
+/// How long a newly started kubelet leaves containers running that it does not recognise, such as
+/// static pods started by a kubelet of another minor version. It stops them only after its node has
+/// been Ready for some time.
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
 /// How long a pod needs to start.
 const POD_START: Duration = Duration::from_secs(2);
@@ -428,10 +428,9 @@ impl World {
 
     /// Stops a container. A running kubelet restarts it shortly afterwards.
     ///
-    /// If the container is the API server, this function also schedules the start of etcd. A real
-    /// kubelet behaves in the same way. It sends a request to delete etcd's old mirror pod, and
-    /// starts the new etcd only when that request has ended. Stopping the API server ends the
-    /// request.
+    /// Stopping the API server also lets the new etcd start, as on a real node. There, the kubelet
+    /// waits for the API server to delete etcd's old mirror pod, and stopping the server ends that
+    /// wait.
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);

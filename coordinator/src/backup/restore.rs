@@ -113,9 +113,10 @@ impl Authorities {
     /// Chooses the active CA and the next CA for the restored state. A next CA exists only during a
     /// CA rotation. `present` is the folder with the coordinator's current CAs.
     ///
-    /// Normally both CAs come from the backup. The exception is a backup that contains the
-    /// coordinator's current CA. The coordinator then keeps its CAs, so that the restore does not
-    /// undo a rotation. If it has no next CA, it takes the one from the backup.
+    /// If the coordinator's active CA is one of the backup's CAs, it stays active, so that the
+    /// restore does not undo a rotation. The coordinator then also keeps its next CA, or takes the
+    /// backup's if it has none. If the active CA is not in the backup, both CAs come from the
+    /// backup.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];

@@ -257,9 +257,9 @@ impl From<Status> for CliError {
     }
 }
 
-/// Returns whether a request failed because the connection to the coordinator broke. The function
-/// checks whether the `Status` has a source error. The gRPC client sets one when the connection
-/// breaks. A `Status` from the coordinator never has one.
+/// Returns whether a request failed because the connection to the coordinator broke. This is
+/// assumed if the status has the code `Unavailable` or a source error. Only the gRPC client sets a
+/// source error; a status sent by the coordinator never has one.
 ///
 /// The connection can also break because the coordinator rejects the client's certificate. In TLS
 /// 1.3, a server can do this after the client has established the connection.

@@ -27,9 +27,8 @@ pub const AGENT_LIFE: i64 = DAY;
 /// The lifetime of an operator's or viewer's certificate, in seconds. After the certificate
 /// expires, its owner needs a new join token.
 pub const USER_LIFE: i64 = 7 * DAY;
-/// The lifetime of an older agent's certificate, in seconds. Older agents need this longer
-/// lifetime, because they cannot replace an expired certificate. Older versions of Liftlock used it
-/// for all certificates.
+/// The lifetime, in seconds, that earlier Liftlock releases gave every client certificate. Agents
+/// of those releases still get it, because they cannot replace an expired certificate.
 pub const OLD_LIFE: i64 = 30 * DAY;
 /// The lifetime of the coordinator's own certificates, in seconds. At startup, the coordinator
 /// renews a certificate if half of this time has passed. A shorter lifetime would not be safer:

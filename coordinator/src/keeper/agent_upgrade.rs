@@ -2,8 +2,8 @@
 //! coordinator only tells the agent to start the upgrade.
 //!
 //! The coordinator upgrades one agent at a time, and waits until this agent has reconnected with
-//! the new version. The coordinator stores the new version number before it tells the agent to
-//! upgrade. So it still waits for this agent after its own restart.
+//! the new version. The expected version is stored before the upgrade starts, so the wait continues
+//! even if the coordinator restarts.
 //!
 //! A node normally gets no lease while its agent is being upgraded. But if the coordinator restarts
 //! during that upgrade, the old agent may get a lease. The old agent then runs no steps while the

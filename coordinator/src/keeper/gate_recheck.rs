@@ -1,10 +1,9 @@
 //! Checks the gates again before the upgrade of each node. While a gate is closed, the rollout
 //! waits. When the gate opens, the rollout continues by itself.
 //!
-//! If a gate is closed, the coordinator at once asks the control planes for new facts. Their agents
-//! wait [`FACTS_INTERVAL_MS`] milliseconds before they collect the facts. Because the agents do the
-//! waiting, the coordinator needs no timer. So this code also works with the simulation's virtual
-//! time.
+//! While a gate is closed, the coordinator polls the control planes for facts. It sends each
+//! request at once, and the agents wait [`FACTS_INTERVAL_MS`] before they collect the facts. So the
+//! coordinator needs no timer, and this code also works in the simulation's virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,9 +56,9 @@ pub(super) enum Clearance {
 }
 
 impl State {
-    /// Checks whether the gates allow the upgrade of this node. All gates must be open. Every
-    /// connected control plane must also have sent fresh facts. Facts are fresh if no lease has
-    /// started or ended since they were sent. This function requests any missing facts.
+    /// Checks whether the gates allow the upgrade of this node. Each time a lease has started or
+    /// ended, first asks the control planes for new facts, and returns `Awaited` until all
+    /// connected ones have answered.
     ///
     /// It also requests new facts from a worker that is about to get its lease. Only the worker's
     /// own agent can see whether the worker's files have changed.
@@ -120,12 +119,10 @@ impl State {
         Clearance::Closed(hold)
     }
 
-    /// Whether the coordinator is still waiting for this worker's report on the files that kubeadm
-    /// overwrites. This function also requests the report, unless it was already requested after
-    /// the last start or end of a lease.
+    /// Asks this worker to report on the files that kubeadm overwrites, and returns true while the
+    /// report is pending. Asks again only after a lease has started or ended.
     ///
-    /// The coordinator compares the report with the files that the rollout has recorded for this
-    /// worker. If no files are recorded, no report is requested.
+    /// Does not ask if the rollout has no earlier record of these files to compare the report with.
     fn awaits_worker(&mut self, rollout: &Rollout, planned: &PlannedNode) -> bool {
         let node = &planned.name;
         if planned.role.is_control_plane() {

@@ -75,7 +75,7 @@ impl State {
         }
     }
 
-    /// Starts to use the complete report of each node that was just confirmed as a control plane.
+    /// Restores the unfiltered facts of each node that is now confirmed as a control plane.
     ///
     /// A node counts as a control plane only after a known control plane has confirmed this role.
     /// Until then, [`Self::within_role`] removes the claimed role and the cluster facts from the

@@ -1156,7 +1156,7 @@ fn revoking_a_nodes_join_token_also_revokes_its_earlier_join_token() {
 }
 
 #[test]
-fn user_cannot_log_in_with_or_use_up_the_join_token_of_a_node() {
+fn login_with_a_node_token_fails_and_leaves_the_token_unused() {
     let coordinator = Coordinator::new();
     let token = coordinator.token("cp1");
     assert_fails(coordinator.enroll(&token, ""), &["you cannot log in", "for the agent of node cp1"]);

@@ -205,9 +205,8 @@ impl Keeper {
         }
     }
 
-    /// Revokes the unused tokens of a revoked user, who could otherwise log in again with them.
-    /// This covers the tokens that `user` has created. Operators who revoke their own certificates
-    /// keep these tokens.
+    /// Revokes the unused tokens that the revoked `user` created, so that the user cannot log in
+    /// again with one. Revokes nothing if `user` is the `operator` who ordered the revocation.
     ///
     /// Returns a message that lists the revoked tokens, and any tokens that may still give `user`
     /// access.

@@ -524,8 +524,8 @@ impl OperatorService for Operators {
     }
 }
 
-/// If the nodes have not updated their package lists, adds a hint that these lists may be outdated.
-/// Only a refusal of the gate `version-not-offered` gets this hint.
+/// Unless `refreshed` is true, adds a hint to a `version-not-offered` refusal: the nodes' package
+/// lists may be outdated.
 fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
     if !refreshed && refusal.rule == "version-not-offered" {
         refusal.message.push_str(

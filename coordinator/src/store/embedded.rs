@@ -66,8 +66,8 @@ struct Sled {
     data: Data,
 }
 
-/// A handle to sled's data file. When the handle is dropped, it waits until sled has released its
-/// lock on this file. The handle is dropped right after the sled database.
+/// A handle to sled's data file. It is dropped right after the database, and its `drop` waits until
+/// sled has unlocked the file.
 ///
 /// The wait is needed because sled can keep the lock after the database was dropped: one of sled's
 /// threads reports a write as finished before it releases the file. Without the wait, this process

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn swapping_in_a_database_leaves_no_extra_folder_if_there_was_no_old_database() {
+    fn restoring_onto_a_new_machine_leaves_no_extra_folder() {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("store");
         let exchange = StoreSwap::begin(&store, folder.path().join("other")).unwrap();

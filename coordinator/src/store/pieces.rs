@@ -29,8 +29,8 @@ pub(super) const MAX_WRITES: usize = 192 * 1024;
 /// record's key from the piece's number.
 const PIECE_SEPARATOR: char = '\0';
 
-/// The key that stores the number of staged writes. A staged write is a part of a large batch. The
-/// write is stored under a temporary key, and must still be copied to its real key.
+/// The key of a large batch's commit marker. Its value is the number of writes that are staged
+/// under temporary keys, or 0 once all were copied to their real keys.
 pub(super) const STAGED_COUNT_KEY: &[u8] = b"\xffto-take-up";
 
 /// The prefix of the temporary keys that hold a large batch. No record's key can start with this

@@ -3,11 +3,10 @@
 //! All records are in memory. Without a limit, the coordinator of a large cluster would need more
 //! memory with every upgrade.
 //!
-//! If an agent reports a lease that the store does not know, the coordinator concludes that the
-//! store was restored from an older copy. If pruning made the store forget a lease, the coordinator
-//! would reach this conclusion by mistake. So the store keeps the fencing tokens of all granted
-//! leases ([`Granted`]). It also keeps all `fence-raised` records, which the coordinator writes
-//! when an agent reports an unknown lease.
+//! Pruning keeps the fencing tokens of all granted leases ([`Granted`]). Otherwise, if an agent
+//! reported a pruned lease, the coordinator would wrongly conclude that the store was restored from
+//! an older copy. Pruning also keeps the `fence-raised` records, which note the unknown leases that
+//! agents have reported.
 //!
 //! The store also keeps its records of the `UpgradePlan` objects that have started a rollout.
 //! Otherwise an old object could start a second rollout.
@@ -96,9 +95,8 @@ impl Saved {
         Ok(())
     }
 
-    /// Returns the number of the oldest rollout to keep. The store keeps as many of the newest
-    /// rollouts as possible, up to a total of `nodes` nodes. All rollouts of the newest upgrade
-    /// path are kept regardless of this limit.
+    /// Returns the number of the oldest rollout to keep. Keeps the newest rollouts whose node
+    /// counts add up to at most `nodes`, and always the whole newest upgrade path.
     fn first_kept_rollout(&self, nodes: usize) -> u64 {
         let Some((newest, rollout)) = self.newest() else { return 0 };
         let path = newest.saturating_sub(u64::from(rollout.path.stop.saturating_sub(1)));

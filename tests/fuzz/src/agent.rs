@@ -44,8 +44,8 @@ const POLLS_BETWEEN_MESSAGES: usize = 100;
 /// message is prefixed with its length. If the first byte of the input is odd, the agent requires
 /// signed plans. No input can contain a valid signature.
 ///
-/// Returns `Some` if the agent reports the end of a lease. For an agent that accepts unsigned
-/// plans, only a successful lease counts.
+/// Returns `Some` if a lease succeeds. If the agent requires signatures, no lease can succeed, so a
+/// failed lease counts too.
 ///
 /// # Panics
 ///

@@ -30,8 +30,8 @@ pub(super) struct SimulatedDisk {
     /// The node's machine. It is set only if the rollout replaces the machine's whole system.
     ///
     /// The simulated disk then also writes the fencing token to a file on this machine. The agent
-    /// needs this file, because it exports the file to the new system. A missing file also tells
-    /// the agent that the system was replaced.
+    /// exports this file to the new system. If the file is missing, the agent knows that the system
+    /// was replaced.
     machine: Option<Twin>,
     state: Arc<Mutex<State>>,
 }

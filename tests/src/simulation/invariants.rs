@@ -53,9 +53,8 @@ struct NodeInvariants {
     journal: Option<JournalSeen>,
     /// Maps each of the agent's leases to its expiry time, as the agent last learned it.
     held_until: BTreeMap<u64, Duration>,
-    /// The plan for which the node was last backed up. This backup also satisfies
-    /// `Invariant::BackupFirst` for later leases of the same plan. So they may change the node
-    /// before their own backup step has ended.
+    /// The plan for which the node was last backed up. `Invariant::BackupFirst` requires one backup
+    /// per plan, not one per lease.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,

@@ -369,9 +369,8 @@ impl Schedule {
 /// Returns two faults. First an operator pauses the rollout. Later, while no node has a lease, the
 /// coordinator's store is restored from an old copy.
 ///
-/// In this case the coordinator has little evidence that its store is outdated. If a node held a
-/// lease, its journal would show that the store is outdated. Without a lease, the coordinator can
-/// rely only on the fencing tokens that the nodes have seen.
+/// Such a restore is hard to detect, because no agent reports a running lease. Only the agents'
+/// fencing tokens show that the store is outdated.
 fn restored_in_a_pause(random: &mut Random) -> [ScheduledFault; 2] {
     let paused = random.time(START_SPAN..START_SPAN + NODE_SPAN);
     let restored = paused + random.time(NODE_SPAN..3 * NODE_SPAN);

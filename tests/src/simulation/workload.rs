@@ -133,10 +133,9 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 }
 
 impl Wanted {
-    /// Chooses a kind of rollout at random, and returns its schedule. `raise` is the schedule of a
-    /// plain upgrade. A plain upgrade is the most likely choice, and `raise` is then returned
-    /// unchanged. For other kinds of rollout, the function adapts `raise`, and may also change the
-    /// simulated cluster.
+    /// Chooses a kind of rollout at random. Most often, returns `raise`, the schedule of a plain
+    /// upgrade, unchanged. Otherwise adapts it to the chosen kind, which may need a different
+    /// cluster.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let random = &mut Random::apart(raise.seed, 7);
         match random.within(0..100) {

@@ -57,8 +57,8 @@ pub struct Kubelet {
     /// The time at which the kubelet will stop the containers that the previous kubelet version
     /// started. `None` unless the kubelet's minor version has changed.
     ///
-    /// Each restart of the kubelet sets a new time. The `u32` is the number of the restart that has
-    /// set it.
+    /// The `u32` is the kubelet's start count when the time was set. If the kubelet restarts, the
+    /// wait begins again.
     looks_at: Option<(u32, Instant)>,
 }
 

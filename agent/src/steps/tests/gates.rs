@@ -164,7 +164,7 @@ fn kubeadm_is_stopped_after_a_long_time_without_output() {
 }
 
 #[test]
-fn agent_on_a_worker_blames_the_api_server_but_never_coredns_if_kubeadm_hangs() {
+fn kubeadm_timeout_on_a_worker_is_never_blamed_on_coredns() {
     let leased = Leased::new(&Twin::new(shape(1, 1)), "w1", Role::Worker);
     let cx = leased.context(&leased.step("kubeadm-upgrade-node"));
     let reason = || leased.twin.drive(diagnosis(&cx)).done().unwrap();

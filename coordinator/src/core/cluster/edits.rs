@@ -106,9 +106,8 @@ pub struct RewrittenFile {
 }
 
 impl RewrittenFile {
-    /// Compares this report with `earlier`, a previous report on the same file. Each report lists
-    /// the settings that the upgrade would overwrite. Returns the settings that are new in this
-    /// report.
+    /// Returns the settings that the upgrade would overwrite, except those already listed in
+    /// `earlier`, a previous report on the same file.
     ///
     /// Only edits of the file count. If the file has not changed since `earlier`, the result is
     /// empty, even if the cluster's configuration has changed.

@@ -92,8 +92,8 @@ impl EtcdMinor {
     }
 }
 
-/// Finds the etcd members that are too old for a direct upgrade to the etcd of the target
-/// Kubernetes version. Returns the minor version of that etcd, and these members.
+/// Returns the etcd minor version that comes with Kubernetes `target`, and the members that are too
+/// old to upgrade to it directly.
 ///
 /// Returns `None` if no member is too old, or if the operator has pinned etcd to an older minor
 /// version.

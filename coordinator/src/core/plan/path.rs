@@ -298,9 +298,9 @@ impl PredictedStop<'_> {
         if self.number == 1 { situation } else { situation.predicted() }
     }
 
-    /// Lets the gate `unknown-minor` check the final version, `target`, when planning has failed at
-    /// this stop. Returns the gate's input as if the cluster were upgraded directly to `target`.
-    /// Returns `None` if this stop can be planned.
+    /// If this stop is impossible, returns the situation for a direct upgrade to `target`. The path
+    /// ends at an impossible stop, so the gate `unknown-minor` would otherwise never check
+    /// `target`.
     ///
     /// The other gates cannot use this input, because they depend on the intermediate stops.
     fn direct_upgrade_situation(&self, target: KubernetesVersion) -> Option<Situation<'_>> {

@@ -30,8 +30,8 @@ pub fn prepare(role: Role, version: KubernetesVersion) -> Vec<Step> {
 /// The switch is needed only if each minor release has its own repository. If no step installs a
 /// package, nothing is added.
 ///
-/// The new step comes right before the first package installation. A rollback undoes steps in
-/// reverse order, so it restores all packages before it switches the repository back.
+/// The new step comes right before `install-kubeadm`, the first step that needs the new repository
+/// to install a package.
 pub fn with_switched_repository(mut steps: Vec<Step>, version: KubernetesVersion) -> Vec<Step> {
     if let Some(first) = steps.iter().position(|step| matches!(step, Step::InstallKubeadm { .. })) {
         steps.insert(first, Step::SwitchRepository { version });
@@ -199,9 +199,9 @@ pub fn keep_a_snapshot() -> Vec<Step> {
 /// Returns the steps that delete the Node objects of `leavers`, the machines that have left the
 /// cluster. One of the remaining control planes runs these steps.
 ///
-/// Control planes leave one at a time, and the steps also remove their etcd member. `answered` says
-/// whether the leaving control plane could still make a backup. If it could not, the steps first
-/// take a snapshot of etcd.
+/// A control plane always leaves alone, and the steps also remove its etcd member. Normally it
+/// takes a snapshot of etcd before it leaves. If it cannot, for example because it is dead,
+/// `answered` is false and these steps start with the snapshot instead.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

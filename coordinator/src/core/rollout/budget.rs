@@ -210,8 +210,9 @@ impl Rollout {
 
     /// Finds a node in the pool of `planned` that must be retried first.
     ///
-    /// A node that waits for a retry counts against `maxUnavailable`, so it can block `planned`
-    /// forever. Retrying it first is safe, because it is already unavailable.
+    /// Nodes that wait for a retry count against `maxUnavailable`. If they use up this budget,
+    /// `planned` cannot start until one of them is upgraded. So they may go ahead of `planned`.
+    /// This is safe, because they already count as unavailable.
     ///
     /// While leases are active, only a node in the zone of these leases is returned.
     fn node_to_retry_first(&self, planned: &PlannedNode) -> Option<&PlannedNode> {

@@ -29,9 +29,9 @@ pub enum Event {
         lease: Lease,
         /// What the lease is for, such as an upgrade or a rollback.
         purpose: Purpose,
-        /// The time at which the lease is granted, in milliseconds since the Unix epoch. The value
-        /// comes from the clock that measures soak times. That clock can differ from the wall
-        /// clock.
+        /// The time at which the lease is granted, in milliseconds since the Unix epoch. During a
+        /// soak time, the value follows a monotonic clock, so that a change of the system time
+        /// cannot shorten or extend the soak time.
         soak_time_ms: u64,
         /// What is currently known about the files that kubeadm overwrites on this node; empty if
         /// nothing is known.

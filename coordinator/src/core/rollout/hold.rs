@@ -125,9 +125,8 @@ impl Hold {
         self.in_files("cannot be upgraded yet")
     }
 
-    /// Returns a message about files that prevent a node's upgrade. The message starts with the
-    /// node's name and the phrase in the argument `what`, such as `cannot be upgraded yet`. The
-    /// rest of the message gives the files, the reason and the fix.
+    /// If the node waits because of unreadable or edited files, returns a message with the cause
+    /// and the fix. `what` follows the name of the node, as in "w1 cannot be upgraded yet".
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(

@@ -23,8 +23,8 @@ impl Rollout {
     /// Records the current state of the files that kubeadm overwrites, so that later edits can be
     /// detected.
     ///
-    /// `earlier` is the rollout of the previous stop, if any. Edits that were made during that
-    /// rollout remain new edits, because the operator has not seen them in any plan.
+    /// `earlier` is the rollout of the previous stop, if any. Edits made during that rollout still
+    /// count as late edits, because no plan has warned the operator that they would be overwritten.
     #[must_use]
     pub fn with_file_baseline(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {

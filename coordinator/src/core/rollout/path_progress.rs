@@ -18,9 +18,9 @@ use sha2::{Digest, Sha256};
 use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::Membership;
 
-/// The length of a node's hash, in characters. This hash covers the node's part of a plan. The
-/// coordinator stores the hashes for all later stops. The hashes are short, because a plan may have
-/// thousands of nodes. They only need to detect accidental changes, not attacks.
+/// The length, in hexadecimal digits, of the hash of a node's entry in a plan. The hashes are
+/// short, because one is stored per node and later stop, and there may be thousands of nodes. They
+/// only need to detect accidental changes, not attacks.
 const SEAL: usize = 16;
 
 /// The current stop of an upgrade path, and the stops that follow. Only the field `next` changes

@@ -94,9 +94,9 @@ pub fn cluster_rollback_refusal(plan: &Plan) -> Option<String> {
 /// Whether the plan changes the minor version of etcd. After such a change, the old etcd can no
 /// longer read the data.
 ///
-/// minors.toml gives the etcd version for each Kubernetes minor version. If the plan changes the
-/// Kubernetes minor version and minors.toml lacks the old or the new one, the result is true.
-/// Always false for an external etcd, which no plan changes.
+/// minors.toml gives the etcd version for each Kubernetes minor version. If the plan upgrades from
+/// or to a minor version that is missing there, a change is assumed. A patch upgrade never counts
+/// as a change. Always false for an external etcd, which no plan changes.
 pub fn changes_etcd_minor(plan: &Plan) -> bool {
     let etcd = |version: KubernetesVersion| minors().of(version.minor).and_then(Minor::etcd_minor);
     let (from, to) = (etcd(plan.from_version), etcd(plan.to_version));

@@ -63,8 +63,8 @@ pub struct Rollout {
     /// For each node, the state of the files that kubeadm will overwrite. This state was recorded
     /// at the start of the rollout. A node has no entry if its agent did not report the files.
     ///
-    /// If somebody edits these files during the rollout, the upgrade may overwrite the edits. When
-    /// an operator accepts the loss of these edits, the node's entry is removed.
+    /// This state is used to detect later edits that the upgrade would overwrite. If an operator
+    /// accepts the loss of such edits, the node's entry is removed, which turns the check off.
     #[serde(default)]
     pub known_files: Arc<BTreeMap<NodeName, RewrittenFiles>>,
 }

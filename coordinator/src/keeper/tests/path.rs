@@ -326,7 +326,7 @@ fn pause_and_abort_also_work_between_two_stops() {
 }
 
 #[test]
-fn aborting_during_the_last_node_of_one_version_cancels_the_remaining_versions() {
+fn abort_at_the_end_of_a_stop_cancels_the_later_stops() {
     let InstantCluster { coordinator, mut agents, .. } = InstantCluster::new();
     coordinator.apply();
     for agent in agents.values() {

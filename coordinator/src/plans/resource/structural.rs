@@ -6,10 +6,10 @@
 //! `UpgradePlan` document.
 //!
 //! The schema tells API servers to keep unknown fields, so that the coordinator can refuse an
-//! object that has one. By default, an API server removes unknown fields. Before Kubernetes 1.25,
-//! it never reports this. For example, if a user misspelled the field `accepted`, the API server
-//! would remove the field. No gate would then be accepted, and the user would not see why. The
-//! disadvantage of keeping unknown fields is that kubectl does not check field names itself.
+//! object that has one. Otherwise an API server would drop a misspelled field, and the user would
+//! not see why the setting has no effect. Before Kubernetes 1.25, there would not even be a
+//! warning. The disadvantage of keeping unknown fields is that kubectl does not check field names
+//! itself.
 //!
 //! The schema has no defaults, because an API server would write them into the object as if the
 //! user had set them.

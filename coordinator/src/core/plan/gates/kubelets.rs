@@ -5,8 +5,9 @@
 //!
 //! A load balancer can connect an upgraded kubelet to an older API server. This is known to break
 //! kubelets during the upgrade to 1.31. So a gate refuses the upgrade to 1.31 if the kubelet of a
-//! control plane uses a load balancer. The gate does not apply to other versions. If it did, it
-//! would always be closed, because kubeadm before 1.33 makes every kubelet use the load balancer.
+//! control plane uses a load balancer. The gate is limited to 1.31, because kubeadm before 1.33
+//! points every kubelet at the load balancer. A gate for all versions would refuse every upgrade of
+//! such a cluster.
 
 use liftlock_proto::version::KubernetesVersion;
 

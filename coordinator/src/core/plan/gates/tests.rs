@@ -647,7 +647,7 @@ fn edit_of_kube_proxy_is_reported_only_once_for_three_control_planes() {
 }
 
 #[test]
-fn obsolete_admission_plugin_blocks_the_upgrade_only_if_it_would_stay_in_the_manifest() {
+fn removed_admission_plugin_blocks_the_upgrade_unless_kubeadm_drops_it() {
     let mut report = cluster_at(29);
     let mut set = |fate| {
         let file = "/etc/kubernetes/manifests/kube-apiserver.yaml";

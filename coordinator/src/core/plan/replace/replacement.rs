@@ -337,9 +337,9 @@ pub fn closed_before(
 /// Checks whether an etcd member may be added or removed now. Returns `None` if so, and otherwise
 /// the reason why not.
 ///
-/// An unhealthy member does not block removals if the plan removes that member. But it always
-/// blocks additions, because the unhealthy member and the new member would both count towards the
-/// size of the quorum.
+/// To add a member, all members must be healthy: an unhealthy member and a member that has not
+/// started yet both count towards the size of the quorum, but cannot vote. To remove a member, only
+/// the members that stay must be healthy.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,

@@ -236,7 +236,7 @@ fn paused_rollout_still_rolls_back_a_node_after_a_blocked_drain() {
 
 // Invariant: CRASH-8
 #[test]
-fn zone_goes_first_if_one_of_its_agents_reports_a_lease_that_the_coordinator_lost() {
+fn zone_with_a_recovered_lease_is_upgraded_first() {
     let start = pooled(&["w1@w/a", "w2@w/b"], vec![pool("w", 1)], 0);
     let found = after(&start, &[Event::LeaseFound { node: name("w2"), lease: lease(1) }]);
     assert_eq!(due(&found), ["w2"]);

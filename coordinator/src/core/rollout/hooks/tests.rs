@@ -223,7 +223,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn hook_points_such_as_before_node_can_be_formatted_and_parsed_again() {
+fn hook_moment_round_trips_through_text() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,
