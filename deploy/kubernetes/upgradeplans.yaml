@@ -380,7 +380,7 @@ spec:
                       `Swap`.
                     items:
                       description: A kubeadm preflight check.
-                      pattern: ^[A-Za-z0-9-]+$
+                      pattern: ^[A-Za-z0-9._-]+$
                       type: string
                     type: array
                   onBlocked:

@@ -401,7 +401,7 @@ fn control_planes() -> impl Strategy<Value = ControlPlanes> {
 
 fn policies() -> impl Strategy<Value = Policy> {
     let gates = prop::sample::subsequence(gates::acceptable_names().collect::<Vec<_>>(), 0..4);
-    let checks = prop::collection::vec("[A-Za-z0-9-]{1,12}", 0..3);
+    let checks = prop::collection::vec("[A-Za-z0-9._-]{1,12}", 0..3);
     let on_failure = prop::sample::select(OnFailure::ALL.to_vec());
     let nodes = (on_blocked_actions(), workers(), control_planes());
     (1u32.., any::<[bool; 4]>(), checks, gates, on_failure, nodes).prop_map(

@@ -40,7 +40,7 @@ pub struct GateName(#[serde(deserialize_with = "known_gate")] String);
 /// A kubeadm preflight check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
-#[schemars(with = "String", extend("pattern" = "^[A-Za-z0-9-]+$"))]
+#[schemars(with = "String", extend("pattern" = "^[A-Za-z0-9._-]+$"))]
 pub struct PreflightCheck(#[serde(deserialize_with = "preflight_check")] String);
 
 /// A duration in whole seconds, at least 1.
@@ -166,8 +166,8 @@ fn preflight_check<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
         return Ok(text);
     }
     Err(de::Error::custom(format!(
-        "\"{text}\" is not the name of a kubeadm preflight check. Hint: Use letters, digits and dashes, \
-         such as CoreDNSMigration"
+        "\"{text}\" is not the name of a kubeadm preflight check. Hint: Copy the name from kubeadm's \
+         error, such as CoreDNSMigration"
     )))
 }
 

@@ -117,9 +117,10 @@ pub fn kubeadm_upload_certs(configuration: &str) -> Argv {
 /// while the machine joins.
 pub const JOIN_CONFIGURATION: &str = "join.yaml";
 
-/// Returns whether the text can be the name of a preflight check: only letters, digits and dashes.
+/// Returns whether the text can be the name of a preflight check. Some names contain a file name,
+/// such as `FileAvailable--etc-kubernetes-kubelet.conf`, so dots and underscores are valid too.
 pub fn preflight_check_name(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
 }
 
 /// The name that stands for all preflight checks in `--ignore-preflight-errors`.

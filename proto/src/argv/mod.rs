@@ -177,6 +177,16 @@ mod tests {
     }
 
     #[test]
+    fn preflight_checks_that_are_named_after_files_are_passed_to_kubeadm() {
+        for name in
+            ["FileAvailable--etc-kubernetes-kubelet.conf", "FileContent--proc-sys-net-ipv4-ip_forward"]
+        {
+            let argv = kubeadm_upgrade_node(&[name.to_owned()]);
+            assert_eq!(argv.last(), Some(&format!("--ignore-preflight-errors={name}")));
+        }
+    }
+
+    #[test]
     fn dpkg_query_format_string_uses_escape_sequences_for_tabs_and_newlines() {
         let query = dpkg_query("kube*");
         assert_eq!(query[2], "--showformat=${Package}\\t${Version}\\t${db:Status-Abbrev}\\n");

@@ -231,6 +231,15 @@ fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
 }
 
 fn policy_rules(policy: &Policy) -> Vec<Refusal> {
+    let mut refusals = shared_option_rules(policy);
+    refusals.extend(refuse_unknown_gates(policy));
+    refusals.extend(pools::policy_rules(policy));
+    refusals.extend(strategy::policy_rules(policy));
+    refusals
+}
+
+/// Refuses invalid values of the options that upgrades and replacements share.
+pub(super) fn shared_option_rules(policy: &Policy) -> Vec<Refusal> {
     let mut refusals: Vec<Refusal> = policy
         .ignore_preflight_errors
         .iter()
@@ -238,14 +247,11 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
         .map(|name| {
             refusal!(
                 "preflight-name",
-                "\"{name}\" is not the name of a kubeadm preflight check. Hint: Use a name that has only \
-                 letters, digits and dashes, such as CoreDNSMigration"
+                "\"{name}\" is not the name of a kubeadm preflight check. Hint: Copy the name from \
+                 kubeadm's error, such as CoreDNSMigration"
             )
         })
         .collect();
-    refusals.extend(refuse_unknown_gates(policy));
-    refusals.extend(pools::policy_rules(policy));
-    refusals.extend(strategy::policy_rules(policy));
     if policy.drain_timeout_seconds == 0 {
         refusals.push(Refusal::of(
             "drain-timeout",

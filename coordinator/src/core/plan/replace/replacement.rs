@@ -22,7 +22,7 @@ use crate::core::plan::gates::{
     cannot_join_on_cgroup_v1, etcd_alarm, has_external_etcd, not_ready, suggestion,
 };
 use crate::core::plan::membership::Membership;
-use crate::core::plan::planning::{planned_node, seal};
+use crate::core::plan::planning::{planned_node, seal, shared_option_rules};
 use crate::core::plan::refusal::Refusal;
 use crate::core::plan::sequence::{
     API_OUTAGE, DRAIN_ONLY_NODE, end_memberships, join, leave, prepare_to_join,
@@ -49,6 +49,7 @@ pub fn plan(
     policy: &Policy,
 ) -> Result<Plan, Vec<Refusal>> {
     let mut refusals = refuse_unknown_gates(policy);
+    refusals.extend(shared_option_rules(policy));
     let Some(cluster) = &report.cluster else {
         refusals.push(Refusal::no_report(report.no_report_message()));
         return Err(refusals);

@@ -306,3 +306,10 @@ fn new_machine_with_cgroup_v1_is_refused() {
     policy.ignore_preflight_errors = vec!["SystemVerification".to_owned()];
     assert_eq!(refusals(&policy), []);
 }
+
+#[test]
+fn replacement_with_invalid_options_is_refused() {
+    let invalid =
+        Policy { ignore_preflight_errors: owned(&["a/b"]), drain_timeout_seconds: 0, ..policy("w1", &[]) };
+    assert_eq!(rules(&report(), &invalid), ["preflight-name", "drain-timeout"]);
+}
