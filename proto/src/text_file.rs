@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use encoding_rs::UTF_8;
+use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE};
 
 /// An error: a file contains bytes that are invalid in its encoding. Lines and columns are counted
 /// from 1.
@@ -19,13 +19,18 @@ pub struct NotText {
 }
 
 /// Decodes a file's content and removes any byte order mark. The content is read as UTF-16 if the
-/// mark says so, and otherwise as UTF-8.
+/// mark says so, or if the first character has a zero byte. Otherwise it is read as UTF-8.
 ///
 /// # Errors
 ///
 /// If the content is not valid in its encoding.
 pub fn decode(content: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    let (text, encoding, is_broken) = UTF_8.decode(content);
+    let without_mark = match content {
+        [1..=127, 0, ..] => UTF_16LE,
+        [0, 1..=127, ..] => UTF_16BE,
+        _ => UTF_8,
+    };
+    let (text, encoding, is_broken) = without_mark.decode(content);
     if !is_broken {
         return Ok(text);
     }
@@ -46,13 +51,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn utf16_file_with_a_byte_order_mark_is_decoded() {
+    fn utf16_is_decoded_with_or_without_a_byte_order_mark() {
         let text = "names = [\"köln\"]\n";
         assert_eq!(decode(text.as_bytes()).as_deref(), Ok(text));
         assert_eq!(decode(format!("\u{feff}{text}").as_bytes()).as_deref(), Ok(text));
         for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
             let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(bytes).collect();
             assert_eq!(decode(&utf16).as_deref(), Ok(text));
+            assert_eq!(decode(&utf16[2..]).as_deref(), Ok(text));
         }
     }
 
