@@ -1,20 +1,21 @@
 //! Defines the general options of an upgrade, each in one entry.
 //!
-//! An option has three forms: a field of the stored [`Policy`](crate::plan::Policy), a field of an
-//! `UpgradePlan` document, and a command-line flag. The forms cannot share one Rust type. Documents
-//! and flags must refuse invalid values, but a stored plan must stay readable in every later
-//! version. So each form is generated from the list in this file.
+//! An option appears in the stored [`Policy`](crate::plan::Policy), in `UpgradePlan` documents, on
+//! the command line and in JSON output. These forms cannot share one Rust type. Documents and flags
+//! must refuse invalid values, but a stored plan must stay readable in every later version. So each
+//! form is generated from the list in this file.
 
 /// Passes the list of options to the macro `$generate`.
 ///
 /// An entry starts with the option's description, name, type and default. The description appears
-/// in `--help`, in the JSON schema and in the reference. Three settings follow:
+/// in `--help`, in the JSON schema and in the reference. These settings follow:
 ///
 /// | setting | content | where it is used |
 /// |---|---|---|
 /// | `stored` | serde's attributes | `proto/src/plan.rs` |
 /// | `document` | the type that validates the value | `coordinator/src/document/spec.rs` |
 /// | `flag` | clap's attributes | `coordinator/src/cli/general_options.rs` |
+/// | `output` (optional) | serde's attributes for `-o json` | `coordinator/src/view/policy.rs` |
 ///
 /// A plan's hash covers the stored form. To keep the hashes of existing plans, do not reorder the
 /// entries, and give each new entry `stored(skip_serializing_if = "is_default")`.
@@ -31,7 +32,8 @@ macro_rules! general_options {
                     flag(
                         long = "drain-timeout", value_name = "DURATION", default_value = "10m",
                         value_parser = parse_seconds
-                    );
+                    ),
+                    output(rename = "drain_timeout_s");
 
                 /// Delete pods that no controller would recreate. Without this option, the drain of
                 /// a node with such pods fails.

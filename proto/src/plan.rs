@@ -58,7 +58,8 @@ named! {
 macro_rules! define_policy {
     ($(#[$about:meta] $Group:ident {$(
         $(#[$doc:meta])+
-        $name:ident: $Type:ty = $default:expr, stored $stored:tt, document $document:tt, flag $flag:tt;
+        $name:ident: $Type:ty = $default:expr,
+            stored $stored:tt, document $document:tt, flag $flag:tt $(, output $output:tt)?;
     )+})+) => {
         /// The operator's settings for an upgrade. They are fixed before the rollout starts.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use jiff::{Span, SpanRelativeTo};
 /// The text is not a valid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{text}\" is not a valid duration. Hint: Write a whole number with a unit, such as 90s, 10m or 1h. \
-     The minimum is 1s"
+    "\"{text}\" is not a valid duration. Hint: Write a number with a unit, such as 90s, 10m or 1h. \
+     Use whole seconds, from 1s to 49710d"
 )]
 pub struct DurationError {
     text: String,
@@ -33,7 +33,8 @@ mod tests {
         assert_eq!(parse_seconds("10m"), Ok(600));
         assert_eq!(parse_seconds("1h 30m"), Ok(5400));
         assert_eq!(parse_seconds("8d"), Ok(8 * 24 * 3600));
-        for text in ["", "10", "0s", "-1m", "500ms", "10 parsecs", "200000h h"] {
+        assert!(parse_seconds("49710d").is_ok());
+        for text in ["", "49711d", "10", "0s", "-1m", "500ms", "10 parsecs", "200000h h"] {
             assert!(parse_seconds(text).is_err(), "{text:?} parsed");
         }
     }

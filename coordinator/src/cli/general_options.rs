@@ -10,7 +10,8 @@ use crate::cli::duration::parse_seconds;
 macro_rules! define_flags {
     ($(#[$about:meta] $Group:ident {$(
         $(#[doc = $doc:tt])+
-        $name:ident: $Type:ty = $default:expr, stored $stored:tt, document $document:tt, flag $flag:tt;
+        $name:ident: $Type:ty = $default:expr,
+            stored $stored:tt, document $document:tt, flag $flag:tt $(, output $output:tt)?;
     )+})+) => {$(
         #[$about]
         #[derive(Debug, Clone, Args)]

@@ -214,7 +214,7 @@ mod tests {
             (&["--on-failure", "halt"], "spec.policy.onFailure"),
             (&["--max-unavailable", "2"], "spec.workers.maxUnavailable"),
             (&["--failure-budget", "1"], "spec.workers.failureBudget"),
-            (&["--on-blocked", "w1=skip"], "spec.policy.onBlocked"),
+            (&["--on-blocked", "w1=skip"], "spec.policy.onBlocked or spec.workers.nodes"),
             (&["--strategy", "surge"], "spec.workers.strategy"),
             (&["--redeploy"], "spec.policy.redeploy"),
             (&["--control-planes", "cp1"], "spec.controlPlanes.nodes"),

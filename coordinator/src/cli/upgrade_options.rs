@@ -111,7 +111,7 @@ struct PolicyArgs {
 /// The document field for each command-line argument that this file declares.
 const FIELDS: [(&str, &str); 10] = [
     ("[VERSION]", "spec.toVersion"),
-    ("--on-blocked", "spec.policy.onBlocked"),
+    ("--on-blocked", "spec.policy.onBlocked or spec.workers.nodes"),
     ("--control-planes", "spec.controlPlanes.nodes"),
     ("--max-unavailable", "spec.workers.maxUnavailable"),
     ("--canary", "spec.workers.canary.nodes"),
@@ -232,9 +232,11 @@ mod tests {
         let (command, schema) = (command(), crate::document::schema().to_value());
         let flags = command.get_arguments().filter_map(clap::Arg::get_long).map(|long| format!("--{long}"));
         for argument in flags.chain(["[VERSION]".to_owned()]) {
-            let field = field_for(&argument).unwrap_or_else(|| panic!("{argument} has no entry in FIELDS"));
-            let known = field.split('.').fold(&schema, |parent, name| &parent["properties"][name]);
-            assert!(known.is_object(), "documents have no field {field}");
+            let fields = field_for(&argument).unwrap_or_else(|| panic!("{argument} has no entry in FIELDS"));
+            for field in fields.split(" or ") {
+                let known = field.split('.').fold(&schema, |parent, name| &parent["properties"][name]);
+                assert!(known.is_object(), "documents have no field {field}");
+            }
         }
     }
 

@@ -48,7 +48,10 @@ fn describe(schema: &Value) -> Option<String> {
         ("integer", Some(least), Some(most)) => format!("a whole number from {least} to {most}"),
         ("boolean", ..) => "true or false".to_owned(),
         ("array", ..) => {
-            format!("a list; each entry is {}", schema.get("items").and_then(describe).unwrap_or_default())
+            format!(
+                "a list in [brackets]; each entry is {}",
+                schema.get("items").and_then(describe).unwrap_or_default()
+            )
         }
         ("object", ..) => {
             let fields = schema.get("properties").and_then(Value::as_object);

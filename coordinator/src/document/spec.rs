@@ -52,7 +52,7 @@ macro_rules! define_policy_spec {
     ($(#[$about:meta] $Group:ident {$(
         $(#[doc = $doc:tt])+
         $name:ident: $Type:ty = $default:expr,
-            stored $stored:tt, document($Validated:ty $(: $mode:ident)?), flag $flag:tt;
+            stored $stored:tt, document($Validated:ty $(: $mode:ident)?), flag $flag:tt $(, output $output:tt)?;
     )+})+) => {
         /// The general options of a [`Policy`]. Each value is checked while it is parsed.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

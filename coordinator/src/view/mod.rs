@@ -19,6 +19,7 @@ pub mod notify;
 pub(crate) mod outputs;
 pub mod paint;
 pub mod plan;
+pub mod policy;
 pub mod pools;
 pub mod preview;
 pub mod protect;

@@ -4,14 +4,13 @@
 use std::fmt::Write as _;
 
 use liftlock_proto::argv::{Argv, commands, kubeadm_upgrade_apply_rollback};
-use liftlock_proto::blocked::{NodePolicy, OnBlocked};
+use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::convert::MessageError;
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::{PackageManager, PackageSource};
-use liftlock_proto::plan::{OnFailure, Plan, PlannedNode, Policy, Replacement, Role};
+use liftlock_proto::plan::{Plan, PlannedNode, Role};
 use liftlock_proto::step::{self, Step};
-use liftlock_proto::strategy::Strategy;
 use liftlock_proto::v1;
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_proto::workers::Place;
@@ -27,7 +26,8 @@ use crate::view::addons::AddonsView;
 use crate::view::edits::{self, EditView};
 use crate::view::forecast::ForecastView;
 use crate::view::paint::{Paint, Tone};
-use crate::view::pools::{PoolView, is_none, write_pools};
+use crate::view::policy::{self, PolicyView};
+use crate::view::pools::{PoolView, write_pools};
 use crate::view::{View, counted};
 
 /// The coordinator's answer to a request for a plan. It has either one plan per stop, or the
@@ -95,54 +95,14 @@ pub struct PlanView {
     pub point_of_no_return: Option<PointOfNoReturnView>,
     #[serde(skip)]
     way_back: PointOfNoReturn,
+    #[serde(skip)]
+    risks: Vec<String>,
     /// A text that says which nodes join the cluster and which leave it; omitted if all nodes stay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub membership: Option<String>,
     /// The new release of etcd, if the plan upgrades only etcd; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdRelease>,
-}
-
-/// The options of an upgrade.
-#[derive(Debug, Serialize)]
-pub struct PolicyView {
-    /// The time limit for a drain, in seconds.
-    pub drain_timeout_s: u32,
-    /// Whether a drain deletes pods that no controller would recreate.
-    pub delete_unmanaged_pods: bool,
-    /// Whether a drain deletes pods that have emptyDir volumes. The data in these volumes is lost.
-    pub delete_empty_dir_data: bool,
-    /// kubeadm preflight checks whose errors are ignored.
-    pub ignore_preflight_errors: Vec<String>,
-    /// Names of accepted gates.
-    pub accepted: Vec<String>,
-    /// What to do when all attempts to upgrade a node have failed.
-    pub on_failure: OnFailure,
-    /// Whether the upgrade replaces each node's whole operating system.
-    pub redeploy: bool,
-    /// Whether workers are upgraded only at the last stop of a path. There is an exception: a
-    /// worker is also upgraded at an earlier stop if its kubelet would otherwise become too old.
-    pub workers_skip_stops: bool,
-    /// How many workers may fail without stopping the upgrade of the other nodes; omitted if 0.
-    #[serde(skip_serializing_if = "is_none")]
-    pub failure_budget: u32,
-    /// The node that is replaced, and the machine that replaces it. Omitted if the plan is an
-    /// upgrade.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replacement: Option<Replacement>,
-    /// The nodes that will be the control planes after the upgrade; omitted if the current control
-    /// planes stay.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub control_planes: Vec<String>,
-    /// How the workers are upgraded; omitted if they are upgraded in place.
-    #[serde(skip_serializing_if = "Strategy::is_in_place")]
-    pub strategy: Strategy,
-    /// What to do when a worker cannot be drained; omitted if it is `pause`.
-    #[serde(skip_serializing_if = "OnBlocked::is_pause")]
-    pub on_blocked: OnBlocked,
-    /// Settings for individual workers; omitted if there are none.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub nodes: Vec<NodePolicy>,
 }
 
 /// The steps that the plan has for one node.
@@ -209,40 +169,10 @@ pub struct PointOfNoReturnView {
     pub why: String,
 }
 
-/// Says what happens after a node has failed.
-fn when_a_node_fails(policy: OnFailure) -> &'static str {
-    match policy {
-        OnFailure::Halt => "no other node is upgraded, and you decide how to continue (--on-failure)",
-        OnFailure::RollBackNode => "it is rolled back, and you decide how to continue",
-        OnFailure::RollBackCluster => "every changed node is rolled back, in reverse order",
-    }
-}
-
 impl From<v1::Refusal> for RefusalView {
     fn from(message: v1::Refusal) -> Self {
         let v1::Refusal { rule, message, acceptable } = message;
         Self { rule, message, acceptable }
-    }
-}
-
-impl From<Policy> for PolicyView {
-    fn from(policy: Policy) -> Self {
-        Self {
-            drain_timeout_s: policy.drain_timeout_seconds,
-            delete_unmanaged_pods: policy.delete_unmanaged_pods,
-            delete_empty_dir_data: policy.delete_empty_dir_data,
-            ignore_preflight_errors: policy.ignore_preflight_errors,
-            accepted: policy.accepted,
-            on_failure: policy.on_failure,
-            redeploy: policy.redeploy,
-            workers_skip_stops: policy.workers_skip_stops,
-            failure_budget: policy.workers.failure_budget,
-            replacement: policy.replacement,
-            control_planes: policy.control_planes.nodes,
-            strategy: policy.workers.strategy,
-            on_blocked: policy.on_blocked,
-            nodes: policy.workers.nodes,
-        }
     }
 }
 
@@ -260,6 +190,7 @@ impl From<Plan> for PlanView {
             PointOfNoReturn::Nowhere | PointOfNoReturn::Behind => None,
         };
         Self {
+            risks: policy::risks(&plan),
             id: plan.id.into(),
             hash: plan.hash,
             from_version: plan.from_version,
@@ -493,7 +424,7 @@ impl PlanView {
         if let Some(etcd) = self.etcd {
             text.push_str(&why_etcd(etcd));
         }
-        let _ = writeln!(text, "When a node fails: {}", when_a_node_fails(self.policy.on_failure));
+        let _ = writeln!(text, "When a node fails: {}", self.policy.when_a_node_fails());
         write_pools(&mut text, self);
         if self.policy.redeploy {
             let _ = writeln!(
@@ -523,8 +454,8 @@ impl PlanView {
                  than the API server"
             );
         }
-        if !self.policy.accepted.is_empty() {
-            let _ = writeln!(text, "Accepted gates: {}", self.policy.accepted.join(", "));
+        for risk in &self.risks {
+            let _ = writeln!(text, "{risk}");
         }
         text
     }
@@ -644,7 +575,7 @@ fn point_of_no_return_text(cause: Cause, to: KubernetesVersion) -> String {
         Cause::ApiMinor => format!(
             "After this step, API servers of {minor} may store objects in a format that older API servers \
              cannot read. From then on, kubeadm does not support a rollback of the whole cluster. You can \
-             still retry or roll back a single failed node"
+             still retry or roll back single nodes"
         ),
     }
 }

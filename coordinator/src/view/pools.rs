@@ -38,11 +38,6 @@ impl From<PlannedPool> for PoolView {
     }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
-pub(super) fn is_none(number: &u32) -> bool {
-    *number == 0
-}
-
 /// Appends one line per pool to `text`. The pools are listed in upgrade order.
 pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
     for pool in &plan.pools {

@@ -5,7 +5,7 @@ use insta::assert_snapshot;
 use jiff::{SignedDuration, Timestamp};
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::packages::PackageSource;
-use liftlock_proto::plan::{OnFailure, Plan, PlannedNode, Policy, Role};
+use liftlock_proto::plan::{OnFailure, Plan, PlannedNode, Policy, Replacement, Role};
 use liftlock_proto::v1;
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_proto::workers::{Canary, Place, PlannedPool, Workers};
@@ -13,6 +13,7 @@ use liftlock_proto::workers::{Canary, Place, PlannedPool, Workers};
 use crate::cli::output::{Format, render, render_one_of_many};
 use crate::cli::plan::{reasons, upgrade_refused};
 use crate::core::cluster::edits::{Edit, Fate};
+use crate::core::plan::blocked::with_on_blocked;
 use crate::core::plan::sequence::{prepare, under_lease};
 use crate::core::rollout::alerts::AlertFilter;
 use crate::core::rollout::conduct::Conduct;
@@ -277,6 +278,27 @@ fn plan_summary_lists_nodes_and_point_of_no_return() {
     assert_snapshot!(
         PlanView::from(plan_between("v1.20.2", "v1.20.9", Policy::default())).summary(Paint::OFF)
     );
+}
+
+#[test]
+fn plan_summary_shows_the_options_that_can_lose_data() {
+    let policy = Policy {
+        delete_unmanaged_pods: true,
+        delete_empty_dir_data: true,
+        ignore_preflight_errors: vec!["all".to_owned()],
+        ..Policy::default()
+    };
+    let mut risky = plan_between("v1.20.2", "v1.20.9", policy);
+    risky.nodes[4].steps = with_on_blocked(risky.nodes[4].steps.clone(), OnBlocked::Force);
+    assert_snapshot!(PlanView::from(risky).summary(Paint::OFF));
+}
+
+#[test]
+fn plan_of_a_replacement_does_not_suggest_the_on_failure_flag() {
+    let replacement = Some(Replacement { old: "w1".parse().unwrap(), with: "n1".parse().unwrap() });
+    let plan = plan_between("v1.20.2", "v1.20.2", Policy { replacement, ..Policy::default() });
+    let summary = PlanView::from(plan).summary(Paint::OFF);
+    assert!(summary.contains("the replacement halts") && !summary.contains("--on-failure"), "{summary}");
 }
 
 #[test]

@@ -59,9 +59,7 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
     let (mut refusals, mut seen) = (Vec::new(), BTreeSet::new());
     for NodePolicy { name, .. } in &policy.workers.nodes {
         let why = match situation.nodes().find(|node| node.name.as_str() == name) {
-            _ if !seen.insert(name) => {
-                "is listed twice in `workers.nodes`. Hint: Remove one of the two entries".to_owned()
-            }
+            _ if !seen.insert(name) => "is listed twice. Hint: Remove one of the two entries".to_owned(),
             Some(node) if !node.control_plane() => continue,
             Some(_) => {
                 "is a control plane. Hint: Set `onBlocked` only for workers, because Liftlock never skips a \
@@ -76,7 +74,8 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
                 )
             }
         };
-        refusals.push(refusal!(gates::ON_BLOCKED.name, "`onBlocked` is set for {name}, which {why}"));
+        refusals
+            .push(refusal!(gates::ON_BLOCKED.name, "--on-blocked or `onBlocked` names {name}, which {why}"));
     }
     let annotated = situation.to_raise().filter(|node| !node.control_plane()).filter_map(|node| {
         let why = annotation(node)?.parse::<OnBlocked>().err()?;
