@@ -78,9 +78,9 @@ pub enum Verb {
 /// The subcommands of `redeploy`.
 #[derive(Debug, Subcommand)]
 pub enum RedeployVerb {
-    /// Restores this node's files from the last copy that the node saved. Run this command after
-    /// the operating system was replaced, and before the kubelet and the agent start. Does nothing
-    /// if the files are already restored. If the command is interrupted, run it again.
+    /// Restores the files that this node saved before its operating system was replaced. Run this
+    /// command before the kubelet and the agent start. If it is interrupted, run it again. After a
+    /// complete restore, another run changes nothing.
     Import {
         /// The folder with the saved files. Without this option, the command uses the setting
         /// `store` under [redeploy] in the configuration file. If neither is set, the command does

@@ -60,7 +60,7 @@ fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
 /// This function tests nothing itself. The tests below run it as a child process.
 #[test]
 #[ignore = "the other tests start it as a child process"]
-fn helper_process_writes_to_disk_for_other_tests() {
+fn child_process_of_the_crash_tests() {
     let Ok(order) = std::env::var(ORDER) else { return };
     let (kind, folder) = order.split_once(':').unwrap();
     let folder = Path::new(folder);
@@ -103,7 +103,7 @@ fn fill_up(folder: &Path) {
 
 fn start(kind: &str, folder: &Path, stdout: Stdio) -> Child {
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "helper_process_writes_to_disk_for_other_tests", "--ignored", "--nocapture"])
+        .args(["--exact", "child_process_of_the_crash_tests", "--ignored", "--nocapture"])
         .env(ORDER, format!("{kind}:{}", folder.display()))
         .stdout(stdout)
         .spawn()

@@ -57,7 +57,7 @@ const PLAN: &str = "p-0123456789ab";
 /// its writes.
 #[test]
 #[ignore = "the other tests start it as a child"]
-fn helper_process_writes_to_disk_for_other_tests() {
+fn child_process_of_the_crash_tests() {
     let Ok(order) = std::env::var(ORDER) else { return };
     let (kind, folder) = order.split_once(':').unwrap();
     let folder = Path::new(folder);
@@ -79,7 +79,7 @@ fn recorded(kind: &str) -> Recording {
     let folder = scratch.path().join("disk");
     std::fs::create_dir(&folder).unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "helper_process_writes_to_disk_for_other_tests", "--ignored", "--nocapture"]);
+    command.args(["--exact", "child_process_of_the_crash_tests", "--ignored", "--nocapture"]);
     command.env(ORDER, format!("{kind}:{}", folder.display())).stdout(Stdio::null());
     let recording = record(&mut command, &folder).unwrap();
     assert!(recording.calls.len() > 20, "{:?}", recording.calls);

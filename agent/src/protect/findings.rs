@@ -112,13 +112,11 @@ impl Finding {
     }
 }
 
-/// Compares every protected path with its earlier state, which is recorded in `manifest`. Ignores
-/// changes that the current protection rules allow. The operator may have added such a rule after
-/// the state was recorded.
+/// Finds the protected paths that have changed since `manifest` was recorded for `plan`. Uses the
+/// current protection rules, so an operator can allow a change afterwards.
 ///
-/// `manifest` comes from the backup that was made for `plan`. If that plan replaced the node's
-/// operating system, the agent had to recreate the saved folders. So for these folders, a different
-/// inode or mount does not count as a change.
+/// If `plan` replaced the operating system, the agent has recreated some folders. Their new inodes
+/// and mounts do not count as changes.
 pub async fn find(
     host: &Host,
     plan: &PlanId,
