@@ -6,7 +6,7 @@ use jiff::{Span, SpanRelativeTo};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "\"{text}\" is not a valid duration. Hint: Write a number with a unit, such as 90s, 10m or 1h. \
-     Use whole seconds, from 1s to 49710d"
+     The range is 1s to 49710d. Fractions of a second are not allowed"
 )]
 pub struct DurationError {
     text: String,

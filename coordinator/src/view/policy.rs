@@ -89,7 +89,7 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
         policy.delete_empty_dir_data.then(|| "Drains delete the data in emptyDir volumes".to_owned()),
         listed_if_any(forced.map(|node| &node.name)).map(|nodes| {
             let seconds = policy.drain_timeout_seconds;
-            format!("After {seconds} s, drains delete pods despite their disruption budgets on: {nodes}")
+            format!("Drains of {nodes} override disruption budgets after {seconds} s")
         }),
         listed_if_any(&policy.ignore_preflight_errors)
             .map(|checks| format!("Ignored preflight checks: {checks}")),

@@ -74,8 +74,10 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
                 )
             }
         };
-        refusals
-            .push(refusal!(gates::ON_BLOCKED.name, "--on-blocked or `onBlocked` names {name}, which {why}"));
+        refusals.push(refusal!(
+            gates::ON_BLOCKED.name,
+            "you set --on-blocked (`onBlocked`) for {name}, which {why}"
+        ));
     }
     let annotated = situation.to_raise().filter(|node| !node.control_plane()).filter_map(|node| {
         let why = annotation(node)?.parse::<OnBlocked>().err()?;
