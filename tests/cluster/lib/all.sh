@@ -16,6 +16,7 @@
 . "$HERE/lib/checks.sh"
 . "$HERE/lib/state.sh"
 . "$HERE/lib/liftlock.sh"
+. "$HERE/lib/json.sh"
 . "$HERE/lib/faults.sh"
 . "$HERE/lib/restoration.sh"
 . "$HERE/lib/replacement.sh"

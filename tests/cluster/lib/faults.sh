@@ -1,11 +1,5 @@
 # shellcheck shell=bash
-# The faults that scenarios inject during an upgrade, and the functions that check their effects.
-
-# at_step NODE STEP: whether the node is at that step under its lease
-at_step() {
-  liftlock status -o json 2>/dev/null |
-    jq --exit-status --arg node "$(named "$1")" --arg step "$2" 'any(.nodes[]; .name == $node and .phase == "leased" and .step == $step)' > /dev/null
-}
+# The faults that scenarios inject during an upgrade.
 
 # kubeadm_upgrade_pid NODE: prints the host's pid for the `kubeadm upgrade` process on the node. The
 # arguments must match as well as the program's name, because a step also runs kubeadm for short
@@ -18,7 +12,7 @@ kubeadm_upgrade_pid() {
 
 # kubeadm_upgrades NODE STEP: waits until the step runs `kubeadm upgrade` on the node
 kubeadm_upgrades() {
-  within 600 "$2 on $1" at_step "$1" "$2"
+  reaches "$1" "$2"
   within 60 "kubeadm upgrade on $1" kubeadm_upgrade_pid "$1"
 }
 
@@ -36,25 +30,6 @@ kill_between_renames() {
     grep -qE 'rename[a-z0-9]* resumed>.* = -?[0-9]' "$LOGS/strace.txt"; then
     die "kubeadm on $1 was not killed between its renames of $2.yaml"
   fi
-}
-
-# lease_resumed NODE: how often the node's lease was resumed
-lease_resumed() { jq --arg node "$(named "$1")" '[.[] | select(.kind == "lease-resumed" and .node == $node)] | length' "$LOGS/history.json"; }
-
-# leases_of NODE: how many leases the node was granted
-leases_of() { jq --arg node "$(named "$1")" '[.[] | select(.kind == "lease-granted" and .node == $node)] | length' "$LOGS/history.json"; }
-
-# agent_said NODE TEXT
-agent_said() { grep -qF -- "$2" "$LOGS/agent-$1.log"; }
-
-# undone NODE STEP: how often the step was undone
-undone() {
-  jq --arg node "$(named "$1")" --arg step "$2" '[.[] | select(.kind == "step-undone" and .node == $node and (.text | contains($step)))] | length' "$LOGS/history.json"
-}
-
-# starts_of NODE STEP: how often the step was started
-starts_of() {
-  jq --arg node "$(named "$1")" --arg step "$2" '[.[] | select(.kind == "step-started" and .node == $node and (.text | contains($step)))] | length' "$LOGS/history.json"
 }
 
 # unmanaged_pod NODE: creates a pod without a controller, so that the node's drain fails. A drain

@@ -80,7 +80,7 @@ liftlock_start() {
   within 60 "the agents of all nodes to connect" agents_connected
 }
 
-agents_connected() { [ "$(liftlock nodes -o json | grep -c '"connected": true')" = $((CONTROL_PLANES + WORKERS)) ]; }
+agents_connected() { liftlock nodes -o json | holds "map(select(.connected)) | length == $((CONTROL_PLANES + WORKERS))"; }
 
 # gates_to_accept: prints the rules that an operator must accept with this number of control planes and
 # workers

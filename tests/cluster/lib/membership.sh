@@ -12,7 +12,7 @@ replace_() {
 # cluster keeps these tokens for a while.
 let_in() {
   kubectl_ --namespace kube-system get secrets --field-selector type=bootstrap.kubernetes.io/token -o json |
-    jq --raw-output '.items[] | select(.data.description // "" | @base64d | startswith("Liftlock")) | .data["token-secret"] | @base64d'
+    jq --raw-output '.items[] | select(.data.description // "" | @base64d | contains("Liftlock")) | .data["token-secret"] | @base64d'
 }
 
 # keeps_secrets: searches for leaked secrets of Liftlock's bootstrap tokens, and prints where it

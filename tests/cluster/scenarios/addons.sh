@@ -57,10 +57,14 @@ RECORD
   lay "$TO" second new
 }
 
+shown() { liftlock plan "$TO" -o json "$@"; }
+
 proof() {
   local said
-  grep -qF "1 created, 1 changed, 1 pruned, 1 unchanged" "$LOGS/plan.txt" || echo "the plan did not show the changes of the add-ons"
-  grep -qF "Deployment metrics/metrics: spec.template.spec.containers[0].env[0].value" "$LOGS/plan.txt" || echo "the plan did not name the field"
+  holds '[.addons[].changes[] | "\(.kind) \(.object)"] | sort == ["changed Deployment metrics/metrics", "created ConfigMap metrics/new",
+    "pruned ConfigMap metrics/old", "unchanged Namespace metrics"]' < "$LOGS/plan.txt" || echo "the plan did not show the changes of the add-ons"
+  holds 'any(.addons[].changes[]; .object == "Deployment metrics/metrics" and .fields[0] == "spec.template.spec.containers[0].env[0].value")' \
+    < "$LOGS/plan.txt" || echo "the plan did not name the field"
   said=$(kubectl_ get deployment metrics --namespace metrics -o 'jsonpath={.spec.template.spec.containers[0].env[0].value} {.status.updatedReplicas}')
   [ "$said" = "second 1" ] || echo "the new Deployment is not rolled out: $said"
   kubectl_ get configmap new theirs --namespace metrics > /dev/null || echo "a ConfigMap is missing: new or theirs"

@@ -2,7 +2,7 @@
 ABOUT="another process holds dpkg's lock for half a minute during the worker's first installation"
 
 fault() {
-  within 600 "cp1's last steps" at_step cp1 verify-node
+  reaches cp1 verify-node
   # The Perl script takes dpkg's lock in the same way as dpkg (F_SETLK with F_WRLCK). It holds the
   # lock until its standard input is closed.
   installation_waits | on w1 perl -e '
@@ -13,7 +13,7 @@ fault() {
 }
 
 installation_waits() {
-  within 600 "w1's first installation" at_step w1 install-kubeadm
+  reaches w1 install-kubeadm
   sleep 30
   at_step w1 install-kubeadm || die "the installation did not wait for the lock"
 }

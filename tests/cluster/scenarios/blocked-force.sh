@@ -13,7 +13,7 @@ before() {
   done
   pod w1 > "$LOGS/pod-w1"
   pod w2 > "$LOGS/pod-w2"
-  planned "${POLICY[@]}" > "$LOGS/forecast.txt"
+  planned "${POLICY[@]}" -o json > "$LOGS/forecast.json"
 }
 
 after() {
@@ -26,8 +26,8 @@ after() {
 }
 
 proof() {
-  jq --exit-status --arg w1 "${PREFIX}w1" --arg w2 "${PREFIX}w2" '.phase == "halted" and (.reason | contains("could not be drained")) and
-    ([.nodes[] | select(.name == $w1 or .name == $w2) | .phase] == ["raised", "quarantined"])' "$LOGS/status-halted.json" > /dev/null ||
+  holds '.phase == "halted" and (.reason | names($w2)) and [.nodes[] | select(.role == "worker").phase] == ["raised", "quarantined"]' \
+    --arg w2 "${PREFIX}w2" < "$LOGS/status-halted.json" && happened node-quarantined w2 ||
     echo "w1 was not upgraded, or w2 was not skipped: see $LOGS/status-halted.json"
   [ "$(cat "$LOGS/w2-halted")" = "$FROM" ] || echo "w2 was not rolled back: $(cat "$LOGS/w2-halted")"
   [ "$(cat "$LOGS/pod-w2")" = "$(cat "$LOGS/pod-w2-halted")" ] || echo "the pod of w2 was moved although its budget allows no disruption"
@@ -35,7 +35,8 @@ proof() {
   # w1 has one lease, for its upgrade. w2 has three: for the attempt in which it was skipped, for
   # its rollback, and for its upgrade.
   [ "$(leases_of w1) $(leases_of w2)" = "1 3" ] || echo "the workers had $(leases_of w1) and $(leases_of w2) leases"
-  grep -q last-w1 "$LOGS/forecast.txt" && grep -q last-w2 "$LOGS/forecast.txt" || echo "the forecast did not name both budgets: see $LOGS/forecast.txt"
+  holds '[.forecast.findings[] | select(.kind == "blocked") | "\(.budgets[].name) \(.on_blocked)"] | ["last-w1 force", "last-w2 skip"] - . == []' \
+    < "$LOGS/forecast.json" || echo "the forecast did not name both budgets: see $LOGS/forecast.json"
 }
 
 is_counted() { [ "$(kubectl_ get poddisruptionbudget "last-$1" -o 'jsonpath={.status.currentHealthy}')" = 1 ]; }

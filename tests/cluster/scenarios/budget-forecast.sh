@@ -37,7 +37,8 @@ END
 }
 
 fault() {
-  within 900 "w2's drain to wait for the budget" waits_for_it
+  reaches w2 drain
+  within 300 "w2's drain to wait for the budget" waits_for_it
   kubectl_ patch poddisruptionbudget last --type merge --patch '{"spec": {"minAvailable": 0}}'
 }
 
@@ -47,7 +48,5 @@ is_counted() { [ "$(kubectl_ get poddisruptionbudget last -o 'jsonpath={.status.
 
 forecast() { planned -o json | jq .forecast; }
 
-waits_for_it() {
-  at_step w2 drain &&
-    liftlock status -o json | jq --exit-status 'any(.nodes[]; .last_output // "" | contains("The disruption budget last needs 1 healthy pods"))'
-}
+# The words are those of the API server, which the agent passes on.
+waits_for_it() { node_is w2 '.phase == "leased" and .step == "drain" and (.last_output | names("The disruption budget last needs 1 healthy pods"))'; }

@@ -28,7 +28,7 @@ fault() {
   within 300 "the API, while kubeadm replaces it" dns_gone
   if kubeadm_waits; then
     # The agent stops kubeadm if kubeadm prints nothing for six minutes.
-    within 900 "the agent to end the silent kubeadm" was_said "CoreDNS (0 of"
+    within 900 "the agent to end the silent kubeadm" failed_for_dns
   else
     within 600 "the next node to wait for CoreDNS" is_on_hold
   fi
@@ -37,9 +37,9 @@ fault() {
 
 # Old releases of kubeadm wait for CoreDNS, current ones do not.
 kubeadm_waits() { [ "$(minor "$TO")" -lt 31 ]; }
-is_on_hold() { liftlock status -o json | jq --exit-status '.reason // "" | contains("coredns-unready")'; }
+is_on_hold() { status_is '.reason | names("coredns-unready")'; }
 
-was_said() { liftlock history -o json | jq --exit-status --arg text "$1" 'any(.[]; .kind == "step-failed" and (.text | contains($text)))'; }
+failed_for_dns() { liftlock history -o json | holds 'any(.[]; .kind == "step-failed" and (.text | names("kubeadm-upgrade-apply") and names("CoreDNS")))'; }
 
 proof() {
   if kubeadm_waits; then

@@ -24,8 +24,8 @@ before() {
   wanted misspelt "$TO" acepted | kubectl_ apply -f -
   within 60 "a downgrade to be refused" is back Accepted False Downgrade
   within 60 "an unknown field to be refused" is misspelt Accepted False Unreadable
-  kubectl_ get upgradeplan misspelt -o 'jsonpath={.status.conditions[?(@.type=="Accepted")].message}' |
-    grep -q '^spec.policy.acepted: unknown field' || die "the unknown field is not named"
+  kubectl_ get upgradeplan misspelt -o json |
+    holds 'any(.status.conditions[]; .type == "Accepted" and (.message | names("spec.policy.acepted")))' || die "the unknown field is not named"
 }
 
 begun() {

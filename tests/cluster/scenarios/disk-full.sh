@@ -29,7 +29,6 @@ after() {
 }
 
 proof() {
-  jq --exit-status 'any(.[]; .kind == "lease-failed" and (.text | contains(", but only 0 MiB are free")))' "$LOGS/history.json" > /dev/null ||
-    echo "the reason of the failed lease is not the full disk"
+  happened lease-failed cp1 /etc/kubernetes/tmp "0 MiB" || echo "the reason of the failed lease is not the full disk"
   [ "$(leases_of cp1)" = 2 ] || echo "cp1 did not have one failed lease and one for the retry"
 }

@@ -29,11 +29,10 @@ before() {
     repositories_of "$node" > "$LOGS/sources-$node.txt"
   done
   unmanaged_pod w1
-  liftlock versions > "$LOGS/versions.txt"
   liftlock nodes -o json > "$LOGS/nodes.json"
   jq --exit-status '[.[].packages] | unique == ["dnf, split by minor"]' "$LOGS/nodes.json" ||
     die "not every agent reports that its packages come from dnf: see $LOGS/nodes.json"
-  grep -qF "$TO" "$LOGS/versions.txt" || die "$TO is not offered although its minor has a repository: see $LOGS/versions.txt"
+  is_offered "$TO" || die "$TO is not offered although its minor has a repository: see $LOGS/versions.json"
   for node in $(nodes); do
     diff "$LOGS/sources-$node.txt" <(repositories_of "$node") || die "a check for later minors changed the repositories of $node"
   done

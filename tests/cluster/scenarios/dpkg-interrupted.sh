@@ -2,7 +2,7 @@
 ABOUT="dpkg is killed while it unpacks the worker's kubelet"
 
 fault() {
-  within 600 "w1's drain" at_step w1 drain
+  reaches w1 drain
   on w1 timeout 120 bash -c 'until pkill -KILL --full -- "^/usr/bin/dpkg .*--unpack"; do :; done'
 }
 

@@ -15,8 +15,9 @@ after() {
   liftlock etcd restore --cluster -o json > "$LOGS/refused.json" 2> "$LOGS/refused.txt" || status=$?
   cat "$LOGS/refused.txt"
   if [ "$status" != 3 ] || [ -s "$LOGS/refused.json" ]; then die "the restore was not refused before the loss was accepted (exit status $status)"; fi
-  grep -E 'discards everything .* \(revision [0-9]+, [-0-9]+T[0-9:]+Z\)' "$LOGS/refused.txt"
   liftlock etcd restore --cluster --accept data-loss -o json > "$LOGS/restoration.json"
+  holds '.snapshot as $snapshot | .way == "restore-cluster" and ($refusal | names("data-loss") and names($snapshot.revision) and names($snapshot.taken_at))' \
+    --rawfile refusal "$LOGS/refused.txt" < "$LOGS/restoration.json" || die "the refusal does not name the snapshot's revision and time"
   followed "$LOGS/restoration.json" true
   etcds_tools_back cp1
   within 120 "Ready nodes" kubectl_ wait --for=condition=Ready nodes --all --timeout=60s

@@ -42,8 +42,8 @@ certificates_make() {
 
 before() {
   refused external-etcd
-  { planned -o json || true; } | jq --exit-status '.refusals[0].message | contains("Take an etcd snapshot yourself")' ||
-    die "the refusal does not say that the operator must back up etcd"
+  { planned -o json || true; } | holds '.plan == null and (.refusals[0] | .rule == "external-etcd" and .acceptable and (.message | names("snapshot")))' ||
+    die "the refusal cannot be accepted, or does not mention a snapshot"
 }
 
 proof() {

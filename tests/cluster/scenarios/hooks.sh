@@ -4,7 +4,7 @@ SEEN=/srv/hooks/seen SIGNED=yes
 
 # The configuration of docs/hooks.md.
 before() {
-  local node
+  local node status=0
   program coordinator gate 'id --user --name > /srv/hooks/user
 for file in /var/lib/liftlock-coordinator/ca/ca-key.pem /etc/liftlock/coordinator.toml; do
   ! cat "$file" > /dev/null 2>&1 || echo "$file" >> /srv/hooks/read
@@ -36,8 +36,9 @@ CONFIG
   done
   within 60 "the agents of all nodes to connect again" agents_connected
   wanted absent | on coordinator install -m 0644 /dev/stdin /srv/plan.yaml
-  ! liftlock plan -f /srv/plan.yaml > "$LOGS/unknown.txt" 2>&1 || die "a plan with a hook that no node has was not refused"
-  grep -q unknown-hook "$LOGS/unknown.txt" || die "a hook that no node has is not refused as unknown-hook: see $LOGS/unknown.txt"
+  liftlock plan -f /srv/plan.yaml -o json > "$LOGS/unknown.json" || status=$?
+  ((status == 3)) || die "a plan with a hook that no node has was not refused (exit status $status)"
+  holds 'any(.refusals[]; .rule == "unknown-hook")' < "$LOGS/unknown.json" || die "a hook that no node has is not refused as unknown-hook: see $LOGS/unknown.json"
   wanted mark | on coordinator install -m 0644 /dev/stdin /srv/plan.yaml
 }
 
@@ -67,7 +68,8 @@ proof() {
   jq --exit-status '[.[] | select(.kind == "hook-failed")] | length == 1' "$LOGS/history.json" > /dev/null || echo "the history does not have exactly one failed hook"
 }
 
-held_by_gate() { liftlock status | grep "On hold:.*gate.*nobody has said go"; }
+# The reason must have the hook's name and the hook's own output.
+held_by_gate() { status_is '(.phase | IN("preparing", "running")) and (.reason | names("gate") and names("nobody has said go"))'; }
 
 # program NODE NAME LINE: installs a shell script with this one line in /usr/local/sbin on the node
 program() { printf '#!/bin/sh\n%s\n' "$3" | on "$1" install -m 0755 /dev/stdin "/usr/local/sbin/$2"; }

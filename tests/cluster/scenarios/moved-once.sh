@@ -77,12 +77,11 @@ moves() { echo $(($(bound | wc -l) - $(cat "$LOGS/bound-before"))); }
 
 # drains: prints how many seconds each worker's drain took, according to the coordinator's history
 drains() {
-  jq --compact-output '[group_by(.node)[] | select(any(.[]; .text | endswith(" drain")))
-    | {node: .[0].node,
-       at: (map(select(.kind == "step-started" and (.text | endswith(" started drain")))) | last | .time),
-       end: (map(select(.kind == "step-succeeded" and (.text | endswith(" completed drain")))) | last | .time)}
-    | select(.at and .end)
-    | {(.node): ((.end | sub("\\.[0-9]+Z$"; "Z") | fromdate) - (.at | sub("\\.[0-9]+Z$"; "Z") | fromdate))}] | add' "$LOGS/history.json"
+  local node
+  for node in $(nodes); do
+    happened step-succeeded "$node" drain || continue
+    echo "{\"$(named "$node")\": $(($(time_of -1 step-succeeded "$node" drain) - $(time_of -1 step-started "$node" drain)))}"
+  done | jq --slurp --compact-output add
 }
 
 figures() {

@@ -15,6 +15,5 @@ fault() {
 proof() {
   has_no_node w2 || echo "the Node of w2 is still there"
   [ "$(leases_of w2)" = 0 ] || echo "w2 had a lease"
-  jq --exit-status --arg node "${PREFIX}w2" 'any(.[]; .kind == "node-gone" and .node == $node)' "$LOGS/history.json" > /dev/null ||
-    echo "the history does not say that w2 has left"
+  happened node-gone w2 || echo "the history does not say that w2 has left"
 }

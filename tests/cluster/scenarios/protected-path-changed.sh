@@ -34,7 +34,7 @@ fault() {
   on cp1 sh -c 'echo "currency = DEM" > /etc/default/shop/settings
     rm /etc/default/shop/tool
     echo "ssh-ed25519 BBBB" > /root/.ssh/authorized_keys'
-  within 600 "w1's drain" at_step w1 drain
+  reaches w1 drain
   on w1 sh -c 'printf x | dd of=/etc/default/shop/orders bs=1 seek=1000000 conv=notrunc
     echo 2 > /data/queue/offset'
 }
@@ -45,19 +45,13 @@ after() {
   liftlock status --watch
 }
 
-# told NODE KIND PATH: whether the history has a record of this kind that names the path
-told() {
-  jq --exit-status --arg node "$PREFIX$1" --arg kind "$2" --arg path "$3" \
-    'any(.[]; .kind == $kind and .node == $node and (.text | contains($path)))' "$LOGS/history.json" > /dev/null
-}
-
 proof() {
   diff "$LOGS/settings-before.txt" <(settings) || echo "a change that packages could have made was not undone"
   on cp1 sh -c 'grep -qx "currency = DEM" /etc/kubernetes/tmp/liftlock-*/found-*/etc/default/shop/settings' || echo "the changed file was not kept beside the restored one"
   [ "$(on cp1 cat /root/.ssh/authorized_keys)" = "ssh-ed25519 BBBB" ] || echo "a change that no package could have made was overwritten"
-  told cp1 step-remarked /root/.ssh/authorized_keys || echo "the change of /root/.ssh/authorized_keys was not reported"
+  happened step-remarked cp1 /root/.ssh/authorized_keys || echo "the change of /root/.ssh/authorized_keys was not reported"
   [ "$(on w1 cat /data/queue/offset)" = 2 ] || echo "a program's data in /data was overwritten"
-  told w1 lease-failed /etc/default/shop/orders || echo "/etc/default/shop/orders was not reported"
+  happened lease-failed w1 /etc/default/shop/orders || echo "/etc/default/shop/orders was not reported"
   [ "$(leases_of cp1)" = 1 ] || echo "cp1 had more than one lease"
   [ "$(leases_of w1)" = 2 ] || echo "w1 did not have one failed lease and one for the retry"
 }

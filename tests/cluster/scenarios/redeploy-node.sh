@@ -13,7 +13,7 @@ kept() {
 }
 outlives() { echo "$PERSISTENT"; kept "$1"; }
 
-shown() { liftlock plan "$TO" --commands "$@"; }
+shown() { liftlock plan "$TO" -o json "$@"; }
 
 before() {
   local node
@@ -46,7 +46,10 @@ identity() {
 
 fault() {
   local node
-  for node in $(nodes); do replaced "$node"; done
+  for node in $(nodes); do
+    reaches "$node" redeploy
+    replaced "$node"
+  done
 }
 
 proof() {
@@ -61,7 +64,8 @@ proof() {
     liftlock protect verify "$PREFIX$node" > "$LOGS/verify-$node.txt" || echo "a protected path of $node has changed"
     (within 60 "the export's removal on $node" stores_nothing "$node") || echo "the export of $node still exists"
   done
-  grep -qF /usr/local/sbin/replace-system "$LOGS/plan.txt" || echo "the plan did not show the command"
+  holds 'all(.plan.nodes[]; any(.steps[] | select(.step == "redeploy").commands[]; . == ["/usr/local/sbin/replace-system"]))' < "$LOGS/plan.txt" ||
+    echo "the plan did not show the command"
 }
 
 stores_nothing() { [ -z "$(on "$1" ls -A "$PERSISTENT/liftlock")" ]; }

@@ -8,10 +8,10 @@ APP_MAY_FAIL=yes
 shown() { replace_ cp2 cp4 --dry-run; }
 begun() { replace_ cp2 cp4 --yes; }
 
-before() { liftlock nodes | grep "^${PREFIX}cp4 .*not joined" || die "cp4 has joined already"; }
+before() { is_spare cp4 || die "cp4 has joined already"; }
 
 fault() {
-  within 600 "kubeadm join on cp4" at_step cp4 kubeadm-join
+  reaches cp4 kubeadm-join
   # kubeadm adds the new member to etcd before that member runs. From then on, the quorum needs
   # three of the four members.
   within 120 "the fourth member of etcd" has_members 4

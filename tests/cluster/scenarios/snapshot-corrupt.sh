@@ -23,7 +23,9 @@ before() {
 }
 
 proof() {
-  jq --exit-status 'any(.[]; .kind == "step-failed" and (.text | contains("etcd-snapshot.db cannot be restored. Cause: page")))' "$LOGS/history.json" > /dev/null ||
+  node_is cp1 '.phase == "failed" and .step == "etcd-snapshot"' || echo "cp1 did not fail at etcd-snapshot"
+  # Only the trial restore finds a damaged page of the database.
+  happened step-failed cp1 etcd-snapshot.db page ||
     echo "no step failed because the snapshot cannot be restored"
   [ "$(starts_of cp1 install-kubeadm)" = 0 ] || echo "a change was started on cp1"
   [ "$(leases_of w1)" = 0 ] || echo "w1 had a lease"

@@ -11,8 +11,7 @@ before() {
     sources_of "$node" > "$LOGS/sources-$node.txt"
   done
   unmanaged_pod w1
-  liftlock versions > "$LOGS/versions.txt"
-  grep -qF "$TO" "$LOGS/versions.txt" || die "$TO is not offered although its minor has a repository: see $LOGS/versions.txt"
+  is_offered "$TO" || die "$TO is not offered although its minor has a repository: see $LOGS/versions.json"
   for node in $(nodes); do
     diff "$LOGS/sources-$node.txt" <(sources_of "$node") || die "a check for later minors changed the sources of $node"
   done

@@ -5,15 +5,14 @@ POLICY=(--strategy blue-green --soak 30s --ignore-preflight-errors Swap)
 # Requests to the app fail if they are routed through a node whose container was removed.
 APP_MAY_FAIL=yes
 
-before() { liftlock nodes | grep "^${PREFIX}w2 .*not joined" || die "w2 has joined already"; }
+before() { is_spare w2 || die "w2 has joined already"; }
 
 fault() {
-  within 900 "the new node to soak" status_says "(the soak time) before the old nodes leave"
+  node_becomes w1 '.phase == "emptied"'
+  within 30 "the new node to soak" status_is '.phase == "between-stops" and .reason != null'
   # During the soak time, the old node still exists. It is cordoned and has no pods.
   kubectl_ get node "${PREFIX}w1" -o json | jq --exit-status .spec.unschedulable
 }
-
-status_says() { liftlock status -o json | jq --raw-output .reason | grep "$1"; }
 
 after() { echo w1 > "$STATE/gone"; }
 
@@ -21,6 +20,7 @@ proof() {
   has_no_node w1 || echo "the Node of w1 is still there"
   on w1 test ! -e /etc/kubernetes/kubelet.conf || echo "w1 was not reset"
   [ "$(leases_of cp1) $(leases_of w1) $(leases_of w2)" = "3 2 1" ] || echo "the nodes did not have one lease for each part of the plan"
+  [ $(($(time_of 1 lease-granted w1) - $(time_of 0 lease-ended w1))) -ge 30 ] || echo "w1 left before the end of the soak time"
   ! kubectl_ get nodes -o json | grep --quiet liftlock.dev/not-raised || echo "a node still has Liftlock's taint"
   keeps_secrets
 }

@@ -6,10 +6,9 @@ POLICY=(--control-planes "${PREFIX}cp1,${PREFIX}cp3,${PREFIX}cp4" --ignore-prefl
 APP_MAY_FAIL=yes
 
 before() {
-  liftlock nodes | grep "^${PREFIX}cp4 .*not joined" || die "cp4 has joined already"
+  is_spare cp4 || die "cp4 has joined already"
   planned "${POLICY[@]}" -o json > "$LOGS/path.json"
-  jq --exit-status '[.plan, .onward[]] | map(.membership // .to_version) == $ARGS.positional' "$LOGS/path.json" \
-    --args "$TO" "${PREFIX}cp4 takes the place of ${PREFIX}cp2" > /dev/null || die "the plan does not name the right replacements: see $LOGS/path.json"
+  stops_are "$TO" "${PREFIX}cp4 for ${PREFIX}cp2" < "$LOGS/path.json" || die "the plan does not name the right replacements: see $LOGS/path.json"
 }
 
 after() { echo cp2 > "$STATE/gone"; }

@@ -6,10 +6,9 @@ POLICY=(--strategy surge --ignore-preflight-errors Swap)
 APP_MAY_FAIL=yes
 
 before() {
-  liftlock nodes | grep "^${PREFIX}w3 .*not joined" || die "w3 has joined already"
+  is_spare w3 || die "w3 has joined already"
   planned "${POLICY[@]}" -o json > "$LOGS/path.json"
-  jq --exit-status '[.plan, .onward[]] | map(.membership // .to_version) == $ARGS.positional' "$LOGS/path.json" \
-    --args "$TO" "${PREFIX}w3 takes the place of ${PREFIX}w1" "${PREFIX}w1 takes the place of ${PREFIX}w2" > /dev/null ||
+  stops_are "$TO" "${PREFIX}w3 for ${PREFIX}w1" "${PREFIX}w1 for ${PREFIX}w2" < "$LOGS/path.json" ||
     die "the plan does not name the right replacements: see $LOGS/path.json"
 }
 

@@ -8,7 +8,7 @@ APP_MAY_FAIL=yes
 shown() { replace_ w1 w2 --dry-run; }
 begun() { replace_ w1 w2 --yes; }
 
-before() { liftlock nodes | grep "^${PREFIX}w2 .*not joined"; }
+before() { is_spare w2; }
 
 after() { echo w1 > "$STATE/gone"; }
 
