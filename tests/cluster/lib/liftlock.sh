@@ -74,7 +74,9 @@ liftlock_start() {
   [ -z "${SIGNED:-}" ] || need openssh-client
   say "starting the coordinator and an agent on every node"
   logged coordinator-start coordinator_start
-  logged operator-logs-in operator_logs_in
+  # The login needs a machine of its own and is the same in every scenario. So only the runs with
+  # the complete setup, which includes signatures, test it.
+  [ -z "${SIGNED:-}" ] || logged operator-logs-in operator_logs_in
   # shellcheck disable=SC2046 # one word a node
   together agent_start $(nodes)
   within 60 "the agents of all nodes to connect" agents_connected

@@ -10,13 +10,11 @@ begun() { replace_ cp3 cp4 --accept node-is-gone --yes; }
 before() {
   docker rm --force --volumes "${PREFIX}cp3"
   echo cp3 > "$STATE/gone"
-  within 180 "the Node of cp3 to become unknown" is_missed cp3
+  kubectl_ wait --for=condition=Ready=Unknown "node/${PREFIX}cp3" --timeout=180s || die "the Node of cp3 did not become unknown"
   # Without `--accept node-is-gone`, Liftlock must refuse the plan. Only an operator can know that
   # cp3 will not come back.
   [ "$(replace_ cp3 cp4 --dry-run -o json | jq --raw-output '[.refusals[].rule] | join(" ")')" = node-is-gone ]
 }
-
-is_missed() { [ "$(kubectl_ get node "$PREFIX$1" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}')" = Unknown ]; }
 
 proof() {
   has_no_node cp3 || echo "the Node of cp3 is still there"
