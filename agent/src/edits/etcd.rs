@@ -172,6 +172,32 @@ mod tests {
         assert_eq!(edits(&edited, configured), [format!("--listen-metrics-urls={metrics}")]);
     }
 
+    // Invariant: ETCD-6
+    #[test]
+    fn folders_of_etcd_are_compared_with_kubeadm_config() {
+        let found = |from: &str, to: &str| edits(&REAL.replace(from, to), "");
+        assert_eq!(found(" path: /var/lib/etcd", " path: /x"), ["spec.volumes[etcd-data].hostPath.path=/x"]);
+        assert_eq!(
+            found(" path: /etc/kubernetes/pki/etcd", " path: /x"),
+            ["spec.volumes[etcd-certs].hostPath.path=/x"]
+        );
+        assert_eq!(found("/etc/kubernetes/pki/etcd/server.crt", "/x"), ["--cert-file=/x"]);
+        let mount = "- mountPath: /var/lib/etcd";
+        assert_eq!(
+            found(mount, &format!("{mount}\n      subPath: x")),
+            ["volumeMounts[/var/lib/etcd].subPath=x"]
+        );
+        for flag in ["--data-dir=/x", "--data-dir\n    - /x", "-data-dir=/x"] {
+            assert_eq!(found("--data-dir=/var/lib/etcd", flag), ["--data-dir=/x"]);
+        }
+        assert_eq!(
+            found("    image: ", "    args: [--wal-dir=/x]\n    image: "),
+            ["args=[\"--wal-dir=/x\"]"]
+        );
+        assert_eq!(edits(&REAL.replace("/var/lib/etcd", "/x"), "dataDir: /x"), [""; 0]);
+        assert_eq!(edits(REAL, "dataDir: /x")[0], "--data-dir=/var/lib/etcd");
+    }
+
     #[test]
     fn changed_memory_limit_of_etcd_is_reported() {
         let edited = REAL.replace("      requests:", "      limits: {memory: 8Gi}\n      requests:");

@@ -15,7 +15,7 @@ use crate::twin::Twin;
 const RELEASE: EtcdRelease = EtcdRelease::new(3, 5, 32);
 
 /// Creates a lease that upgrades only etcd on the control plane `node`.
-fn leased(control_planes: usize, node: &'static str) -> Leased {
+pub(super) fn leased(control_planes: usize, node: &'static str) -> Leased {
     let role = Role::ControlPlane;
     let mut leased = Leased::new(&Twin::new(shape(control_planes, 1)), node, role);
     leased.steps = vec![

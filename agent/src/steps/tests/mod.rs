@@ -5,6 +5,7 @@ mod addons;
 mod drain;
 mod engine;
 mod etcd;
+mod etcd_data;
 mod every_step;
 mod gates;
 mod harness;

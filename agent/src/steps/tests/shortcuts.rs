@@ -102,3 +102,24 @@ fn old_api_server_is_stopped_after_kubeadm_has_replaced_its_manifest() {
     assert!(replaced < stopped, "{changes:?}");
     assert!(took < Duration::from_mins(2), "{took:?}");
 }
+
+// Invariant: NODE-3
+#[test]
+fn api_server_that_may_still_have_work_is_not_cut_short() {
+    let command = "    - kube-apiserver\n";
+    for flag in [
+        "--shutdown-delay-duration=20s",
+        "--audit-webhook-config-file=/etc/audit.conf",
+        "--etcd-servers-overrides=/events#https://10.0.0.9:2379",
+    ] {
+        for edited_before in ["back-up-node", "kubeadm-upgrade-apply"] {
+            let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
+            leased.carry_until(edited_before);
+            leased.edit_manifest("kube-apiserver", command, &format!("{command}    - {flag}\n"));
+            leased.twin.settle(Duration::from_mins(1));
+            let (leased, _) = upgrade(leased);
+            assert_eq!(leased.count("stop the container kube-apiserver"), 0, "{flag}");
+            leased.reported("shut down by itself");
+        }
+    }
+}

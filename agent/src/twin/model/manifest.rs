@@ -26,6 +26,23 @@ pub const CRI_SOCKET: &str = "unix:///run/containerd/containerd.sock";
 const KUBELET_KIND: &str = "kind: KubeletConfiguration";
 const WRITTEN: &str = "# written by kubeadm ";
 
+const ETCD_MOUNTS: &str = "    volumeMounts:
+    - mountPath: /var/lib/etcd
+      name: etcd-data
+    - mountPath: /etc/kubernetes/pki/etcd
+      name: etcd-certs
+";
+const ETCD_VOLUMES: &str = "  volumes:
+  - hostPath:
+      path: /etc/kubernetes/pki/etcd
+      type: DirectoryOrCreate
+    name: etcd-certs
+  - hostPath:
+      path: /var/lib/etcd
+      type: DirectoryOrCreate
+    name: etcd-data
+";
+
 /// The name and the address of a node. In the simulation, the address is the name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
@@ -53,11 +70,12 @@ pub fn render(component: &str, image: &str, node: &Node, members: &[Node], confi
     command.extend(own);
     command.extend(configured.iter().map(|(name, value)| format!("{name}={value}")));
     let command = command.join("\n    - ");
+    let (mounts, volumes) = if component == "etcd" { (ETCD_MOUNTS, ETCD_VOLUMES) } else { ("", "") };
     format!(
         "apiVersion: v1\nkind: Pod\nmetadata:\n  creationTimestamp: null\n  labels:\n    component: {component}\n    \
          tier: control-plane\n  name: {component}\n  namespace: kube-system\nspec:\n  containers:\n  - command:\n    \
          - {command}\n    image: {image}\n    imagePullPolicy: IfNotPresent\n    name: {component}\n    \
-         resources: {{}}\n  hostNetwork: true\n  priorityClassName: system-node-critical\nstatus: {{}}\n"
+         resources: {{}}\n{mounts}  hostNetwork: true\n  priorityClassName: system-node-critical\n{volumes}status: {{}}\n"
     )
 }
 
