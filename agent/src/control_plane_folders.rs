@@ -2,6 +2,8 @@
 //! kubeadm-config can override the default folders with `certificatesDir` and `etcd.local.dataDir`.
 //! The agent reads the paths from kubeadm's static pod manifests, so it needs no API server.
 
+use std::fmt;
+
 use camino::{Utf8Path, Utf8PathBuf};
 
 use crate::host::{Files, HostError, HostResult, Layout};
@@ -11,7 +13,10 @@ use crate::kube::static_pod::StaticPod;
 pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 
 /// kubeadm's default folder for etcd's data.
-const ETCD_DATA: &str = "/var/lib/etcd";
+pub const ETCD_DATA: &str = "/var/lib/etcd";
+
+/// The usual place of the write-ahead log in etcd's data folder.
+const ETCD_WAL: &str = "member/wal";
 
 /// The flags of static pods from which the agent reads the path of kubeadm's certificate folder.
 /// Each entry is (static pod, flag, certificate file name). Two pods are listed, because one
@@ -40,12 +45,45 @@ pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8
     Ok(CERTIFICATES.into())
 }
 
-/// The absolute path of this node's etcd data folder. The folder may be a symbolic link. On a
-/// simulated node, the path is not prefixed with the node's root folder.
-pub async fn etcd_data(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
+/// The folders on the host in which etcd keeps its state. They may be symbolic links. On a simulated
+/// node, the paths are not prefixed with the node's root folder.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdFolders {
+    /// The data folder.
+    pub data: Utf8PathBuf,
+    /// The folder of the write-ahead log, unless the log is at its usual place in the data folder.
+    pub wal: Option<Utf8PathBuf>,
+}
+
+impl EtcdFolders {
+    /// The folders that etcd uses with this manifest. etcd's settings name paths in its container,
+    /// and the mounts decide where these paths are on the host.
+    pub fn of(etcd: &StaticPod) -> Self {
+        let setting = |flag, variable| {
+            let path = etcd.flag(flag).or_else(|| etcd.variable(variable));
+            path.map(Utf8Path::new).filter(|path| path.is_absolute())
+        };
+        let on_host = |path: &Utf8Path| normalize(etcd.on_host(path).as_deref().unwrap_or(path));
+        let inside = setting("data-dir", "ETCD_DATA_DIR").unwrap_or(Utf8Path::new(ETCD_DATA));
+        let data = on_host(inside);
+        let wal = on_host(setting("wal-dir", "ETCD_WAL_DIR").unwrap_or(&inside.join(ETCD_WAL)));
+        Self { wal: (wal != data.join(ETCD_WAL)).then_some(wal), data }
+    }
+}
+
+impl fmt::Display for EtcdFolders {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.wal {
+            None => write!(f, "{}", self.data),
+            Some(wal) => write!(f, "{} (with its write-ahead log in {wal})", self.data),
+        }
+    }
+}
+
+/// The folders of this node's etcd. Without a valid manifest, returns kubeadm's default.
+pub async fn etcd(files: &dyn Files, layout: &Layout) -> HostResult<EtcdFolders> {
     let etcd = manifest(files, layout, "etcd").await?;
-    let folder = etcd.as_ref().and_then(|etcd| etcd.flag("data-dir")).map(Utf8Path::new);
-    Ok(normalize(folder.filter(|path| path.is_absolute()).unwrap_or(Utf8Path::new(ETCD_DATA))))
+    Ok(etcd.as_ref().map_or_else(|| EtcdFolders { data: ETCD_DATA.into(), wal: None }, EtcdFolders::of))
 }
 
 /// Reads a static pod's manifest. Returns `None` if the manifest is missing or invalid, for example
@@ -76,7 +114,7 @@ mod tests {
         let files = RealFiles::new(layout.clone());
         let found = async || {
             let certificates = certificates(&files, &layout).await.unwrap().into_string();
-            (certificates, etcd_data(&files, &layout).await.unwrap().into_string())
+            (certificates, etcd(&files, &layout).await.unwrap().data.into_string())
         };
         let are = |certificates: &str, data: &str| (certificates.to_owned(), data.to_owned());
         let put = |pod: &str, flag: &str| {

@@ -29,6 +29,7 @@ pub struct ClusterConfiguration {
     scheduler: Component,
     etcd: Etcd,
     image_repository: Option<String>,
+    certificates_dir: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -42,6 +43,8 @@ struct Etcd {
 struct Component {
     extra_args: ExtraArgs,
     extra_envs: Vec<Named>,
+    /// Only etcd has this field.
+    data_dir: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -97,6 +100,16 @@ impl ClusterConfiguration {
     /// The registry for Kubernetes' images.
     pub fn image_repository(&self) -> &str {
         self.image_repository.as_deref().unwrap_or("registry.k8s.io")
+    }
+
+    /// The folder of the certificates, if the configuration names one.
+    pub fn certificates_dir(&self) -> Option<&str> {
+        self.certificates_dir.as_deref().filter(|folder| !folder.is_empty())
+    }
+
+    /// The data folder of a local etcd, if the configuration names one.
+    pub fn etcd_data_dir(&self) -> Option<&str> {
+        self.etcd.local.as_ref()?.data_dir.as_deref().filter(|folder| !folder.is_empty())
     }
 
     /// Reads the current configuration from the cluster.

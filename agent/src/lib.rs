@@ -32,6 +32,7 @@ pub mod engine;
 pub mod etcd;
 pub mod facts;
 pub mod file_trust;
+pub mod graceful_shutdown;
 pub mod hook_commands;
 pub mod host;
 pub mod identity;

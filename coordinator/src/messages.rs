@@ -302,6 +302,7 @@ pub fn forecast(met: Result<Forecast, String>, durations: Durations) -> v1::Fore
         part: if known.part.is_raise() { String::new() } else { known.part.name().to_owned() },
     };
     v1::Forecast {
+        graceful_api_servers: Vec::new(),
         unknown,
         left_out: u32::try_from(all - findings.len()).unwrap_or(u32::MAX),
         findings: findings.into_iter().map(forecast_finding).collect(),

@@ -1,11 +1,14 @@
 //! Finds changes in etcd's manifest. `kubeadm upgrade diff` does not compare this manifest.
 
-use liftlock_proto::v1::Edit;
+use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_proto::v1::{Edit, EditFate};
 use serde_json::{Value, json};
 
 use super::diff::Difference;
 use super::{Compared, pod};
+use crate::control_plane_folders::{CERTIFICATES, ETCD_DATA, EtcdFolders};
 use crate::host::{Host, HostResult};
+use crate::kube::static_pod::{StaticPod, flags_in};
 use crate::kubeadm_config::ClusterConfiguration;
 
 /// The path of etcd's manifest on a real node.
@@ -13,42 +16,90 @@ pub(super) const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 
 /// The etcd flags that kubeadm sets in at least one of its releases
 /// (cmd/kubeadm/app/phases/etcd/local.go, `getEtcdCommand`). Each flag is paired with its value, or
-/// with `None` if the value can differ between nodes.
-const FLAGS: [(&str, Option<&str>); 22] = [
+/// with `None` if the value can differ between nodes. Flags that name paths are not listed here.
+const FLAGS: [(&str, Option<&str>); 15] = [
     ("--advertise-client-urls", None),
-    ("--cert-file", None),
     ("--client-cert-auth", Some("true")),
-    ("--data-dir", None),
     ("--experimental-initial-corrupt-check", Some("true")),
     ("--experimental-watch-progress-notify-interval", Some("5s")),
     ("--feature-gates", Some("InitialCorruptCheck=true")),
     ("--initial-advertise-peer-urls", None),
     ("--initial-cluster", None),
     ("--initial-cluster-state", None),
-    ("--key-file", None),
     ("--listen-client-urls", None),
     ("--listen-metrics-urls", Some("http://127.0.0.1:2381")),
     ("--listen-peer-urls", None),
     ("--name", None),
-    ("--peer-cert-file", None),
     ("--peer-client-cert-auth", Some("true")),
-    ("--peer-key-file", None),
-    ("--peer-trusted-ca-file", None),
     ("--snapshot-count", Some("10000")),
-    ("--trusted-ca-file", None),
     ("--watch-progress-notify-interval", Some("5s")),
 ];
 
 /// The address of etcd's metrics on a node with an IPv6 address.
 const METRICS_V6: &str = "http://[::1]:2381";
 
-/// The volumes that kubeadm defines in etcd's manifest.
-const VOLUMES: [&str; 2] = ["etcd-certs", "etcd-data"];
+/// The flags with which kubeadm names a file in the folder of etcd's certificates.
+const CERTIFICATE_FLAGS: [(&str, &str); 6] = [
+    ("--cert-file", "server.crt"),
+    ("--key-file", "server.key"),
+    ("--peer-cert-file", "peer.crt"),
+    ("--peer-key-file", "peer.key"),
+    ("--peer-trusted-ca-file", "ca.crt"),
+    ("--trusted-ca-file", "ca.crt"),
+];
 
 /// The operator's changes in etcd's manifest.
 pub(super) fn compare(found: &Value, configuration: &ClusterConfiguration) -> Compared {
-    let configured = configuration.arguments("etcd");
-    pod::compare("etcd", &generated(found, &configured, &configuration.variables("etcd")), found, &configured)
+    pod::compare("etcd", &generated(found, configuration), found, &configuration.arguments("etcd"))
+}
+
+/// Says why kubeadm cannot upgrade this node's etcd in the folders that etcd uses now. `None` if it
+/// can. `patched` says whether kubeadm gets the patches for etcd's manifest.
+pub async fn etcd_folder_refusal(host: &Host, patched: bool) -> HostResult<Option<String>> {
+    let Some(found) = pod(host, "etcd", MANIFEST).await? else { return Ok(None) };
+    let configuration = ClusterConfiguration::read(host).await?;
+    let (now, after) = (folders(&found)?, folders_after_upgrade(&found, &configuration, patched)?);
+    let configured = configuration.etcd_data_dir().unwrap_or(ETCD_DATA);
+    let problem = if now != after {
+        format!("kubeadm would start it on {after}. Note: The cluster would lose data")
+    } else if now.data != configured && !host.files.exists(&host.layout.at(configured)).await? {
+        format!(
+            "kubeadm would fail to copy {configured}, which does not exist. Hint: Create {configured} as an \
+             empty folder"
+        )
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(format!(
+        "etcd keeps its data in {now}, but {problem}. Hint: Name the folders that etcd uses in the ConfigMap \
+         kubeadm-config (`etcd.local.dataDir` and `etcd.local.extraArgs`)"
+    )))
+}
+
+fn folders(manifest: &Value) -> HostResult<EtcdFolders> {
+    Ok(EtcdFolders::of(&StaticPod::parse("etcd", manifest.to_string().as_bytes())?))
+}
+
+fn folders_after_upgrade(
+    found: &Value,
+    configuration: &ClusterConfiguration,
+    patched: bool,
+) -> HostResult<EtcdFolders> {
+    if !patched {
+        return folders(&generated(found, configuration));
+    }
+    // Patches keep all volumes and mounts, but not all flags.
+    let lost = compare(found, configuration).edits.into_iter().filter(|edit| edit.fate() == EditFate::Lost);
+    let mut after = found.clone();
+    if let Some(command) = container(&mut after).and_then(|etcd| etcd["command"].as_array_mut()) {
+        command.extend(lost.map(|edit| Value::from(format!("{}={}", edit.setting, edit.instead))));
+    }
+    folders(&after)
+}
+
+fn container(manifest: &mut Value) -> Option<&mut Value> {
+    let containers = manifest.pointer_mut("/spec/containers")?.as_array_mut()?;
+    containers.iter_mut().find(|container| container["name"] == "etcd")
 }
 
 /// The changes that the operator has made to etcd's manifest, in the format of `kubeadm upgrade
@@ -69,20 +120,23 @@ pub(super) async fn difference(host: &Host) -> HostResult<Option<Difference>> {
 }
 
 /// Returns etcd's manifest as kubeadm would write it, without the operator's changes. `found` is
-/// the current manifest. `configured` and `variables` are the etcd flags and environment variables
-/// from kubeadm-config.
-fn generated(found: &Value, configured: &[(String, String)], variables: &[&str]) -> Value {
+/// the current manifest. No path is taken from it, because an edited path would then look like
+/// kubeadm's own.
+fn generated(found: &Value, configuration: &ClusterConfiguration) -> Value {
+    let (configured, variables) = (configuration.arguments("etcd"), configuration.variables("etcd"));
+    let data = configuration.etcd_data_dir().unwrap_or(ETCD_DATA);
+    let certificates = format!("{}/etcd", configuration.certificates_dir().unwrap_or(CERTIFICATES));
+    let volumes = [("etcd-certs", certificates.as_str()), ("etcd-data", data)];
     let mut made = found.clone();
-    let is_ours = |item: &Value| VOLUMES.iter().any(|name| item["name"] == *name);
-    if let Some(volumes) = made.pointer_mut("/spec/volumes").and_then(Value::as_array_mut) {
-        volumes.retain(is_ours);
+    if let Some(spec) = made.get_mut("spec").and_then(Value::as_object_mut) {
+        let volume =
+            |(name, path)| json!({"name": name, "hostPath": {"path": path, "type": "DirectoryOrCreate"}});
+        spec.insert("volumes".to_owned(), volumes.map(volume).into());
     }
-    let containers = made.pointer_mut("/spec/containers").and_then(Value::as_array_mut);
-    let Some(etcd) = containers.into_iter().flatten().find(|container| container["name"] == "etcd") else {
-        return made;
-    };
-    if let Some(mounts) = etcd.get_mut("volumeMounts").and_then(Value::as_array_mut) {
-        mounts.retain(is_ours);
+    let Some(etcd) = container(&mut made) else { return made };
+    etcd["volumeMounts"] = volumes.map(|(name, path)| json!({"name": name, "mountPath": path})).into();
+    if let Some(etcd) = etcd.as_object_mut() {
+        etcd.remove("args");
     }
     if let Some(resources) = etcd.get_mut("resources").filter(|resources| **resources != json!({})) {
         // Early releases of kubeadm add a request for 100Mi of ephemeral storage to etcd's
@@ -97,20 +151,20 @@ fn generated(found: &Value, configured: &[(String, String)], variables: &[&str])
     if let Some(env) = etcd.get_mut("env").and_then(Value::as_array_mut) {
         env.retain(|variable| variables.iter().any(|name| variable["name"] == *name));
     }
-    let args = etcd["command"].as_array().cloned().unwrap_or_default();
-    let kept = args.iter().filter_map(Value::as_str).filter_map(|arg| {
-        let (name, value) = arg.split_once('=').unwrap_or((arg, ""));
-        if configured.iter().any(|(flag, _)| flag == name) {
-            return None;
+    let command: Vec<String> = serde_json::from_value(etcd["command"].take()).unwrap_or_default();
+    let own = flags_in(&command).filter_map(|(name, value)| {
+        let (name, value) = (format!("--{name}"), value.unwrap_or("true"));
+        if let Some((_, file)) = CERTIFICATE_FLAGS.iter().find(|(flag, _)| *flag == name) {
+            let path: Utf8PathBuf = Utf8Path::new(&certificates).join(file).components().collect();
+            return Some((name, path.into_string()));
         }
         let (_, always) = FLAGS.iter().find(|(flag, _)| *flag == name)?;
-        Some(match always {
-            Some(always) if value != METRICS_V6 => format!("{name}={always}"),
-            _ => arg.to_owned(),
-        })
+        Some((name, always.filter(|_| value != METRICS_V6).unwrap_or(value).to_owned()))
     });
-    let given = configured.iter().map(|(flag, value)| format!("{flag}={value}"));
-    etcd["command"] = std::iter::once("etcd".to_owned()).chain(kept).chain(given).collect();
+    let own = own.chain([("--data-dir".to_owned(), data.to_owned())]);
+    let kept = own.filter(|(name, _)| configured.iter().all(|(flag, _)| flag != name));
+    let flags = kept.chain(configured.iter().cloned()).map(|(flag, value)| format!("{flag}={value}"));
+    etcd["command"] = std::iter::once("etcd".to_owned()).chain(flags).collect();
     made
 }
 
@@ -196,6 +250,27 @@ mod tests {
         );
         assert_eq!(edits(&REAL.replace("/var/lib/etcd", "/x"), "dataDir: /x"), [""; 0]);
         assert_eq!(edits(REAL, "dataDir: /x")[0], "--data-dir=/var/lib/etcd");
+    }
+
+    // Invariant: ETCD-6
+    #[test]
+    fn folders_change_without_patches_or_if_kubeadm_config_overrides_them() {
+        let stays = |manifest: &str, configuration: &str| {
+            let found: Value = serde_saphyr::from_str(manifest).unwrap();
+            let configuration: ClusterConfiguration = serde_saphyr::from_str(configuration).unwrap();
+            let after = |patched| folders_after_upgrade(&found, &configuration, patched).unwrap();
+            [true, false].map(|patched| after(patched) == folders(&found).unwrap())
+        };
+        let moved = REAL.replace(" path: /var/lib/etcd", " path: /x");
+        assert_eq!(stays(&moved, "{}"), [true, false]);
+        assert_eq!(stays(&moved, "etcd: {local: {dataDir: /x}}"), [true, true]);
+        assert_eq!(stays(&REAL.replace("--name=cp1", "--wal-dir=/var/lib/etcd/x"), "{}"), [true, false]);
+        for flag in ["data-dir", "wal-dir"] {
+            assert_eq!(
+                stays(REAL, &format!("etcd: {{local: {{extraArgs: {{{flag}: /x}}}}}}")),
+                [false, false]
+            );
+        }
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod kube_proxy;
 mod kubelet;
 mod pod;
 mod rewritten;
+pub use etcd::etcd_folder_refusal;
 #[cfg(any(test, feature = "twin"))]
 pub(crate) use pod::KEYS;
 pub use rewritten::rewritten;

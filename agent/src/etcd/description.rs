@@ -12,7 +12,7 @@ use liftlock_proto::version::KubernetesVersion;
 use super::manifest::client_url;
 use super::stacked;
 use crate::backup::rehearsal;
-use crate::control_plane_folders;
+use crate::control_plane_folders::{self, EtcdFolders};
 use crate::host::{EtcdMember, Host, HostError, HostResult};
 use crate::kube::static_pod::StaticPod;
 
@@ -86,7 +86,10 @@ async fn configured(host: &Host, description: &mut EtcdDescription) -> HostResul
     let pod = required(host, "etcd").await?;
     let flag = |name: &str| pod.required(name).map(str::to_owned);
     description.name = flag("name")?;
-    description.data_dir = flag("data-dir")?;
+    // The commands of a restore must not rest on a guess of the folder.
+    pod.required("data-dir")?;
+    let EtcdFolders { data, wal } = EtcdFolders::of(&pod);
+    description.data_dir = data.to_string();
     description.peer_urls = flag("initial-advertise-peer-urls")?;
     description.client_url = client_url(&pod);
     description.certificates_dir =
@@ -97,7 +100,15 @@ async fn configured(host: &Host, description: &mut EtcdDescription) -> HostResul
     if images.lines().any(|image| image == pod.image) {
         description.image = pod.image;
     }
-    Ok(())
+    // The usual commands would leave the old log in place, and etcd would replay it.
+    let Some(wal) = wal else { return Ok(()) };
+    Err(HostError::Malformed {
+        what: "Liftlock has no commands that restore this etcd".to_owned(),
+        why: format!(
+            "its write-ahead log has a folder of its own. Hint: Restore etcd yourself. Move both old \
+             folders aside, and pass `--data-dir={data} --wal-dir={wal}` to `etcdutl snapshot restore`"
+        ),
+    })
 }
 
 /// The version of the API server's image, if its manifest names one.

@@ -13,7 +13,7 @@ use liftlock_proto::etcd::cluster_client::ClusterClient;
 use liftlock_proto::etcd::kv_client::KvClient;
 use liftlock_proto::etcd::maintenance_client::MaintenanceClient;
 use liftlock_proto::etcd::{
-    AlarmRequest, AlarmType, Member, MemberListRequest, MemberListResponse, MemberRemoveRequest,
+    AlarmRequest, AlarmType, Member, MemberListRequest, MemberListResponse, MemberRemoveRequest, PutRequest,
     RangeRequest, SnapshotRequest, StatusRequest, StatusResponse,
 };
 use tonic::Code;
@@ -21,7 +21,9 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 use crate::control_plane_folders;
 use crate::host::lease::Permit;
-use crate::host::{ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, Files, HostError, HostResult, Layout};
+use crate::host::{
+    ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, EtcdValue, Files, HostError, HostResult, Layout,
+};
 use crate::kube::static_pod::StaticPod;
 
 pub mod description;
@@ -188,6 +190,23 @@ impl Etcd for RealEtcd {
         Ok(u64::try_from(counted.count).unwrap_or_default())
     }
 
+    async fn get(&self, key: &str) -> HostResult<EtcdValue> {
+        let etcd = self.local("cannot read a key from this node's etcd").await?;
+        let mut client = KvClient::new(etcd.channel.clone());
+        let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
+        let found = etcd.within(REQUEST_TIMEOUT, client.range(request)).await?;
+        let header = found.header.unwrap_or_default();
+        let value = found.kvs.into_iter().next().map(|entry| entry.value);
+        Ok(EtcdValue { cluster_id: header.cluster_id, member_id: header.member_id, value })
+    }
+
+    async fn put(&self, _: &Permit, key: &str, value: &[u8]) -> HostResult<()> {
+        let etcd = self.local("cannot write a key to this node's etcd").await?;
+        let mut client = KvClient::new(etcd.channel.clone());
+        let request = PutRequest { key: key.into(), value: value.into() };
+        etcd.within(REQUEST_TIMEOUT, client.put(request)).await.map(drop)
+    }
+
     async fn members(&self) -> HostResult<Vec<EtcdMember>> {
         let etcd = self.local("cannot reach this node's etcd").await?;
         let (list, channel) = (etcd.list().await?, etcd.channel);
@@ -303,7 +322,7 @@ fn to_etcd_member(member: Member, local: u64, status: Result<StatusResponse, Str
 }
 
 /// Whether any etcd server in `servers` runs on the same node as the API server.
-fn stacked(servers: &str, advertise_address: Option<&str>) -> bool {
+pub fn stacked(servers: &str, advertise_address: Option<&str>) -> bool {
     // Compare parsed addresses, because an IPv6 address can be written in several ways.
     let address = |host: &str| host.parse::<IpAddr>().ok();
     let own = advertise_address.and_then(address);

@@ -1,15 +1,30 @@
 //! Reads the state of this control plane's own API server, and finds out which deprecated APIs are
 //! in use.
 
-use liftlock_proto::v1::{ApiServerFacts, RequestedApi};
+use liftlock_proto::v1::{ApiServerFacts, GracefulReason, GracefulShutdown, RequestedApi};
 
 use super::or_unread;
+use crate::graceful_shutdown;
 use crate::host::{Host, HostError, HostResult};
+use crate::kube::static_pod::StaticPod;
 
 /// Reads whether this node's API server is ready, and which deprecated APIs clients request from
 /// it.
 pub(crate) async fn api_server(host: &Host) -> ApiServerFacts {
     or_unread(ask(host).await, |facts| &mut facts.unread)
+}
+
+/// Why the agent will not stop this node's API server early. An unreadable manifest is reported as
+/// an obstacle, not here.
+pub(super) async fn graceful_shutdown(host: &Host) -> Vec<GracefulShutdown> {
+    match StaticPod::read(host.files.as_ref(), &host.layout, "kube-apiserver").await {
+        Ok(Some(pod)) if host.shortcuts.end_useless_api_server => graceful_shutdown::reasons(&pod),
+        Ok(Some(_)) => {
+            let setting = "end-useless-api-server".to_owned();
+            vec![GracefulShutdown { reason: GracefulReason::Configured.into(), setting }]
+        }
+        Ok(None) | Err(_) => Vec::new(),
+    }
 }
 
 async fn ask(host: &Host) -> HostResult<ApiServerFacts> {

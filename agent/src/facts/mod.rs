@@ -118,13 +118,13 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
     };
     let rewritten = edits::rewritten(host, edits.as_ref(), &manifests, &drift_unread).await;
     let rewritten = errors.note(rewritten);
+    let etcd_folder_refusal = etcd_folder_refusal(host, cluster.as_ref(), &kubeadm_version).await;
     let drift = manifests.into_iter().map(Into::into).collect();
-    let machine = errors.note(machine(host).await);
     NodeFacts {
         // The caller replaces this 0 with the sequence number of the coordinator's newest request
         // for facts.
         answers: 0,
-        machine,
+        machine: errors.note(machine(host).await),
         control_plane,
         kubelet_version,
         kubeadm_version,
@@ -139,6 +139,8 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         drift_unread,
         edits,
         rewritten,
+        etcd_folder_refusal: etcd_folder_refusal.unwrap_or_default(),
+        graceful_shutdown: api_server::graceful_shutdown(host).await,
         obstacles,
         obstacles_unread,
         kubelet: Some(kubelet),
@@ -154,6 +156,14 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         not_joined,
         room: Some(room),
     }
+}
+
+/// Why kubeadm cannot keep etcd's folders. Errors are ignored: the search for edits reads the same
+/// data and reports them, and the agent checks the folders again before it runs kubeadm.
+async fn etcd_folder_refusal(host: &Host, cluster: Option<&ClusterFacts>, kubeadm: &str) -> Option<String> {
+    cluster?.etcd.as_ref()?;
+    let patched = kubeadm.parse::<KubernetesVersion>().ok()?.minor >= edits::FIRST_WITH_PATCHES;
+    edits::etcd_folder_refusal(host, patched).await.ok()?
 }
 
 /// An identifier of this machine, derived from its machine-id. Empty if the machine has no
@@ -318,6 +328,24 @@ mod tests {
         assert!(kubelet.unread.starts_with(&summary), "{}", kubelet.unread);
         assert_eq!(found.unwrap_err().to_string(), kubelet.unread);
         assert_eq!(obstacles.unwrap()[0].message, kubelet.unread);
+    }
+
+    #[test]
+    fn facts_report_a_folder_that_kubeadm_cannot_keep_and_a_shortcut_that_is_off() {
+        for (minor, refused) in [(24, true), (25, false)] {
+            let version = KubernetesVersion::new(1, minor, 4);
+            let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });
+            twin.world().change("cp1", |machine| {
+                let manifest = String::from_utf8_lossy(machine.manifest("etcd").unwrap());
+                let moved = manifest.replace(" path: /var/lib/etcd", " path: /srv/etcd");
+                machine.disk.put("/etc/kubernetes/manifests/etcd.yaml", moved, 0o600);
+            });
+            let (mut host, resources) = (twin.host("cp1"), twin.resources("cp1"));
+            host.shortcuts.end_useless_api_server = refused;
+            let facts = twin.drive(gather(&host, &resources)).done().unwrap();
+            assert_eq!(facts.etcd_folder_refusal.contains("/srv/etcd"), refused, "{version}");
+            assert_eq!(facts.graceful_shutdown.is_empty(), host.shortcuts.end_useless_api_server);
+        }
     }
 
     #[test]

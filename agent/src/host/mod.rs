@@ -754,6 +754,11 @@ pub trait Etcd: Send + Sync {
     async fn head(&self) -> HostResult<EtcdHead>;
     /// Asks this node's etcd member how many keys existed at `revision`.
     async fn keys(&self, revision: u64) -> HostResult<u64>;
+    /// Reads a key from this node's etcd member. The member answers only after it has applied every
+    /// write that its cluster has confirmed.
+    async fn get(&self, key: &str) -> HostResult<EtcdValue>;
+    /// Writes a key through this node's etcd member.
+    async fn put(&self, permit: &Permit, key: &str, value: &[u8]) -> HostResult<()>;
     /// Returns all members of the etcd cluster. Asks each member for its own status.
     async fn members(&self) -> HostResult<Vec<EtcdMember>>;
     /// The active alarms of etcd, such as `NOSPACE on cp2`.
@@ -788,6 +793,17 @@ pub struct EtcdMember {
     pub local: bool,
     /// The etcd member's status, or the reason why the member did not answer.
     pub status: Result<EtcdStatus, String>,
+}
+
+/// The value of a key in etcd, and who has answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdValue {
+    /// The id of the etcd cluster.
+    pub cluster_id: u64,
+    /// The id of the member.
+    pub member_id: u64,
+    /// The value; `None` if the key does not exist.
+    pub value: Option<Vec<u8>>,
 }
 
 /// The version and revision of an etcd member.

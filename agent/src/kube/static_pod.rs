@@ -1,18 +1,28 @@
-//! Reads the image and the flags in a static pod's manifest.
+//! Reads the image, the flags and the mounts in a static pod's manifest.
 
+use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::argv::RESTORE_MANIFESTS_DIR;
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::host::{Files, HostError, HostResult, Layout};
+use crate::kubeadm_config::normalize_flag_name;
 use crate::yaml;
 
-/// The image and the command of a static pod's container.
+/// The settings of a static pod's container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StaticPod {
     name: String,
     /// The image reference, such as `k8s.gcr.io/etcd:3.4.13-0`.
     pub image: String,
+    /// The pod's `terminationGracePeriodSeconds`, if the manifest sets it.
+    pub grace_seconds: Option<i64>,
+    /// Whether the container has a `preStop` hook.
+    pub has_pre_stop: bool,
     command: Vec<String>,
+    env: Value,
+    mounts: Value,
+    volumes: Value,
 }
 
 #[derive(Deserialize)]
@@ -21,11 +31,16 @@ struct Manifest {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Spec {
     containers: Vec<Container>,
+    #[serde(default)]
+    volumes: Value,
+    termination_grace_period_seconds: Option<i64>,
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Container {
     name: String,
     #[serde(default)]
@@ -34,6 +49,12 @@ struct Container {
     command: Vec<String>,
     #[serde(default)]
     args: Vec<String>,
+    #[serde(default)]
+    env: Value,
+    #[serde(default)]
+    volume_mounts: Value,
+    #[serde(default)]
+    lifecycle: Value,
 }
 
 impl StaticPod {
@@ -60,25 +81,45 @@ impl StaticPod {
             why: format!("the manifest has no container named {name}"),
         })?;
         let command = container.command.into_iter().chain(container.args).collect();
-        Ok(Self { name: name.to_owned(), image: container.image, command })
+        Ok(Self {
+            name: name.to_owned(),
+            image: container.image,
+            grace_seconds: manifest.spec.termination_grace_period_seconds,
+            has_pre_stop: container.lifecycle.get("preStop").is_some(),
+            command,
+            env: container.env,
+            mounts: container.volume_mounts,
+            volumes: manifest.spec.volumes,
+        })
     }
 
     /// The value of `--flag=value` or `--flag value`. If the flag is given several times, returns
     /// the last value, which is also the value that the Kubernetes component uses.
     pub fn flag(&self, flag: &str) -> Option<&str> {
-        let mut value = None;
-        let mut args = self.command.iter().map(String::as_str).peekable();
-        while let Some(arg) = args.next() {
-            let Some(rest) = arg.strip_prefix("--").and_then(|arg| arg.strip_prefix(flag)) else {
-                continue;
-            };
-            if let Some(given) = rest.strip_prefix('=') {
-                value = Some(given);
-            } else if rest.is_empty() {
-                value = args.next_if(|next| !next.starts_with("--")).or(value);
-            }
-        }
-        value
+        self.flags().filter(|(name, _)| name == flag).filter_map(|(_, value)| value).last()
+    }
+
+    /// All flags of the container, as [`flags_in`] returns them.
+    pub fn flags(&self) -> impl Iterator<Item = (String, Option<&str>)> {
+        flags_in(&self.command)
+    }
+
+    /// The value of an environment variable that the manifest sets.
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        self.env.as_array()?.iter().rfind(|variable| variable["name"] == name)?["value"].as_str()
+    }
+
+    /// Translates a path in the container to the path on the host. `None` if no `hostPath` volume
+    /// provides the path.
+    pub fn on_host(&self, path: &Utf8Path) -> Option<Utf8PathBuf> {
+        let mounts = self.mounts.as_array()?.iter();
+        let above =
+            mounts.filter_map(|mount| Some((mount, path.strip_prefix(mount["mountPath"].as_str()?).ok()?)));
+        // Mounts can be nested, and the innermost one hides the others.
+        let (mount, below) = above.min_by_key(|(_, below)| below.components().count())?;
+        let volume = self.volumes.as_array()?.iter().find(|volume| volume["name"] == mount["name"])?;
+        let root = Utf8Path::new(volume.pointer("/hostPath/path")?.as_str()?);
+        Some(root.join(mount["subPath"].as_str().unwrap_or_default()).join(below))
     }
 
     /// Returns the value of `flag`. kubeadm always writes this flag, so a missing flag is an error.
@@ -91,6 +132,22 @@ impl StaticPod {
             ),
         })
     }
+}
+
+/// The flags in a command, in order, each with its value if it has one. The names have no leading
+/// dashes. One dash counts like two, because etcd accepts both.
+pub fn flags_in(command: &[String]) -> impl Iterator<Item = (String, Option<&str>)> {
+    let is_flag =
+        |arg: &str| arg.starts_with('-') && arg.trim_start_matches('-').starts_with(char::is_alphabetic);
+    let mut args = command.iter().map(String::as_str).peekable();
+    std::iter::from_fn(move || {
+        let flag = args.find(|arg| is_flag(arg))?.trim_start_matches('-');
+        let (name, value) = match flag.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (flag, args.next_if(|next| !is_flag(next))),
+        };
+        Some((normalize_flag_name(name), value))
+    })
 }
 
 /// The path of a static pod's manifest on a real node.
@@ -121,6 +178,17 @@ mod tests {
         let manifest = b"spec: {containers: [{name: x, command: [x, --a, '1', --b], args: [--a=2, --c]}]}";
         let pod = StaticPod::parse("x", manifest).unwrap();
         assert_eq!((pod.flag("a"), pod.flag("b"), pod.flag("c")), (Some("2"), None, None));
+    }
+
+    #[test]
+    fn path_on_the_host_comes_from_the_innermost_mount() {
+        let manifest =
+            b"spec: {volumes: [{name: a, hostPath: {path: /a}}, {name: b, hostPath: {path: /b}}], \
+                         containers: [{name: x, volumeMounts: [{name: a, mountPath: /d}, \
+                         {name: b, mountPath: /d/wal/, subPath: s}]}]}";
+        let pod = StaticPod::parse("x", manifest).unwrap();
+        let found = ["/d", "/d/walk", "/d/wal/0", "/e"].map(|path| pod.on_host(path.into()));
+        assert_eq!(found, [Some("/a".into()), Some("/a/walk".into()), Some("/b/s/0".into()), None]);
     }
 
     /// The error for a truncated manifest is a single line that starts with the path of the file.

@@ -80,13 +80,15 @@ impl Rules {
         }
         let redeploy = node.read(&layout.at(REDEPLOY)).await?;
         let state_dir = layout.on_node(&layout.state_dir);
-        let etcd = control_plane_folders::etcd_data(node, layout).await?;
-        let behind_links = layout.on_node(&node.resolve(&layout.at(etcd.as_str())).await?);
-        Self::read(&state_dir, &[etcd, behind_links], redeploy.as_deref(), &files).map_err(|error| {
-            HostError::Malformed {
-                what: "the list of protected paths is invalid".to_owned(),
-                why: format!("{error}. Hint: Correct or remove this line"),
-            }
+        let folders = control_plane_folders::etcd(node, layout).await?;
+        let mut etcd = Vec::new();
+        for folder in std::iter::once(folders.data).chain(folders.wal) {
+            let behind_links = layout.on_node(&node.resolve(&layout.at(folder.as_str())).await?);
+            etcd.extend([folder, behind_links]);
+        }
+        Self::read(&state_dir, &etcd, redeploy.as_deref(), &files).map_err(|error| HostError::Malformed {
+            what: "the list of protected paths is invalid".to_owned(),
+            why: format!("{error}. Hint: Correct or remove this line"),
         })
     }
 

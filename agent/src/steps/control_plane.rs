@@ -12,7 +12,8 @@ use super::kubeadm::{self, Command};
 use super::mark::Mark;
 use super::static_pods::OldContainers;
 use super::{
-    kubeadm_addons, kubelet, late_edits, missing_manifests, missing_mirror_pods, shortcuts, static_pods,
+    etcd_folders, etcd_witness, kubeadm_addons, kubelet, late_edits, missing_manifests, missing_mirror_pods,
+    shortcuts, static_pods,
 };
 use crate::backup::{Backup, KUBELET_FILES};
 use crate::engine::context::{Context, TimeSpent};
@@ -58,11 +59,15 @@ pub(super) async fn upgrade(
         wait_until_kubeadm_can_run(cx, &backup).await?;
         let patches = late_edits::patches(cx, &backup).await?;
         command = kubeadm_addons::skip_absent(cx, version, command.patched(patches.as_deref())).await?;
+        etcd_folders::require_kept_by_kubeadm(cx, &backup).await?;
+        etcd_witness::write(cx).await?;
     }
-    shortcuts::taken_during(cx, pre, &backup, command.run(cx)).await?;
+    let ended = shortcuts::taken_during(cx, pre, &backup, command.run(cx)).await;
+    etcd_witness::explain(cx, ended).await?;
     let expected = static_pods::expected(cx, Some(&backup)).await?;
     static_pods::wait_until_like_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;
     static_pods::wait_for_own_api_server(cx).await?;
+    etcd_witness::verify(cx).await?;
     Ok(Mark { version, seen: [].into() }.write(cx).await?)
 }
 
@@ -112,10 +117,13 @@ async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
 /// undoes kubeadm's changes to the Node object and to the add-ons.
 pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     static_pods::refuse_etcd_downgrade(cx, backup).await?;
+    etcd_folders::require_kept_by_rollback(cx, backup).await?;
+    etcd_witness::write_for_rollback(cx).await?;
     restore_files(cx, backup).await?;
     let expected = static_pods::expected(cx, Some(backup)).await?;
     static_pods::wait_until_like_manifests(cx, &expected, None, OldContainers::Gone).await?;
     static_pods::wait_for_own_api_server(cx).await?;
+    etcd_witness::verify_after_rollback(cx).await?;
     kubelet::restore_node(cx, backup).await?;
     kubeadm_addons::restore(cx, backup).await
 }

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 
 use super::install_packages::{InstallPackages, kubernetes_version};
-use super::{kubelet, static_pods};
+use super::{etcd_witness, kubelet, static_pods};
 use crate::backup::Backup;
 use crate::backup::packages::PackageState;
 use crate::engine::context::Context;
@@ -24,6 +24,8 @@ impl StepRunner for InstallKubelet {
     }
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
+        // The package's scripts may restart the kubelet, and the new kubelet restarts etcd.
+        etcd_witness::write_if_running(cx).await?;
         self.0.run(cx, pre).await
     }
 
@@ -35,6 +37,7 @@ impl StepRunner for InstallKubelet {
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let before: PackageState = serde_json::from_value(pre.clone())?;
+        etcd_witness::write_for_rollback(cx).await?;
         self.0.undo(cx, pre).await?;
         kubelet::restore_files(cx, &backup).await?;
         let earlier = before.installed.get("kubelet").and_then(|version| kubernetes_version(version));
@@ -46,6 +49,7 @@ impl StepRunner for InstallKubelet {
         kubelet::wait_until_ready(cx, Some(earlier)).await?;
         if static_pods::is_control_plane(cx).await? {
             static_pods::settle(cx, Some(&backup)).await?;
+            etcd_witness::verify_after_rollback(cx).await?;
         }
         Ok(())
     }

@@ -172,7 +172,7 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
     }
     let files = &cx.host.files;
     let backups = cx.host.layout.backups();
-    let etcd = control_plane_folders::etcd_data(files.as_ref(), &cx.host.layout).await?;
+    let etcd = control_plane_folders::etcd(files.as_ref(), &cx.host.layout).await?.data;
     let need = files.size_of_tree(&cx.host.layout.at(etcd.as_str())).await? + MARGIN;
     let free = files.space(&backups).await?.free;
     if free >= need {

@@ -7,7 +7,9 @@ use liftlock_proto::version::KubernetesVersion;
 use super::api::retry_transient;
 use super::kubeadm::{Command, RETRY};
 use super::mark::Mark;
-use super::{control_plane, controllers, install_packages, kubeadm_addons, late_edits, shortcuts};
+use super::{
+    control_plane, controllers, etcd_witness, install_packages, kubeadm_addons, late_edits, shortcuts,
+};
 use crate::backup::Backup;
 use crate::backup::packages::PackageState;
 use crate::engine::context::Context;
@@ -126,6 +128,7 @@ impl StepRunner for KubeadmUpgradeApply {
             let patches = late_edits::existing(cx, &backup).await?;
             let back = self.rollback_command(earlier).patched(patches.as_deref());
             let back = kubeadm_addons::without_restored(cx, &backup, earlier, back).await?;
+            etcd_witness::write_for_rollback(cx).await?;
             kubeadm_addons::skip_absent(cx, earlier, back).await?.run(cx).await?;
             control_plane::restore(cx, &backup).await?;
         }

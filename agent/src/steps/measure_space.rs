@@ -77,7 +77,7 @@ impl MeasureSpace {
         }
         let mut backups = BACKUP + copies::LIMIT;
         let files = &host.files;
-        let etcd = layout.at(control_plane_folders::etcd_data(files.as_ref(), layout).await?.as_str());
+        let etcd = layout.at(control_plane_folders::etcd(files.as_ref(), layout).await?.data.as_str());
         // Count etcd's data only if etcd runs as a static pod. An external etcd may run on the same
         // machine, but neither kubeadm nor the agent copies its data.
         let is_local = files.exists(&layout.manifests().join("etcd.yaml")).await?;

@@ -14,8 +14,8 @@ use liftlock_proto::message;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::etcd_quorum_gate::EtcdQuorumGate;
-use super::kubelet;
 use super::mark::Mark;
+use super::{etcd_witness, kubelet};
 use crate::backup::Backup;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
@@ -113,7 +113,8 @@ impl StepRunner for Redeploy {
         self.settle(cx).await?;
         Mark::remove(cx).await?;
         resume(cx).await?;
-        Ok(kubelet::wait_until_ready(cx, None).await?)
+        kubelet::wait_until_ready(cx, None).await?;
+        etcd_witness::verify_after_rollback(cx).await
     }
 }
 
@@ -218,6 +219,7 @@ impl Redeploy {
     async fn stop(&self, cx: &Context) -> Result<(), StepFailure> {
         if kubelet::state(cx).await?.active == "active" {
             self.gate.wait(cx, Backup::find(cx).await?.as_ref()).await?;
+            etcd_witness::write(cx).await?;
         }
         Ok(kubelet::stop_with_containers(cx).await?)
     }

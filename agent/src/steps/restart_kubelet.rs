@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::kubelet;
 use super::mark::Mark;
+use super::{etcd_witness, kubelet};
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use crate::host::UnitState;
@@ -47,6 +47,7 @@ impl StepRunner for RestartKubelet {
                 cx.node, self.version
             )));
         }
+        etcd_witness::write_if_running(cx).await?;
         kubelet::restart(cx).await?;
         let seen = process(&kubelet::state(cx).await?);
         Ok(Mark { version: self.version, seen }.write(cx).await?)

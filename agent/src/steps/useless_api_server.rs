@@ -19,15 +19,19 @@
 //! request, and still be unable to answer.
 //!
 //! If `end-useless-api-server = false` is in the agent's configuration, the agent does not stop the
-//! API server, and kubeadm waits in both cases.
+//! API server, and kubeadm waits in both cases. The same holds for a server that may still have
+//! work: see [`graceful_shutdown`].
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::static_pods::{Manifest, has_changed, path_of, same_image};
 use crate::backup::Backup;
 use crate::engine::context::Context;
 use crate::engine::step::StepFailure;
+use crate::graceful_shutdown;
 use crate::host::{HostResult, RunningContainer};
+use crate::kube::static_pod::StaticPod;
 
 const API_SERVER: &str = "kube-apiserver";
 const ETCD: &str = "etcd";
@@ -91,6 +95,13 @@ fn useless<'a>(
 /// kubeadm has replaced the API server's manifest.
 pub(super) async fn stop_when_useless(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let before = Before::read(cx, backup).await?;
+    let settings = before.graceful_settings(cx).await?;
+    if !settings.is_empty() {
+        let settings = Vec::from_iter(settings).join(", ");
+        let text = format!("letting this node's old API server shut down by itself, because of {settings}");
+        cx.reporter.remark(cx.step, &text);
+        return Ok(());
+    }
     let clock = &cx.host.clock;
     let (mut etcd_replaced, mut etcd_gone, mut ended) = (None, None, false);
     loop {
@@ -155,6 +166,19 @@ impl Before {
     async fn read(cx: &Context, backup: &Backup) -> HostResult<Self> {
         let read = async |component| cx.host.files.read(&backup.folder.copy_of(&path_of(component))).await;
         Ok(Self { etcd: read(ETCD).await?, api_server: read(API_SERVER).await? })
+    }
+
+    /// The settings that forbid stopping the old API server. The server may run with the manifest
+    /// in the backup, or with one that an operator has edited since.
+    async fn graceful_settings(&self, cx: &Context) -> HostResult<BTreeSet<String>> {
+        let before = self.api_server.as_ref().map(|yaml| StaticPod::parse(API_SERVER, yaml)).transpose()?;
+        let now = StaticPod::read(cx.host.files.as_ref(), &cx.host.layout, API_SERVER).await?;
+        Ok(before
+            .iter()
+            .chain(&now)
+            .flat_map(graceful_shutdown::reasons)
+            .map(|found| found.setting)
+            .collect())
     }
 
     async fn etcd_is_replaced(&self, cx: &Context) -> HostResult<bool> {

@@ -1,5 +1,6 @@
 //! Checks that a control plane runs the planned version. The step gets the version from the
-//! containers, the API server and kubeadm-config. It does not rely on kubeadm's output.
+//! containers, the API server and kubeadm-config. It does not rely on kubeadm's output. It also
+//! checks that etcd still has its data.
 
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use async_trait::async_trait;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::api::retry_transient;
+use super::etcd_witness;
 use super::static_pods::{self, OldContainers};
 use crate::backup::Backup;
 use crate::engine::context::{Context, TimeSpent};
@@ -31,7 +33,11 @@ impl StepRunner for VerifyControlPlane {
                 .is_empty()
                 && kube.wait_for_own_api_server(self.version, QUICK_CHECK_TIMEOUT).await.is_ok()
                 && kube.kubeadm_config_version().await.is_ok_and(|cluster| cluster == self.version);
-        Ok(if proven { Observed::Done } else { Observed::Absent })
+        if !proven {
+            return Ok(Observed::Absent);
+        }
+        etcd_witness::verify(cx).await?;
+        Ok(Observed::Done)
     }
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
@@ -41,6 +47,7 @@ impl StepRunner for VerifyControlPlane {
             .await?;
         let answered = cx.host.kube.wait_for_own_api_server(self.version, static_pods::LIMIT);
         cx.timed(TimeSpent::Wait, answered).await?;
+        etcd_witness::verify(cx).await?;
         let cluster = retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await?;
         if cluster == self.version {
             return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! On a control plane, the step also checks these conditions:
 //!
-//! - The new kubelet has restarted the static pods.
+//! - The new kubelet has restarted the static pods, and etcd still has its data.
 //! - kube-controller-manager and kube-scheduler have leaders.
 //! - If the cluster uses another program instead of kube-proxy, this program has reconnected to the
 //!   API server.
@@ -16,7 +16,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::api::retry_transient;
 use super::static_pods::{self, OldContainers};
-use super::{controllers, kubelet, service_forwarder};
+use super::{controllers, etcd_witness, kubelet, service_forwarder};
 use crate::backup::Backup;
 use crate::engine::context::Context;
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
@@ -49,7 +49,11 @@ impl StepRunner for VerifyNode {
             && static_pods::are_settled(cx, &expected(cx).await?, self.version).await?
             && controllers::have_leaders(cx).await
             && service_forwarder::has_reconnected(cx).await?;
-        Ok(if raised { Observed::Done } else { Observed::Absent })
+        if !raised {
+            return Ok(Observed::Absent);
+        }
+        etcd_witness::verify(cx).await?;
+        Ok(Observed::Done)
     }
 
     /// Waits until the node is Ready. On a control plane, the new kubelet also restarts the API
@@ -61,8 +65,7 @@ impl StepRunner for VerifyNode {
         let version = Some(self.version);
         let settled = static_pods::wait_until_like_manifests(cx, &expected, version, OldContainers::Gone);
         let (ready, settled) = join!(kubelet::wait_until_ready(cx, version), settled);
-        ready?;
-        settled?;
+        etcd_witness::explain(cx, ready.map_err(Into::into).and(settled)).await?;
         if expected.is_empty() {
             return Ok(());
         }

@@ -6,9 +6,12 @@ use super::bolt;
 use super::fault::SnapshotFault;
 use super::node::{NodeTwin, refusal};
 use super::world::World;
+use crate::control_plane_folders::EtcdFolders;
 use crate::host::lease::Permit;
-use crate::host::{ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, HostError, HostResult};
+use crate::host::{ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, EtcdValue, HostError, HostResult};
+use crate::kube::static_pod::StaticPod;
 use async_trait::async_trait;
+use camino::{Utf8Path, Utf8PathBuf};
 
 /// The size of each message when a snapshot is streamed, in bytes. The size is deliberately not a
 /// power of two: some messages should end in the middle of a database page.
@@ -21,6 +24,14 @@ const KEYS: u64 = 17;
 
 /// The byte offset at which the database stores the name of its first bucket. That name is `key`.
 const NAME_OF_THE_FIRST_BUCKET: usize = 3 * 4096 + 16 + 2 * 16;
+
+/// A member stores each written key as a file with this prefix in its data folder. So a copy of the
+/// folder has the keys of the time at which it was made. Members do not share these keys.
+pub(super) const KEY_FILES: &str = "/member/key-";
+
+fn key_file(folder: &Utf8Path, key: &str) -> Utf8PathBuf {
+    format!("{folder}{KEY_FILES}{}", key.replace('/', "-")).into()
+}
 
 static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| database_at(REVISION));
 
@@ -41,6 +52,15 @@ impl NodeTwin {
             Some(_) => Ok(()),
             None => Err(self.etcd_error(what, "connection refused")),
         }
+    }
+
+    /// The data folder with which this node's member was started. Fails if etcd has no quorum.
+    async fn etcd_folder(&self) -> HostResult<Utf8PathBuf> {
+        self.members().await?;
+        let manifest =
+            self.machine(|machine| machine.containers.get("etcd").map(|etcd| etcd.manifest.clone()))?;
+        let folder = EtcdFolders::of(&StaticPod::parse("etcd", &manifest.unwrap_or_default())?).data;
+        self.machine(|machine| machine.resolve(&folder))
     }
 
     /// The version of an etcd member, such as `3.5.15`. It is read from the image tag of the
@@ -65,6 +85,32 @@ impl Etcd for NodeTwin {
     async fn keys(&self, revision: u64) -> HostResult<u64> {
         self.require_local_member("cannot count the keys of this node's etcd")?;
         Ok(KEYS.min(revision))
+    }
+
+    /// Both ids are 1, unless a test writes `member/cluster-id` or `member/member-id`.
+    async fn get(&self, key: &str) -> HostResult<EtcdValue> {
+        let folder = self.etcd_folder().await?;
+        self.machine(|machine| {
+            let id =
+                |file: &str| String::from_utf8_lossy(machine.disk.read(&folder.join(file))?).parse().ok();
+            EtcdValue {
+                cluster_id: id("member/cluster-id").unwrap_or(1),
+                member_id: id("member/member-id").unwrap_or(1),
+                value: machine.disk.read(&key_file(&folder, key)).map(<[u8]>::to_vec),
+            }
+        })
+    }
+
+    async fn put(&self, _: &Permit, key: &str, value: &[u8]) -> HostResult<()> {
+        let file = key_file(&self.etcd_folder().await?, key);
+        let refused =
+            || self.etcd_error("cannot write a key to this node's etcd", "etcdserver: request timed out");
+        let put = |world: &mut World| {
+            if let Some(machine) = world.machine_mut(&self.name) {
+                machine.disk.put(file, value, 0o600);
+            }
+        };
+        self.change("put a key into etcd", refused, put).await
     }
 
     async fn members(&self) -> HostResult<Vec<EtcdMember>> {

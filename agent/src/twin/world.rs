@@ -258,7 +258,9 @@ impl World {
     pub fn picture(&self, node: &str) -> Option<Picture> {
         let machine = self.machines.get(node)?;
         let ours = ["/etc/kubernetes/tmp/", "/var/lib/liftlock/", "/proc/", super::redeploy::PERSISTENT];
-        let ours = |path: &str| ours.iter().any(|folder| path.starts_with(folder));
+        let ours = |path: &str| {
+            ours.iter().any(|folder| path.starts_with(folder)) || path.contains(super::etcd::KEY_FILES)
+        };
         let files = machine.disk.files().filter(|(path, _)| !ours(path)).map(|(path, file)| {
             (path.clone(), format!("{:o} {}", file.mode, String::from_utf8_lossy(&file.content)))
         });

@@ -356,6 +356,8 @@ pub struct NodeFindings {
     pub edits: Option<Fact<Vec<Edit>>>,
     /// The files and objects that kubeadm overwrites. Empty if the agent does not report them.
     pub rewritten: RewrittenFiles,
+    /// Why kubeadm cannot upgrade etcd in the folders that etcd uses now. `None` if it can.
+    pub etcd_folder_refusal: Option<String>,
 }
 
 impl Default for NodeFindings {
@@ -370,6 +372,7 @@ impl Default for NodeFindings {
             addons: Ok(BTreeMap::new()),
             edits: None,
             rewritten: RewrittenFiles::new(),
+            etcd_folder_refusal: None,
         }
     }
 }

@@ -48,7 +48,8 @@ impl Keeper {
         let met = workloads.map(|workloads| forecast(path, &workloads));
         let windows = self.fit_into_windows(path, conduct).unwrap_or_default();
         let durations = durations(path, self.lock().saved.rollouts.values());
-        v1::Forecast { windows, ..messages::forecast(met, durations) }
+        let graceful_api_servers = self.lock().graceful_api_servers(path);
+        v1::Forecast { windows, graceful_api_servers, ..messages::forecast(met, durations) }
     }
 
     async fn workloads_by(&self, node: &NodeName) -> Result<Workloads> {
@@ -64,6 +65,17 @@ impl Keeper {
 }
 
 impl State {
+    /// The API servers that the agents will not stop early on this path, with the reasons.
+    fn graceful_api_servers(&self, path: &Path) -> Vec<v1::GracefulApiServer> {
+        let of = |node: &NodeName| {
+            let reasons =
+                self.facts.get(node).into_iter().flat_map(|reported| &reported.facts.graceful_shutdown);
+            let entry = |shutdown| v1::GracefulApiServer { node: node.to_string(), shutdown: Some(shutdown) };
+            reasons.cloned().map(entry).collect::<Vec<_>>()
+        };
+        path.upgraded_control_planes().into_iter().flat_map(of).collect()
+    }
+
     /// The connected control planes. Those that can reach their API server come first.
     pub(super) fn connected_control_planes(&self) -> Vec<NodeName> {
         let connected = self

@@ -8,6 +8,7 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::v1;
 use serde::Serialize;
 
+use super::graceful::GracefulView;
 use super::{counted, non_empty, value_name};
 use crate::view::paint::{Paint, Tone};
 use crate::view::time::{format_duration, seconds};
@@ -43,6 +44,9 @@ pub struct ForecastView {
     /// there are no windows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub windows: Option<String>,
+    /// The API servers that are not stopped early, and why. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub graceful_api_servers: Vec<GracefulView>,
 }
 
 /// A problem during a drain.
@@ -110,6 +114,7 @@ impl From<v1::Forecast> for ForecastView {
             leases: message.durations.iter().map(Into::into).collect(),
             duration_s: message.duration_ms.map(seconds),
             windows: non_empty(message.windows),
+            graceful_api_servers: message.graceful_api_servers.into_iter().map(Into::into).collect(),
         }
     }
 }

@@ -11,6 +11,7 @@ pub mod doctor;
 pub mod edits;
 pub mod forecast;
 pub mod gates;
+pub mod graceful;
 pub mod history;
 pub mod logs;
 pub mod node;

@@ -28,7 +28,7 @@ use crate::view::forecast::ForecastView;
 use crate::view::paint::{Paint, Tone};
 use crate::view::policy::{self, PolicyView};
 use crate::view::pools::{PoolView, write_pools};
-use crate::view::{View, counted};
+use crate::view::{View, counted, graceful};
 
 /// The coordinator's answer to a request for a plan. It has either one plan per stop, or the
 /// reasons why the upgrade is refused.
@@ -238,6 +238,7 @@ impl View for PlanAnswerView {
         let mut text = self.each_stop(paint) + &self.left_out() + &self.conduct();
         if let Some(forecast) = &self.forecast {
             let _ = write!(text, "\n{}", forecast.table(paint));
+            text.push_str(&graceful::table(&forecast.graceful_api_servers, paint));
         }
         text.push_str(&edits::table(&self.edits, &self.joins(), paint));
         for addons in &self.addons {

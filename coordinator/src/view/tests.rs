@@ -1045,3 +1045,23 @@ fn arguments_with_spaces_or_control_characters_are_shown_in_quotes() {
         assert_eq!(quote_argument(argument), shown);
     }
 }
+
+#[test]
+fn plan_says_why_an_api_server_gets_a_graceful_shutdown() {
+    let (reason, setting) = (v1::GracefulReason::BufferedAudit.into(), "--audit-log-mode".to_owned());
+    let server = v1::GracefulApiServer {
+        node: "cp1".to_owned(),
+        shutdown: Some(v1::GracefulShutdown { reason, setting }),
+    };
+    let forecast = v1::Forecast { graceful_api_servers: vec![server], ..v1::Forecast::default() };
+    let answer = PlanAnswerView { forecast: Some(forecast.into()), ..path() };
+    let table = answer.table(Paint::OFF);
+    assert!(
+        table.contains("is off):\n  cp1: the server buffers audit events (--audit-log-mode)\n"),
+        "{table}"
+    );
+    assert_eq!(
+        serde_json::to_value(&answer).unwrap()["forecast"]["graceful_api_servers"],
+        serde_json::json!([{"node": "cp1", "reason": "buffered-audit", "setting": "--audit-log-mode"}])
+    );
+}

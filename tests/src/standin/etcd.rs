@@ -12,10 +12,10 @@ use liftlock_proto::etcd::cluster_server::{Cluster, ClusterServer};
 use liftlock_proto::etcd::kv_server::{Kv, KvServer};
 use liftlock_proto::etcd::maintenance_server::{Maintenance, MaintenanceServer};
 use liftlock_proto::etcd::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Member as MemberMessage, MemberAddRequest,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, KeyValue, Member as MemberMessage, MemberAddRequest,
     MemberAddResponse, MemberListRequest, MemberListResponse, MemberRemoveRequest, MemberRemoveResponse,
-    RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest,
-    StatusResponse,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse,
 };
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
@@ -59,6 +59,8 @@ struct State {
     /// Maps a revision to the number of keys that the database had at that revision. An entry is
     /// added whenever the database is read.
     counts: BTreeMap<u64, usize>,
+    /// The keys that clients have written directly. Snapshots and counts leave them out.
+    written: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Ensemble {
@@ -201,7 +203,12 @@ struct Service {
 impl Service {
     fn header(&self) -> ResponseHeader {
         let revision = i64::try_from(self.ensemble.objects.revision()).unwrap_or(i64::MAX);
-        ResponseHeader { member_id: self.id, revision, ..ResponseHeader::default() }
+        ResponseHeader {
+            cluster_id: id_of("cluster"),
+            member_id: self.id,
+            revision,
+            ..ResponseHeader::default()
+        }
     }
 
     fn members(&self) -> Vec<MemberMessage> {
@@ -306,12 +313,30 @@ fn message(member: Member) -> MemberMessage {
 #[tonic::async_trait]
 impl Kv for Service {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let at = u64::try_from(request.into_inner().revision).unwrap_or_default();
+        let RangeRequest { key, range_end, revision, serializable, .. } = request.into_inner();
+        if !serializable {
+            self.require_quorum()?;
+        }
+        if range_end.is_empty() {
+            let value = self.ensemble.lock().written.get(&key).cloned();
+            let count = value.is_some().into();
+            let kvs = value.map(|value| KeyValue { key, value, ..KeyValue::default() }).into_iter().collect();
+            return Ok(Response::new(RangeResponse { header: Some(self.header()), kvs, count }));
+        }
+        let at = u64::try_from(revision).unwrap_or_default();
         let known = self.ensemble.lock().counts.get(&at).copied();
         let count = known.unwrap_or_else(|| self.ensemble.objects.all().1.len());
         Ok(Response::new(RangeResponse {
             header: Some(self.header()),
+            kvs: Vec::new(),
             count: i64::try_from(count).unwrap_or(i64::MAX),
         }))
+    }
+
+    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+        self.require_quorum()?;
+        let PutRequest { key, value } = request.into_inner();
+        self.ensemble.lock().written.insert(key, value);
+        Ok(Response::new(PutResponse { header: Some(self.header()) }))
     }
 }

@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};
+use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::core::cluster::edits::{Edit, Fate};
@@ -69,6 +70,18 @@ impl Path {
     /// Whether both paths have the same plans.
     pub fn is(&self, other: &Self) -> bool {
         self.plans().map(|plan| &plan.hash).eq(other.plans().map(|plan| &plan.hash))
+    }
+
+    /// The control planes on which `kubeadm upgrade` replaces static pods.
+    pub fn upgraded_control_planes(&self) -> BTreeSet<&NodeName> {
+        let upgrades = |step: &Step| {
+            matches!(
+                step,
+                Step::KubeadmUpgradeApply { .. } | Step::KubeadmUpgradeNode { .. } | Step::UpgradeEtcd { .. }
+            )
+        };
+        let nodes = self.plans().flat_map(|plan| &plan.nodes).filter(|node| node.role.is_control_plane());
+        nodes.filter(|node| node.steps.iter().any(upgrades)).map(|node| &node.name).collect()
     }
 
     /// The settings that operators have changed by hand on the nodes that this path upgrades. Maps

@@ -49,7 +49,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
 };
 
 /// Refuses an upgrade that would lose an operator's edits. kubeadm overwrites edited manifests and
-/// objects without a warning.
+/// objects without a warning. An operator can accept the loss of an edit, but not of etcd's folder.
 pub(super) static DRIFT: Gate = Gate {
     name: "drift",
     about: "the upgrade keeps your edits of the manifests and of the kube-proxy DaemonSet",
@@ -92,7 +92,12 @@ pub(super) static DRIFT: Gate = Gate {
                 situation.target
             ))
         });
-        found.chain(objects).collect()
+        let folders = agents().filter_map(|(name, agent)| {
+            let why = agent.findings.etcd_folder_refusal.as_ref()?;
+            let found = Finding::closed(format!("kubeadm cannot upgrade etcd on {name}. Cause: {why}"));
+            Some(Finding { fatal: true, ..found.on(name) })
+        });
+        folders.chain(found).chain(objects).collect()
     }),
 };
 

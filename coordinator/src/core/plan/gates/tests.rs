@@ -613,6 +613,14 @@ fn edit(file: &str, setting: &str, value: &str, fate: Fate, instead: &str) -> Ed
     Edit { file, setting, value, fate, instead }
 }
 
+// Invariant: ETCD-6
+#[test]
+fn loss_of_the_etcd_folder_cannot_be_accepted() {
+    let mut report = cluster_at(30);
+    report.agent_mut("cp2").findings.etcd_folder_refusal = Some("etcd is in /srv/etcd".to_owned());
+    assert_refused(&report, "drift", &["cp2", "/srv/etcd"], false);
+}
+
 // Invariant: NODE-6
 #[test]
 fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
