@@ -237,6 +237,7 @@ pub enum Reversal {
 
 impl Step {
     /// The step's stable name in journals, messages and output: `kubeadm-upgrade-apply`.
+    #[deny(clippy::wildcard_enum_match_arm, reason = "a new step needs a decision here")]
     pub fn name(&self) -> &'static str {
         match self {
             Self::RefreshPackages {} => "refresh-packages",
@@ -272,6 +273,7 @@ impl Step {
     }
 
     /// How this step can be undone.
+    #[deny(clippy::wildcard_enum_match_arm, reason = "a new step needs a decision here")]
     pub fn reversal(&self) -> Reversal {
         match self {
             Self::SwitchRepository { .. }
@@ -288,7 +290,20 @@ impl Step {
             | Self::KubeadmReset { .. }
             | Self::RemoveEtcdMember { .. }
             | Self::DeleteNode { .. } => Reversal::Never,
-            _ => Reversal::Nothing,
+            Self::RefreshPackages {}
+            | Self::FetchPackages { .. }
+            | Self::PullImages { .. }
+            | Self::PullEtcdImage { .. }
+            | Self::MeasureSpace { .. }
+            | Self::EtcdQuorumGate { .. }
+            | Self::EtcdSnapshot {}
+            | Self::BackUpNode { .. }
+            | Self::SealProtectedPaths {}
+            | Self::VerifyControlPlane { .. }
+            | Self::VerifyNode { .. }
+            | Self::RestoreSchedulability {}
+            | Self::VerifyProtectedPaths {}
+            | Self::RunHooks { .. } => Reversal::Nothing,
         }
     }
 }

@@ -69,6 +69,7 @@ mod tests;
 
 /// Returns the [`StepRunner`] that implements a step. Returns `None` for a step that needs no
 /// lease, such as a download.
+#[deny(clippy::wildcard_enum_match_arm, reason = "a new step needs a decision here")]
 pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>> {
     let runner: Box<dyn StepRunner> = match step.clone() {
         Step::RefreshPackages {}
@@ -145,6 +146,7 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
 
 /// Returns the implementation of `step` if the step is a preparation. A preparation is a step that
 /// needs no lease, such as a download. Returns `None` for all other steps.
+#[deny(clippy::wildcard_enum_match_arm, reason = "a new step needs a decision here")]
 pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
     let preparation: Box<dyn Preparation> = match *step {
         Step::RefreshPackages {} => Box::new(refresh_packages::RefreshPackages),
@@ -154,7 +156,29 @@ pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
             Box::new(pull_etcd_image::PullEtcdImage { version, release })
         }
         Step::MeasureSpace { role } => Box::new(measure_space::MeasureSpace { role }),
-        _ => return None,
+        Step::EtcdQuorumGate { .. }
+        | Step::EtcdSnapshot {}
+        | Step::BackUpNode { .. }
+        | Step::SealProtectedPaths {}
+        | Step::SwitchRepository { .. }
+        | Step::InstallKubeadm { .. }
+        | Step::KubeadmUpgradeApply { .. }
+        | Step::KubeadmUpgradeNode { .. }
+        | Step::UpgradeEtcd { .. }
+        | Step::VerifyControlPlane { .. }
+        | Step::Drain { .. }
+        | Step::InstallKubelet { .. }
+        | Step::Redeploy { .. }
+        | Step::KubeadmJoin { .. }
+        | Step::KubeadmReset { .. }
+        | Step::RemoveEtcdMember { .. }
+        | Step::DeleteNode { .. }
+        | Step::RestartKubelet { .. }
+        | Step::VerifyNode { .. }
+        | Step::RestoreSchedulability {}
+        | Step::VerifyProtectedPaths {}
+        | Step::ApplyAddons { .. }
+        | Step::RunHooks { .. } => return None,
     };
     Some(preparation)
 }

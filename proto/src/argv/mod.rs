@@ -88,28 +88,23 @@ pub fn package_commands(manager: PackageManager) -> Option<&'static dyn PackageC
     }
 }
 
-/// The command of a step that installs or downloads packages. `None` for every other step.
-fn package_command(step: &Step, by: &dyn PackageCommands) -> Option<Argv> {
-    match step {
-        Step::RefreshPackages {} => Some(by.refresh()),
-        Step::FetchPackages { version } => Some(by.fetch(&KUBERNETES_PACKAGES, *version, RPMS)),
-        Step::InstallKubeadm { version } => Some(by.install(&["kubeadm"], *version)),
-        Step::InstallKubelet { version } => Some(by.install(&["kubelet", "kubectl"], *version)),
-        _ => None,
-    }
-}
-
 /// Returns the commands that a step runs to change a node, in order. A step that only calls an API
 /// or handles files has no commands. The list leaves out two commands that the agent runs only if
 /// necessary. [`dpkg_configure`] runs before an installation. [`apt_hold`] runs after it, and puts
 /// held packages back on hold.
+#[deny(clippy::wildcard_enum_match_arm, reason = "a new step needs a decision here")]
 pub fn commands(step: &Step, source: &PackageSource) -> Vec<Argv> {
     let from_repositories = source.directory.is_none();
     let by = package_commands(source.manager).filter(|_| from_repositories);
-    if let Some(argv) = by.and_then(|by| package_command(step, by)) {
-        return vec![argv];
-    }
     match step {
+        Step::RefreshPackages {} => by.iter().map(|by| by.refresh()).collect(),
+        Step::FetchPackages { version } => {
+            by.iter().map(|by| by.fetch(&KUBERNETES_PACKAGES, *version, RPMS)).collect()
+        }
+        Step::InstallKubeadm { version } => by.iter().map(|by| by.install(&["kubeadm"], *version)).collect(),
+        Step::InstallKubelet { version } => {
+            by.iter().map(|by| by.install(&["kubelet", "kubectl"], *version)).collect()
+        }
         Step::KubeadmUpgradeApply { version, ignore_preflight_errors } => {
             vec![kubeadm_upgrade_apply(*version, ignore_preflight_errors)]
         }
@@ -123,7 +118,23 @@ pub fn commands(step: &Step, source: &PackageSource) -> Vec<Argv> {
         }
         Step::KubeadmReset { role } => vec![kubeadm_reset(*role)],
         Step::RestartKubelet { .. } => vec![systemctl_daemon_reload(), systemctl_restart_kubelet()],
-        _ => Vec::new(),
+        Step::PullImages { .. }
+        | Step::PullEtcdImage { .. }
+        | Step::MeasureSpace { .. }
+        | Step::EtcdQuorumGate { .. }
+        | Step::EtcdSnapshot {}
+        | Step::BackUpNode { .. }
+        | Step::SealProtectedPaths {}
+        | Step::SwitchRepository { .. }
+        | Step::VerifyControlPlane { .. }
+        | Step::Drain { .. }
+        | Step::RemoveEtcdMember { .. }
+        | Step::DeleteNode { .. }
+        | Step::VerifyNode { .. }
+        | Step::RestoreSchedulability {}
+        | Step::VerifyProtectedPaths {}
+        | Step::ApplyAddons { .. }
+        | Step::RunHooks { .. } => Vec::new(),
     }
 }
 

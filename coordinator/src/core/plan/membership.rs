@@ -6,7 +6,7 @@ use std::fmt;
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode};
-use liftlock_proto::step::Step;
+use liftlock_proto::step::{Reversal, Step};
 use liftlock_proto::strategy::Part;
 
 use crate::core::lists::listed;
@@ -104,5 +104,6 @@ pub fn removed_by(planned: &PlannedNode) -> impl Iterator<Item = &NodeName> {
 
 /// Whether this step is final: no rollback and no other plan can undo it.
 pub(in crate::core) fn is_final(step: &Step) -> bool {
-    matches!(step, Step::KubeadmReset { .. } | Step::RemoveEtcdMember { .. } | Step::DeleteNode { .. })
+    // Another plan can replace a node's system again.
+    step.reversal() == Reversal::Never && !matches!(step, Step::Redeploy { .. })
 }
