@@ -16,11 +16,7 @@ use sha2::{Digest, Sha256};
 /// Computes the SHA-256 of a DER-encoded certificate. Returns the hash in lower-case hexadecimal,
 /// the format that join tokens use.
 pub fn certificate_sha256(der: &[u8]) -> String {
-    use std::fmt::Write as _;
-    Sha256::digest(der).iter().fold(String::with_capacity(64), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::encode(Sha256::digest(der))
 }
 
 /// The coordinator's certificate was not signed by the CA whose hash is in the join token.

@@ -48,16 +48,6 @@ impl FileDigest {
     }
 }
 
-/// Formats bytes as lower-case hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 #[derive(Default)]
 struct FileHasher {
     size: u64,
@@ -71,7 +61,7 @@ impl FileHasher {
     }
 
     fn finish(self) -> FileDigest {
-        FileDigest { size: self.size, sha256: hex(&self.sha256.finalize()) }
+        FileDigest { size: self.size, sha256: hex::encode(self.sha256.finalize()) }
     }
 }
 
@@ -109,8 +99,8 @@ impl SnapshotVerifier {
                 "the snapshot ends after {size} bytes without a checksum, so it is probably truncated"
             ));
         }
-        let found = hex(&body.finalize());
-        let expected = hex(&tail);
+        let found = hex::encode(body.finalize());
+        let expected = hex::encode(&tail);
         if found == expected {
             Ok(FileDigest { size, sha256: found })
         } else {

@@ -315,8 +315,7 @@ impl Name {
             rest = match (first, after) {
                 (b'\\', [b'x', digits @ ..]) => {
                     let (digits, after) = digits.split_at_checked(2)?;
-                    let digits = std::str::from_utf8(digits).ok()?;
-                    bytes.push(u8::from_str_radix(digits, 16).ok()?);
+                    bytes.extend(hex::decode(digits).ok()?);
                     after
                 }
                 (b'\\', _) => return None,

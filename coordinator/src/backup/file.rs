@@ -11,7 +11,6 @@ use sha2::{Digest, Sha256};
 use super::BackupError;
 use crate::identity::authority::KeyAndCertificate;
 use crate::identity::files;
-use crate::identity::token::hex;
 
 /// The version of the backup format. Increase it whenever the format changes in a way that older
 /// versions of Liftlock would misread.
@@ -175,7 +174,7 @@ impl Backup {
 
 /// The checksum of `content` in hexadecimal digits, with a line break before and after it.
 fn checksum(content: &[u8]) -> String {
-    format!("\n{}\n", hex(&Sha256::digest(content)))
+    format!("\n{}\n", hex::encode(Sha256::digest(content)))
 }
 
 #[cfg(test)]

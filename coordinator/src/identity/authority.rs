@@ -18,7 +18,6 @@ use super::files::{self, FileError};
 use super::rotation;
 use super::scope::Scope;
 use super::subject::{Role, Subject};
-use super::token::hex;
 use crate::clock::Clock;
 
 const DAY: i64 = 24 * 3600;
@@ -336,7 +335,7 @@ impl CheckedRequest {
     pub fn parse(der: &[u8]) -> Result<Self, IdentityError> {
         let request = CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(der))
             .map_err(|error| IdentityError::Request(error.to_string()))?;
-        let key_sha256 = hex(&Sha256::digest(request.public_key.subject_public_key_info()));
+        let key_sha256 = hex::encode(Sha256::digest(request.public_key.subject_public_key_info()));
         Ok(Self { key: request.public_key, key_sha256 })
     }
 }
@@ -351,7 +350,7 @@ fn make_ca(now: i64) -> Result<KeyAndCertificate, IdentityError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     // Give each CA a unique name. A certificate from another coordinator then fails with an error
     // about an unknown CA.
-    let key_id = hex(&Sha256::digest(key.subject_public_key_info()));
+    let key_id = hex::encode(Sha256::digest(key.subject_public_key_info()));
     let name = format!("liftlock CA {}", key_id.get(..8).unwrap_or_default());
     let subject = Subject { kind: Role::Coordinator, name };
     let mut params = params(&subject, now - CLOCK_SKEW, now + CA_LIFE)?;

@@ -114,10 +114,10 @@ impl TokenRecord {
         subject: Subject,
         expires_at_ms: u64,
     ) -> (JoinToken, Self) {
-        let digits = hex(&random);
+        let digits = hex::encode(random);
         let (id, secret) = digits.split_at(8);
         let token = JoinToken { id: id.to_owned(), secret: secret.to_owned(), ca_sha256: ca_sha256.clone() };
-        let secret_sha256 = hex(&Sha256::digest(secret));
+        let secret_sha256 = hex::encode(Sha256::digest(secret));
         let (scope, used_for, signed_by, created_by) = (Scope::Unset, None, None, None);
         (
             token,
@@ -138,7 +138,7 @@ impl TokenRecord {
     /// Checks whether a client with this secret may get a certificate now. `given` is the node name
     /// or operator name that the client has sent. An operator may leave this name empty.
     pub fn check(&self, id: &str, secret: &str, given: &str, now_ms: u64) -> Result<(), TokenRefused> {
-        if !same(&hex(&Sha256::digest(secret)), &self.secret_sha256) || self.revoked {
+        if !same(&hex::encode(Sha256::digest(secret)), &self.secret_sha256) || self.revoked {
             return Err(TokenRefused::Unknown);
         }
         if now_ms >= self.expires_at_ms {
@@ -190,15 +190,6 @@ impl TokenRecord {
         let ends_ms = self.expires_at_ms.saturating_add(life_s.unsigned_abs() * 1000);
         !self.revoked && self.used_for.is_some() && self.subject.kind != Role::Agent && now_ms < ends_ms
     }
-}
-
-/// Writes bytes as lower-case hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 /// Returns whether two texts are equal. The comparison takes the same time for all texts of the

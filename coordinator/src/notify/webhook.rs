@@ -12,7 +12,6 @@ use serde_json::json;
 use super::delivery::{DeliveryError, line_of};
 use super::notice::Notice;
 use crate::https::{address, client, refusal};
-use crate::identity::token::hex;
 
 /// The time limit of a request.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -104,7 +103,7 @@ impl Webhook {
 fn signature(secret: &str, timestamp: u64, body: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     let tag = hmac::sign(&key, format!("{timestamp}.{body}").as_bytes());
-    format!("sha256={}", hex(tag.as_ref()))
+    format!("sha256={}", hex::encode(tag.as_ref()))
 }
 
 /// Escapes `&`, `<` and `>`, because Slack uses these characters for links and mentions

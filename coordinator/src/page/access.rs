@@ -11,7 +11,6 @@ use sha2::{Digest, Sha256};
 
 use crate::identity::authority::IdentityError;
 use crate::identity::subject::{Peer, Role};
-use crate::identity::token::hex;
 
 /// How long a sign-in code is valid, in milliseconds.
 pub(crate) const CODE_LIFE_MS: u64 = 2 * 60 * 1000;
@@ -82,7 +81,7 @@ impl Access {
 
     /// Exchanges a code for a session. `None` if the code is unknown, expired or used.
     pub(crate) fn sign_in(&self, code: &str, now_ms: u64) -> Result<Option<Session>, IdentityError> {
-        let secret = hex(&random::<32>()?);
+        let secret = hex::encode(random::<32>()?);
         let Some(peer) = lock(&self.codes).take(&normalize_code(code), now_ms) else { return Ok(None) };
         lock(&self.sessions).add(&secret, peer.clone(), now_ms, SESSION_LIFE_MS);
         Ok(Some(Session { secret, peer }))
@@ -152,7 +151,7 @@ fn random<const N: usize>() -> Result<[u8; N], IdentityError> {
 }
 
 fn sha256(text: &str) -> String {
-    hex(&Sha256::digest(text))
+    hex::encode(Sha256::digest(text))
 }
 
 fn lock(grants: &Mutex<Grants>) -> MutexGuard<'_, Grants> {

@@ -130,12 +130,14 @@ impl From<Instruction> for InstructionView {
 
 /// Quotes a word for the shell.
 pub fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
+    // shlex also quotes these three characters. They mean nothing in an argument, and quotes around
+    // every `--name=value` would make a command hard to read.
+    let probe = word.replace(['=', ',', '%'], "-");
+    if shlex::try_quote(&probe).is_ok_and(|quoted| quoted == probe) {
+        return word.to_owned();
     }
+    // Quoting fails only for a NUL that is not allowed.
+    shlex::Quoter::new().allow_nul(true).quote(word).unwrap_or_default().into_owned()
 }
 
 impl View for RestorationView {
@@ -174,7 +176,8 @@ mod tests {
     fn shown_commands_are_quoted_for_the_shell() {
         assert_eq!(quoted("--name=cp1"), "--name=cp1");
         assert_eq!(quoted("^(etcd|kube-apiserver)$"), "'^(etcd|kube-apiserver)$'");
-        assert_eq!(quoted("it's"), r"'it'\''s'");
+        assert_eq!(quoted("it's"), r#""it's""#);
+        assert_eq!(quoted("--peers=a={b,c}"), "'--peers=a={b,c}'");
         assert_eq!(quoted(""), "''");
     }
 }

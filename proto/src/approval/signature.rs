@@ -1,8 +1,6 @@
 //! Operators' signatures, in the format of `ssh-keygen -Y sign`. This format lets operators use
 //! their existing SSH keys, including keys in ssh-agent or on a hardware token.
 
-use std::fmt::Write as _;
-
 use serde::{Deserialize, Serialize};
 use ssh_key::{Algorithm, HashAlg, PublicKey, SshSig};
 
@@ -43,11 +41,8 @@ pub struct Signed {
 /// The text that an operator signs. `root` is the root of the Merkle [`Tree`](super::Tree) of the
 /// plans.
 pub fn statement(root: &Hash, purpose: Purpose, expires_at_ms: u64) -> String {
-    let mut text = format!("liftlock approval 1\npurpose: {purpose}\nexpires-at-ms: {expires_at_ms}\nroot: ");
-    for byte in root {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text + "\n"
+    let root = hex::encode(root);
+    format!("liftlock approval 1\npurpose: {purpose}\nexpires-at-ms: {expires_at_ms}\nroot: {root}\n")
 }
 
 /// The fingerprint of a key as `ssh-keygen -l` prints it: `SHA256:…`. Fails for a key that is not

@@ -159,8 +159,8 @@ fn percent_decoded(text: &str) -> String {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        let (hex, rest) = part.split_at_checked(2).unwrap_or((part, ""));
-        bytes.extend(u8::from_str_radix(hex, 16));
+        let (digits, rest) = part.split_at_checked(2).unwrap_or((part, ""));
+        bytes.extend(hex::decode(digits).unwrap_or_default());
         bytes.extend(rest.as_bytes());
     }
     String::from_utf8_lossy(&bytes).into_owned()

@@ -215,7 +215,7 @@ fn diff_lines(live: &str, new: &str) -> Vec<String> {
 fn upload_certs(call: &Call) -> Result<()> {
     let mut bytes = [0; 32];
     fs::File::open("/dev/urandom").and_then(|mut file| std::io::Read::read_exact(&mut file, &mut bytes))?;
-    let key = bytes.iter().fold(String::new(), |key, byte| format!("{key}{byte:02x}"));
+    let key = hex::encode(bytes);
     out(
         "[upload-certs] Storing the certificates in Secret \"kubeadm-certs\" in the \"kube-system\" Namespace",
     );
