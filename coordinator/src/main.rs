@@ -51,7 +51,9 @@ fn failed(error: &dyn Error) -> Exit {
 /// another level.
 fn log(level: LevelFilter) {
     let asked = std::env::var("LIFTLOCK_LOG").ok().and_then(|wanted| wanted.parse().ok());
-    let filter: Targets = asked.unwrap_or_else(|| Targets::new().with_default(level));
+    // kube logs every failed request, but an API server is expected to be away during its upgrade.
+    let filter: Targets = asked
+        .unwrap_or_else(|| Targets::new().with_default(level).with_target("kube_client", LevelFilter::OFF));
     let log = tracing_subscriber::fmt::layer().with_ansi(stderr().is_terminal()).with_writer(stderr);
     tracing_subscriber::registry().with(log.with_filter(filter)).init();
 }

@@ -3,15 +3,21 @@
 //!
 //! All these values must be in the file itself, and the file must be readable only by its owner.
 //! The coordinator rejects a kubeconfig that uses a login program, refers to other files or sets a
-//! proxy. It does not silently ignore such fields.
+//! proxy. It does not silently ignore such fields. kube's own loader would obey them, and would
+//! also take a proxy from the environment.
 
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use http::HeaderValue;
+use kube::Config;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
 use serde_saphyr::Error;
 
+use crate::https;
 use crate::identity::files::{self, FileError};
 
 /// The reason why the kubeconfig cannot be used.
@@ -31,21 +37,6 @@ pub(super) enum KubeconfigError {
     /// secret.
     #[error("the kubeconfig {} cannot be used. Cause: {why}", path.display())]
     Unusable { path: PathBuf, why: String },
-}
-
-pub(super) struct Kubeconfig {
-    /// The URL of the API server, such as `https://10.0.0.10:6443`.
-    pub(super) server: String,
-    /// The server's CA certificates, PEM.
-    pub(super) authorities: Vec<u8>,
-    pub(super) credential: Credential,
-}
-
-pub(super) enum Credential {
-    /// The token of a service account.
-    Token(String),
-    /// A client certificate and its key, both in PEM format.
-    Certificate { certificate: Vec<u8>, key: Vec<u8> },
 }
 
 /// The fields of a kubeconfig that the coordinator reads. The other usual fields (`apiVersion`,
@@ -101,24 +92,23 @@ struct User {
     client_key_data: Option<String>,
 }
 
-impl Kubeconfig {
-    pub(super) fn read(path: &Path) -> Result<Self, KubeconfigError> {
-        let text = files::read(path)?.ok_or_else(|| KubeconfigError::Missing(path.to_owned()))?;
-        if !files::is_owners_only(path)? {
-            return Err(KubeconfigError::Open(path.to_owned()));
-        }
-        parse(&text).map_err(|why| KubeconfigError::Unusable { path: path.to_owned(), why })
+/// Reads the coordinator's kubeconfig.
+pub(super) fn read(path: &Path) -> Result<Config, KubeconfigError> {
+    let text = files::read(path)?.ok_or_else(|| KubeconfigError::Missing(path.to_owned()))?;
+    if !files::is_owners_only(path)? {
+        return Err(KubeconfigError::Open(path.to_owned()));
     }
-
-    /// Reads the kubeconfig of an operator, such as the `admin.conf` of kubeadm. Like kubectl,
-    /// accepts a file that other users can read.
-    pub(super) fn of_operator(path: &Path) -> Result<Self, KubeconfigError> {
-        let text = files::read(path)?.ok_or_else(|| KubeconfigError::Missing(path.to_owned()))?;
-        parse(&text).map_err(|why| KubeconfigError::Unusable { path: path.to_owned(), why })
-    }
+    parse(&text).map_err(|why| KubeconfigError::Unusable { path: path.to_owned(), why })
 }
 
-fn parse(text: &str) -> Result<Kubeconfig, String> {
+/// Reads the kubeconfig of an operator, such as the `admin.conf` of kubeadm. Like kubectl,
+/// accepts a file that other users can read.
+pub(super) fn of_operator(path: &Path) -> Result<Config, KubeconfigError> {
+    let text = files::read(path)?.ok_or_else(|| KubeconfigError::Missing(path.to_owned()))?;
+    parse(&text).map_err(|why| KubeconfigError::Unusable { path: path.to_owned(), why })
+}
+
+fn parse(text: &str) -> Result<Config, String> {
     let options = serde_saphyr::options! { with_snippet: false };
     let file: File =
         serde_saphyr::from_str_with_options(text, options).map_err(|error| redacted_parse_error(&error))?;
@@ -147,12 +137,23 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
             cluster.server
         ));
     }
-    let credential = match (user.token, user.client_certificate_data, user.client_key_data) {
-        (Some(token), None, None) => Credential::Token(token),
-        (None, Some(certificate), Some(key)) => Credential::Certificate {
-            certificate: decoded("client-certificate-data", &certificate)?,
-            key: decoded("client-key-data", &key)?,
-        },
+    let server = cluster.server.trim_end_matches('/');
+    let url = server.parse().map_err(|_| format!("the server {server} in `clusters` is not a valid URL"))?;
+    let mut config = Config::new(url);
+    // With `None`, kube would trust the CAs of this machine.
+    config.root_cert = Some(authorities(&cluster.certificate_authority_data)?);
+    match (user.token, user.client_certificate_data, user.client_key_data) {
+        (Some(token), None, None) => {
+            // kube panics if the token does not fit into a header.
+            HeaderValue::from_str(&token).map_err(|_| "the token contains invalid characters")?;
+            config.auth_info.token = Some(token.into());
+        }
+        (None, Some(certificate), Some(key)) => {
+            decoded("client-certificate-data", &certificate)?;
+            decoded("client-key-data", &key)?;
+            config.auth_info.client_certificate_data = Some(certificate.trim().to_owned());
+            config.auth_info.client_key_data = Some(key.trim().into());
+        }
         _ => {
             return Err(format!(
                 "the user `{}` must have either a token, or both `client-certificate-data` and \
@@ -160,12 +161,15 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
                 context.user
             ));
         }
-    };
-    Ok(Kubeconfig {
-        server: cluster.server.trim_end_matches('/').to_owned(),
-        authorities: decoded("certificate-authority-data", &cluster.certificate_authority_data)?,
-        credential,
-    })
+    }
+    Ok(config)
+}
+
+/// Returns the server's CA certificates, DER.
+fn authorities(data: &str) -> Result<Vec<Vec<u8>>, String> {
+    let pem = decoded("certificate-authority-data", data)?;
+    https::roots(&pem).map_err(|why| format!("the CA certificate is invalid. Cause: {why}"))?;
+    Ok(CertificateDer::pem_slice_iter(&pem).flatten().map(|der| der.to_vec()).collect())
 }
 
 /// Describes a parse error without revealing secrets. Most errors quote the invalid value, which
@@ -221,18 +225,14 @@ users:
     #[test]
     fn kubeconfig_with_a_token_or_a_client_certificate_is_read() {
         let read = parse(TOKEN).ok().unwrap();
-        assert_eq!(
-            (read.server.as_str(), read.authorities.as_slice()),
-            ("https://10.0.0.10:6443", &b"A"[..])
-        );
-        assert!(matches!(read.credential, Credential::Token(token) if token == "s3cret"));
+        assert_eq!(read.cluster_url, "https://10.0.0.10:6443/");
+        assert_eq!(read.root_cert, Some(Vec::new()), "the machine's CAs must not be trusted");
+        assert_eq!(serde_json::json!(read.auth_info), serde_json::json!({"token": "s3cret"}));
         let certificate =
             TOKEN.replace("token: s3cret", "client-certificate-data: Qg==, client-key-data: Qw==");
         let read = parse(&certificate).ok().unwrap();
-        assert!(matches!(
-            read.credential,
-            Credential::Certificate { certificate, key } if certificate == b"B" && key == b"C"
-        ));
+        let expected = serde_json::json!({"client-certificate-data": "Qg==", "client-key-data": "Qw=="});
+        assert_eq!(serde_json::json!(read.auth_info), expected);
     }
 
     // Invariant: PLAN-5
@@ -251,6 +251,8 @@ users:
                 "insecure-skip-tls-verify: true",
                 "insecure-skip-tls-verify",
             ),
+            ("token: s3cret", r#"token: "s3cret\n""#, "invalid characters"),
+            ("QQ==", "QQ==, proxy-url: proxy", "proxy-url"),
             ("QQ==", "Q-Q", "is not valid base64"),
             ("https://", "http://", "Use https://"),
             ("current-context: plans", "current-context: other", "the current context is `other`"),
@@ -267,13 +269,13 @@ users:
     fn kubeconfig_that_others_can_read_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("plans.kubeconfig");
-        let error = Kubeconfig::read(&path).err().unwrap().to_string();
+        let error = read(&path).err().unwrap().to_string();
         assert!(error.contains("does not exist"), "{error}");
         files::write(&path, TOKEN).unwrap();
-        assert!(Kubeconfig::read(&path).is_ok());
+        assert!(read(&path).is_ok());
         for mode in [0o640, 0o604, 0o660] {
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
-            let error = Kubeconfig::read(&path).err().unwrap().to_string();
+            let error = read(&path).err().unwrap().to_string();
             assert!(error.contains("chmod 0600"), "{error}");
         }
     }
