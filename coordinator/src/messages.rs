@@ -277,7 +277,7 @@ impl Last {
 
 /// Converts a refusal to a message. A refusal is a reason why a plan cannot be made.
 pub fn refusal(refusal: Refusal) -> v1::Refusal {
-    let Refusal { rule, message, acceptable } = refusal;
+    let Refusal { rule, message, acceptable, .. } = refusal;
     v1::Refusal { rule: rule.to_owned(), message, acceptable }
 }
 

@@ -1,6 +1,7 @@
 //! Generates docs/reference.md from the code. The page lists subcommands, options, gates, exit
 //! codes and settings.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use clap::{Arg, Command};
@@ -40,6 +41,20 @@ requires, with the sources.
 |---|---|---|---|
 ";
 
+const REQUEST_GATES: &str = "
+The following gates are checked when a plan is made. Most of them depend on the plan's settings, or
+apply only if nodes are replaced. `liftlock gates` does not show them.
+
+| gate | condition | accept |
+|---|---|---|
+";
+
+/// A row of an option is repeated if it has at most this many bytes. A link would be no shorter.
+const SHORT_ROW: usize = 80;
+
+/// The rows of the options that the page has described, each with the subcommand that has the row.
+type Described = BTreeMap<String, String>;
+
 /// Returns the whole text of docs/reference.md.
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
@@ -59,17 +74,17 @@ pub fn reference() -> String {
     table(&mut page, "Files", "file", FILES.iter().map(|(name, meaning)| (format!("`{name}`"), *meaning)));
     page.push_str(GATES);
     for gate in gates::all() {
-        let accept = match gate.acceptable {
-            Acceptable::Never => "no",
-            Acceptable::IfUnknown => "unknown",
-            Acceptable::Always => "yes",
-        };
+        let accept = accept(gate.acceptable);
         let again = match gate.when {
             When::Before => "",
             When::Between => "nodes",
             When::BeforeWorkers => "workers",
         };
         let _ = writeln!(page, "| `{}` | {} | {accept} | {again} |", gate.name, gate.about);
+    }
+    page.push_str(REQUEST_GATES);
+    for gate in gates::request::ALL {
+        let _ = writeln!(page, "| `{}` | {} | {} |", gate.name, gate.about, accept(gate.acceptable));
     }
     program(&mut page, liftlock_agent::command_line::command());
     for (name, file) in [
@@ -81,6 +96,14 @@ pub fn reference() -> String {
     page
 }
 
+fn accept(acceptable: Acceptable) -> &'static str {
+    match acceptable {
+        Acceptable::Never => "no",
+        Acceptable::IfUnknown => "unknown",
+        Acceptable::Always => "yes",
+    }
+}
+
 /// Adds a program to the page: a heading, the program's shared options, and its subcommands.
 fn program(page: &mut String, command: Command) {
     let mut command =
@@ -90,7 +113,7 @@ fn program(page: &mut String, command: Command) {
     let shared: Vec<&Arg> = all_arguments(&command).filter(|argument| is_shared(argument)).collect();
     let first = |name: &&str| shared.iter().find(|argument| argument.get_id().as_str() == *name).copied();
     options(page, SHARED.iter().filter_map(first));
-    verbs(page, &command);
+    verbs(page, &command, &mut Described::new());
 }
 
 fn all_arguments(command: &Command) -> Box<dyn Iterator<Item = &Arg> + '_> {
@@ -101,10 +124,10 @@ fn is_shared(argument: &Arg) -> bool {
     SHARED.contains(&argument.get_id().as_str())
 }
 
-fn verbs(page: &mut String, command: &Command) {
+fn verbs(page: &mut String, command: &Command, described: &mut Described) {
     for verb in command.get_subcommands().filter(|verb| !verb.is_hide_set()) {
         if verb.has_subcommands() {
-            verbs(page, verb);
+            verbs(page, verb, described);
             continue;
         }
         let usage = verb.clone().render_usage().to_string();
@@ -115,8 +138,34 @@ fn verbs(page: &mut String, command: &Command) {
         if extended.is_some() {
             page.push_str("\nThe options of [`liftlock plan`](#liftlock-plan), and:\n");
         }
-        let described = |argument: &Arg| extended.is_some_and(|plan| has(plan, argument));
-        options(page, verb.get_arguments().filter(|argument| !is_shared(argument) && !described(argument)));
+        let of_plan = |argument: &Arg| extended.is_some_and(|plan| has(plan, argument));
+        let arguments = verb.get_arguments().filter(|argument| !is_shared(argument) && !of_plan(argument));
+        options_once(page, name, arguments, described);
+    }
+}
+
+/// Adds the options of the subcommand `verb`. If an earlier subcommand has an option with exactly
+/// the same description, only names the option and links to that subcommand.
+fn options_once<'a>(
+    page: &mut String,
+    verb: &str,
+    arguments: impl Iterator<Item = &'a Arg>,
+    described: &mut Described,
+) {
+    let (mut own, mut elsewhere) = (Vec::new(), BTreeMap::<String, Vec<String>>::new());
+    for argument in arguments.filter(|argument| !argument.is_hide_set()) {
+        let row = option(argument);
+        let is_long = row.len() > SHORT_ROW;
+        let first = described.entry(row).or_insert_with(|| verb.to_owned());
+        match argument.get_long().filter(|_| is_long && first != verb) {
+            Some(long) => elsewhere.entry(first.clone()).or_default().push(format!("`--{long}`")),
+            None => own.push(argument),
+        }
+    }
+    options(page, own.into_iter());
+    for (first, names) in elsewhere {
+        let line = format!("As for [`{first}`](#{}): {}.", first.replace(' ', "-"), names.join(", "));
+        let _ = write!(page, "\n{}\n", wrapped(&line));
     }
 }
 
@@ -134,9 +183,12 @@ fn has(command: &Command, argument: &Arg) -> bool {
 /// The description of a command, wrapped at 100 columns like the other pages.
 fn about(command: &Command) -> String {
     let text = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
-    let text = if text.ends_with('.') { text } else { text + "." };
+    wrapped(&if text.ends_with('.') { text } else { text + "." })
+}
+
+fn wrapped(text: &str) -> String {
     let options = textwrap::Options::new(100).break_words(false);
-    textwrap::fill(&text, options.word_splitter(textwrap::WordSplitter::NoHyphenation))
+    textwrap::fill(text, options.word_splitter(textwrap::WordSplitter::NoHyphenation))
 }
 
 fn options<'a>(page: &mut String, arguments: impl Iterator<Item = &'a Arg>) {

@@ -9,8 +9,7 @@
 //! decides how a plan is carried out. `cluster` does not use `plan` or `rollout`, and `plan` does
 //! not use `rollout`. [`approval`] turns plans into the data that operators sign.
 
-/// Makes a [`Refusal`](plan::refusal::Refusal) from the name of a gate and the arguments of
-/// `format!`.
+/// Makes a [`Refusal`](plan::refusal::Refusal) from a gate and the arguments of `format!`.
 macro_rules! refusal {
     ($rule:expr, $($message:tt)+) => {
         $crate::core::plan::refusal::Refusal::of($rule, format!($($message)+))

@@ -10,6 +10,7 @@ use liftlock_proto::v1::reply::Kind;
 
 use super::Keeper;
 use crate::core::plan::addons::applied_by;
+use crate::core::plan::gates;
 use crate::core::plan::path::Path;
 use crate::core::plan::refusal::Refusal;
 
@@ -60,16 +61,17 @@ impl Keeper {
 pub fn refused(path: &Path, previews: &[v1::StopAddons]) -> Vec<Refusal> {
     let first = path.first.to_version.to_string();
     let of_first = previews.iter().filter(|stop| stop.to_version == first);
-    let refusal = |stop: &v1::StopAddons, change: &v1::AddonChange| Refusal {
-        rule: "addons-refused",
-        message: format!(
-            "the API server refuses the {} in the add-on manifest for {} (file {} on {}). Cause: {}. \
+    let refusal = |stop: &v1::StopAddons, change: &v1::AddonChange| {
+        Refusal::of(
+            &gates::request::ADDONS_REFUSED,
+            format!(
+                "the API server refuses the {} in the add-on manifest for {} (file {} on {}). Cause: {}. \
              Hint: Correct the manifest on every control plane. Hint: If another tool owns the changed \
              fields, make that tool release them. To overwrite them instead, set `take-over = true` under \
              [addons] in agent.toml",
-            change.object, stop.to_version, change.file, stop.node, change.message
-        ),
-        acceptable: false,
+                change.object, stop.to_version, change.file, stop.node, change.message
+            ),
+        )
     };
     of_first
         .flat_map(|stop| {

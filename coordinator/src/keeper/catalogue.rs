@@ -16,6 +16,7 @@ use liftlock_proto::version::KubernetesVersion;
 use super::{Keeper, KeeperError};
 use crate::core::cluster::ClusterReport;
 use crate::core::plan::catalogue::{Catalogue, Checksum, Entry, OPEN};
+use crate::core::plan::gates;
 use crate::core::plan::refusal::Refusal;
 use crate::identity::files::{self, FileError};
 
@@ -115,7 +116,7 @@ pub(super) struct CatalogueUnread {
 
 impl From<CatalogueUnread> for Refusal {
     fn from(unread: CatalogueUnread) -> Self {
-        Self { rule: "catalogue-unread", message: unread.to_string(), acceptable: false }
+        Self::of(&gates::request::CATALOGUE_UNREAD, unread.to_string())
     }
 }
 

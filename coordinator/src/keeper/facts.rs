@@ -14,6 +14,7 @@ use crate::core::cluster::{
     UNREADABLE_FILE,
 };
 use crate::core::etcdctl::CERTIFICATES;
+use crate::core::plan::gates;
 use crate::core::plan::refusal::Refusal;
 use crate::core::rollout::Rollout;
 
@@ -80,14 +81,15 @@ impl Keeper {
     /// ([`Keeper::refresh_facts`]). If any agents do not answer, returns a refusal that names them.
     pub async fn require_facts(&self, refresh_packages: bool) -> Vec<Refusal> {
         let silent = self.refresh_facts(refresh_packages).await;
-        let refusal = |node: &NodeName| Refusal {
-            rule: "agent-silent",
-            message: format!(
-                "{node}'s agent is connected but did not report the node's state within {} s. Hint: Check \
+        let refusal = |node: &NodeName| {
+            Refusal::of(
+                &gates::request::AGENT_SILENT,
+                format!(
+                    "{node}'s agent is connected but did not report the node's state within {} s. Hint: Check \
                  `journalctl -u liftlock-agent` on that node",
-                LIMIT.as_secs()
-            ),
-            acceptable: false,
+                    LIMIT.as_secs()
+                ),
+            )
         };
         Refusal::joined(silent.iter().map(|node| (node, refusal(node))))
     }

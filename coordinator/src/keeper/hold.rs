@@ -8,6 +8,7 @@ use liftlock_proto::version::KubernetesVersion;
 use super::gate_recheck::Clearance;
 use super::{Keeper, State};
 use crate::clock::Clock;
+use crate::core::plan::gates;
 use crate::core::plan::path::Path;
 use crate::core::plan::refusal::Refusal;
 use crate::core::rollout::conduct::Conduct;
@@ -45,15 +46,13 @@ impl State {
         let mut refusals = hold::refusals(path, conduct, clock.now(), &expected);
         refusals.extend(self.hook_refusals(path, conduct));
         if !conduct.alerts.is_default() && self.alerts.is_none() {
-            refusals.push(Refusal {
-                rule: "alerts-not-configured",
-                message: "the UpgradePlan sets `spec.alerts`, but no Prometheus is configured for this \
-                          coordinator. Hint: Add [alerts] with the `url` of your Prometheus to \
-                          /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`. Hint: Or \
-                          remove `spec.alerts`"
-                    .to_owned(),
-                acceptable: false,
-            });
+            refusals.push(Refusal::of(
+                &gates::request::ALERTS_NOT_CONFIGURED,
+                "the UpgradePlan sets `spec.alerts`, but no Prometheus is configured for this \
+                 coordinator. Hint: Add [alerts] with the `url` of your Prometheus to \
+                 /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`. Hint: Or \
+                 remove `spec.alerts`",
+            ));
         }
         refusals
     }

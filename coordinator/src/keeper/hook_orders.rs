@@ -9,6 +9,7 @@ use liftlock_proto::plan::Plan;
 use super::sessions::clipped;
 use super::{Keeper, Result, State};
 use crate::core::history::{HistoryKind, HistoryRecord};
+use crate::core::plan::gates;
 use crate::core::plan::path::Path;
 use crate::core::plan::refusal::Refusal;
 use crate::core::rollout::Event;
@@ -154,12 +155,11 @@ impl State {
     /// - Hooks are set to run before or after a pool, but the plan has no pools.
     pub(super) fn hook_refusals(&self, path: &Path, conduct: &Conduct) -> Vec<Refusal> {
         let mut refusals = Vec::new();
-        let of = |rule, message| Refusal { rule, message, acceptable: false };
         for (field, hooks) in conduct.hooks.lists() {
             let pools = path.plans().any(|plan| !plan.pools.is_empty());
             if field.ends_with("Pool") && !hooks.is_empty() && !pools {
-                refusals.push(of(
-                    "hooks-without-pools",
+                refusals.push(Refusal::of(
+                    &gates::request::HOOKS_WITHOUT_POOLS,
                     format!(
                         "the hooks in `spec.hooks.{field}` would never run, because this plan has no worker \
                          pools. Hint: Use `beforeNode` or `afterNode` instead. Hint: Or define pools in \
@@ -172,8 +172,8 @@ impl State {
                     Target::Name(name) => name,
                     Target::Url(url) => {
                         let refused = |why| {
-                            of(
-                                "hook-url",
+                            Refusal::of(
+                                &gates::request::HOOK_URL,
                                 format!(
                                     "the URL in `spec.hooks.{field}[{index}].url` is refused. Cause: {why}"
                                 ),
@@ -191,8 +191,8 @@ impl State {
                     } else {
                         format!("The configured hooks are {}", known.join(", "))
                     };
-                    refusals.push(of(
-                        "unknown-hook",
+                    refusals.push(Refusal::of(
+                        &gates::request::UNKNOWN_HOOK,
                         format!(
                             "the hook `{name}` in `spec.hooks.{field}[{index}]` is not defined on the \
                              coordinator. Note: {allowed}. Hint: Add a section [hooks.{name}] with the \

@@ -76,7 +76,7 @@ impl Keeper {
     pub fn plan(&self, target: KubernetesVersion, policy: &Policy) -> Result<Path, Vec<Refusal>> {
         let under_way = self.lock().active_rollout_message();
         if let Some(message) = under_way {
-            return Err(vec![Refusal { rule: ROLLOUT_ACTIVE.name, message, acceptable: false }]);
+            return Err(vec![Refusal::of(&ROLLOUT_ACTIVE, message)]);
         }
         let catalogue = self.catalogue().map_err(|unread| vec![unread.into()])?;
         make_path(&self.lock().report(), target, policy, &catalogue)

@@ -582,7 +582,7 @@ fn gates_ignore_changes_that_the_running_rollout_has_caused() {
         cluster.etcd_healthy_members = 2;
     });
     let refusals = coordinator.keeper.plan(TARGET, &Policy::default()).unwrap_err();
-    let [Refusal { rule: "rollout-active", message, acceptable: false }] = &refusals[..] else {
+    let [Refusal { rule: "rollout-active", message, acceptable: false, .. }] = &refusals[..] else {
         panic!("{refusals:?}")
     };
     assert_has(message, &["is still changing the cluster", "liftlock status --watch"]);

@@ -74,17 +74,15 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
                 )
             }
         };
-        refusals.push(refusal!(
-            gates::ON_BLOCKED.name,
-            "you set --on-blocked (`onBlocked`) for {name}, which {why}"
-        ));
+        refusals
+            .push(refusal!(&gates::ON_BLOCKED, "you set --on-blocked (`onBlocked`) for {name}, which {why}"));
     }
     let annotated = situation.to_raise().filter(|node| !node.control_plane()).filter_map(|node| {
         let why = annotation(node)?.parse::<OnBlocked>().err()?;
         Some((
             node.name,
             refusal!(
-                gates::ON_BLOCKED.name,
+                &gates::ON_BLOCKED,
                 "the Node {} has an invalid annotation {ON_BLOCKED}. Cause: {why}",
                 node.name
             ),

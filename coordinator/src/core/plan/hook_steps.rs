@@ -6,6 +6,7 @@ use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::core::lists::listed_if_any;
+use crate::core::plan::gates;
 use crate::core::plan::refusal::Refusal;
 use crate::core::plan::situation::{Candidate, Situation};
 
@@ -49,7 +50,7 @@ fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) 
     match hooks.get(name) {
         Some(None) => None,
         Some(Some(why)) => Some(refusal!(
-            "hook-refused",
+            &gates::request::HOOK_REFUSED,
             "the hook `{name}` in `spec.hooks.{field}` cannot be run on {}. Cause: {why}",
             node.name
         )),
@@ -59,7 +60,7 @@ fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) 
                 |names| format!("That node has these hooks: {names}"),
             );
             Some(refusal!(
-                "unknown-hook",
+                &gates::request::UNKNOWN_HOOK,
                 "the hook `{name}` in `spec.hooks.{field}` is not defined on {}. Note: {allowed}. Hint: Add \
                  a section [hooks.{name}] with the hook's command to /etc/liftlock/agent.toml on that node. \
                  Then restart liftlock-agent",

@@ -146,9 +146,9 @@ pub fn make_path(
             }
             Err(found) => {
                 let news = found.into_iter().filter(|refusal| seen.insert(refusal.message.clone()));
-                let with_stop = |refusal: Refusal| Refusal {
-                    message: approach.prefix_with_stop(refusal.message),
-                    ..refusal
+                let with_stop = |mut refusal: Refusal| {
+                    refusal.message = approach.prefix_with_stop(refusal.message);
+                    refusal
                 };
                 refusals.extend(news.map(with_stop));
             }
@@ -481,9 +481,9 @@ impl StopVersion {
         let approved = for_all.iter().rev().find(|version| catalogue.allows(**version)).copied();
         approved.ok_or_else(|| {
             let (rule, why) = if for_all.is_empty() {
-                ("version-not-offered", not_offered(&offers, minor))
+                (&gates::VERSION_NOT_OFFERED, not_offered(&offers, minor))
             } else {
-                ("off-catalogue", not_approved(&for_all, catalogue, minor))
+                (&gates::OFF_CATALOGUE, not_approved(&for_all, catalogue, minor))
             };
             let minor = minor.minor_name();
             refusal!(

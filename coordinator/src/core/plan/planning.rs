@@ -74,7 +74,7 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
     let raised = situation.to_raise().next().is_none() && cluster.kubeadm_config_version == target;
     if raised && refusals.iter().all(|refusal| refusal.acceptable) {
         return Err(vec![refusal!(
-            gates::NOTHING_TO_DO.name,
+            &gates::NOTHING_TO_DO,
             "every node already runs {target}: there is nothing to upgrade"
         )]);
     }
@@ -152,7 +152,7 @@ pub fn plan_for_etcd(
     // Such agents are too old to run the plan's steps.
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
-            "etcd-version",
+            &gates::ETCD_VERSION,
             "etcd must first be upgraded to {release}, but Liftlock cannot read etcd's version setting in \
              the ConfigMap kubeadm-config. Cause: {why}. Hint: If the control planes' agents are older than \
              the coordinator, upgrade these agents"
@@ -198,7 +198,7 @@ pub(in crate::core) fn seal(
     }
     let unreadable = |error: String| {
         vec![refusal!(
-            "unreadable-plan",
+            &gates::request::UNREADABLE_PLAN,
             "internal error in Liftlock: cannot compute the plan's ID. Cause: {error}. Hint: Please report \
              this error"
         )]
@@ -216,14 +216,14 @@ fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
     let name = node.name;
     match node.agent().and_then(|agent| agent.redeploy.as_ref()) {
         None => Err(refusal!(
-            "redeploy-not-configured",
+            &gates::request::REDEPLOY_NOT_CONFIGURED,
             "--redeploy cannot replace the operating system of {name}, because the node's agent is not \
              configured for this. Hint: Add the section [redeploy] with the settings `command` and `store` \
              to /etc/liftlock/agent.toml on {name}. Then restart liftlock-agent. Hint: Or plan without \
              --redeploy"
         )),
         Some(Redeploy { refusal: Some(why), .. }) => Err(refusal!(
-            "redeploy-refused",
+            &gates::request::REDEPLOY_REFUSED,
             "--redeploy cannot replace the operating system of {name}. Cause: {why}"
         )),
         Some(Redeploy { command, refusal: None }) => Ok(command),
@@ -246,7 +246,7 @@ pub(super) fn shared_option_rules(policy: &Policy) -> Vec<Refusal> {
         .filter(|name| !argv::preflight_check_name(name))
         .map(|name| {
             refusal!(
-                "preflight-name",
+                &gates::request::PREFLIGHT_NAME,
                 "\"{name}\" is not the name of a kubeadm preflight check. Hint: Copy the name from \
                  kubeadm's error, such as CoreDNSMigration"
             )
@@ -254,7 +254,7 @@ pub(super) fn shared_option_rules(policy: &Policy) -> Vec<Refusal> {
         .collect();
     if policy.drain_timeout_seconds == 0 {
         refusals.push(Refusal::of(
-            "drain-timeout",
+            &gates::request::DRAIN_TIMEOUT,
             "the drain timeout is 0 s, so every drain would time out. Hint: Set --drain-timeout to at least \
              1s",
         ));
@@ -270,7 +270,7 @@ pub fn refuse_unknown_gates(policy: &Policy) -> impl Iterator<Item = Refusal> {
     let unknown: Vec<&String> = policy.accepted.iter().filter(|name| !is_known(name)).collect();
     unknown.into_iter().map(move |name| {
         refusal!(
-            "unknown-consent",
+            &gates::request::UNKNOWN_CONSENT,
             "\"{name}\" is not a gate that can be accepted: {}",
             gates::suggestion(name, &acceptable)
         )
@@ -282,14 +282,14 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     let mut refusals = Vec::new();
     if target < present {
         refusals.push(refusal!(
-            gates::DOWNGRADE.name,
+            &gates::DOWNGRADE,
             "{target} is older than {present}, the cluster's current version. Note: kubeadm does not \
              support downgrades. Hint: Use {present} or later. Hint: To undo a rollout that has not ended, \
              run `liftlock rollback`"
         ));
     } else if target.minor > present.minor + 1 {
         refusals.push(refusal!(
-            "skipped-minor",
+            &gates::request::SKIPPED_MINOR,
             "the upgrade from {present} to {target} would skip a minor version, which kubeadm does not \
              allow. Hint: Upgrade the cluster to {} first",
             KubernetesVersion::new(1, present.minor + 1, 0).minor_name()
@@ -297,7 +297,7 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     }
     if situation.control_planes().next().is_none() {
         refusals.push(Refusal::of(
-            gates::NO_CONTROL_PLANE.name,
+            &gates::NO_CONTROL_PLANE,
             "Liftlock has found no control plane. Hint: Start liftlock-agent on the control planes. Then \
              check with `liftlock nodes`",
         ));

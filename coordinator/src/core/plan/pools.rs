@@ -15,6 +15,7 @@ use liftlock_proto::workers::{Place, PlannedPool, Pool, Workers};
 
 use crate::core::cluster::NodeObject;
 use crate::core::lists::{listed, listed_if_any};
+use crate::core::plan::gates;
 use crate::core::plan::refusal::Refusal;
 use crate::core::plan::selector::Selector;
 use crate::core::plan::sequence::DRAIN_ONLY_NODE;
@@ -177,7 +178,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let shares = workers.pools.iter().map(|pool| pool.max_unavailable).chain([workers.max_unavailable]);
     for share in shares.flatten().filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
-            "max-unavailable",
+            &gates::request::MAX_UNAVAILABLE,
             "the setting `maxUnavailable` cannot be {share}. Hint: Use a positive number, or a percentage \
              from 1% to 100%"
         ));
@@ -185,22 +186,26 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let mut names = BTreeSet::new();
     for pool in &workers.pools {
         if !is_pool_name(&pool.name) {
-            refusals.push(Refusal::of("pool-name", bad_pool_name(&pool.name)));
+            refusals.push(Refusal::of(&gates::request::POOL_NAME, bad_pool_name(&pool.name)));
         }
         if !names.insert(&pool.name) {
             refusals.push(refusal!(
-                "pool-name",
+                &gates::request::POOL_NAME,
                 "two pools are named `{}`. Hint: Rename one of them",
                 pool.name
             ));
         }
         if let Err(error) = pool.selector.parse::<Selector>() {
-            refusals.push(refusal!("pool-selector", "the pool `{}` is invalid. Cause: {error}", pool.name));
+            refusals.push(refusal!(
+                &gates::request::POOL_SELECTOR,
+                "the pool `{}` is invalid. Cause: {error}",
+                pool.name
+            ));
         }
     }
     if workers.failure_budget > 0 && policy.on_failure != OnFailure::Halt {
         refusals.push(refusal!(
-            "failure-budget",
+            &gates::request::FAILURE_BUDGET,
             "the settings `failureBudget` and `onFailure` conflict. Cause: when a worker fails, \
              `failureBudget: {}` continues the rollout, but `onFailure: {}` starts a rollback. Hint: Set \
              only one of the two",
@@ -245,7 +250,7 @@ fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal
     let all = !others.is_empty() && takers.len() <= most && takers.iter().all(together);
     all.then(|| {
         refusal!(
-            "max-unavailable",
+            &gates::request::MAX_UNAVAILABLE,
             "the setting `maxUnavailable` is too high. Cause: Liftlock could drain {} at the same time, and \
              no other node accepts pods. Hint: Set `maxUnavailable` to at most {}. Hint: To continue \
              anyway, use --accept {DRAIN_ONLY_NODE}",
@@ -265,7 +270,7 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
         candidates().filter(|node| node.object().is_some_and(|object| object.labels.is_none()));
     if let Some(names) = listed_if_any(labels_unknown.map(|node| node.name)) {
         return vec![refusal!(
-            "labels-unknown",
+            &gates::request::LABELS_UNKNOWN,
             "cannot match the labels of {names} against the pools' selectors. Cause: the cluster's Nodes \
              have more labels than an agent can report. Hint: Remove labels that you do not need, first \
              from {names}, then from other Nodes. Hint: Or make the plan without pools"
@@ -282,7 +287,10 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
             "matches no worker. Hint: To see the labels, run `kubectl get nodes --show-labels`. Then fix \
              the selector, or remove the pool"
         };
-        refusal!("pool-empty", "the pool `{name}` is empty, because its selector \"{selector}\" {why}")
+        refusal!(
+            &gates::request::POOL_EMPTY,
+            "the pool `{name}` is empty, because its selector \"{selector}\" {why}"
+        )
     };
     empty.map(refusal).collect()
 }

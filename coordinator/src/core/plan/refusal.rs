@@ -4,12 +4,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 
 use crate::core::lists::{Joined, joined};
-
-/// The name of the gate that refuses a plan if the cluster's state is unknown.
-pub(super) const NO_CONTROL_PLANE: &str = "no-control-plane";
-
-/// The name of the gate that refuses a plan if the plan has no steps.
-pub(super) const NOTHING_TO_DO: &str = "nothing-to-do";
+use crate::core::plan::gates::{self, Gate};
 
 /// Why a plan cannot be made.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +15,12 @@ pub struct Refusal {
     pub message: String,
     /// Whether an operator can override this refusal with `--accept` and the gate's name.
     pub acceptable: bool,
+    origin: FromGate,
 }
+
+/// Keeps other modules from making a refusal without a [`Gate`], which the reference would lack.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct FromGate;
 
 impl Refusal {
     /// Whether the operator accepted this refusal.
@@ -30,23 +30,30 @@ impl Refusal {
 
     /// Whether the upgrade is refused because the cluster already runs the target version.
     pub fn is_nothing_to_do(&self) -> bool {
-        self.rule == NOTHING_TO_DO
+        self.rule == gates::NOTHING_TO_DO.name
     }
 
-    pub(in crate::core) fn of(rule: &'static str, message: impl Into<String>) -> Self {
-        Self { rule, message: message.into(), acceptable: false }
+    /// Makes a refusal that an operator cannot accept.
+    pub fn of(gate: &Gate, message: impl Into<String>) -> Self {
+        let rule = gate.name;
+        debug_assert!(gates::listed().any(|listed| listed.name == rule), "add the gate {rule} to GATES");
+        Self { rule, message: message.into(), acceptable: false, origin: FromGate }
+    }
+
+    pub(super) fn acceptable_if(self, acceptable: bool) -> Self {
+        Self { acceptable, ..self }
     }
 
     /// Merges refusals that differ only in the node's name. The merged refusal lists all affected
     /// nodes.
     pub(crate) fn joined<'a>(refusals: impl IntoIterator<Item = (&'a NodeName, Self)>) -> Vec<Self> {
-        let messages = refusals.into_iter().map(|(node, Self { rule, message, acceptable })| {
+        let messages = refusals.into_iter().map(|(node, Self { rule, message, acceptable, .. })| {
             (Some(node.clone()), message, (rule, acceptable))
         });
         let refusal = |found: Joined<(&'static str, bool)>| {
             let message = found.with_others(&found.message);
             let (rule, acceptable) = found.kind;
-            Self { rule, message, acceptable }
+            Self { rule, message, acceptable, origin: FromGate }
         };
         joined(messages).into_iter().map(refusal).collect()
     }
@@ -54,6 +61,6 @@ impl Refusal {
     /// Makes the refusal for a cluster whose state is unknown. `why` explains why no control plane
     /// has reported (see `ClusterReport::no_report_message`).
     pub(super) fn no_report(why: String) -> Self {
-        Self::of(NO_CONTROL_PLANE, why)
+        Self::of(&gates::NO_CONTROL_PLANE, why)
     }
 }

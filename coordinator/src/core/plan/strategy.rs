@@ -8,11 +8,8 @@ use liftlock_proto::plan::Policy;
 use liftlock_proto::strategy::Strategy;
 use liftlock_proto::version::KubernetesVersion;
 
+use crate::core::plan::gates;
 use crate::core::plan::refusal::Refusal;
-
-/// The name of the gate that refuses an unsuitable strategy. A strategy, such as `surge`, says how
-/// nodes are upgraded or replaced.
-pub(super) const RULE: &str = "strategy";
 
 /// Whether workers are replaced instead of upgraded.
 pub(super) fn replaces_workers(policy: &Policy) -> bool {
@@ -30,7 +27,7 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
 /// replaced only after the last stop, so they never run the intermediate versions.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
-        RULE,
+        &gates::request::STRATEGY,
         "the workers would skip {version}, but the version catalogue marks it as required. Cause: the \
          strategy `{}` replaces the workers with machines that start at the target version. Hint: Upgrade \
          the cluster to {version} first",
@@ -45,7 +42,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let strategy = workers.strategy;
     let without = |field: &str, allowed: &str| {
         refusal!(
-            RULE,
+            &gates::request::STRATEGY,
             "the setting `workers.{field}` has no effect, because `workers.strategy` is `{strategy}`. \
              Hint: Remove `workers.{field}`, or use the {allowed}"
         )
@@ -56,7 +53,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     }
     if let Some(share) = workers.max_surge.filter(|share| !share.is_valid()) {
         refusals.push(refusal!(
-            RULE,
+            &gates::request::STRATEGY,
             "the setting `maxSurge` cannot be {share}. Hint: Use a positive number, or a percentage from 1% \
              to 100%"
         ));
@@ -93,7 +90,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let skips = skips.then_some(("`onBlocked: skip`", "keeps a worker that cannot be drained"));
     refusals.extend([redeploys, skips].into_iter().flatten().map(|(setting, why)| {
         refusal!(
-            RULE,
+            &gates::request::STRATEGY,
             "the settings {setting} and `workers.strategy: {strategy}` conflict. Cause: {setting} {why}, \
              but `{strategy}` removes the old workers. Hint: Remove {setting}, or use the strategy \
              `in-place`"
@@ -102,7 +99,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let mut named = BTreeSet::new();
     if let Some(twice) = workers.with.iter().find(|name| !named.insert(name.as_str())) {
         refusals.push(refusal!(
-            RULE,
+            &gates::request::STRATEGY,
             "the setting `workers.with` lists {twice} twice. Hint: List each machine once"
         ));
     }
@@ -112,7 +109,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
 fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     let (strategy, nodes) = (policy.control_planes.strategy, &policy.control_planes.nodes);
     let mut refusals = Vec::new();
-    let mut refuse = |message: &str| refusals.push(Refusal::of(RULE, message));
+    let mut refuse = |message: &str| refusals.push(Refusal::of(&gates::request::STRATEGY, message));
     match strategy {
         Strategy::InPlace if nodes.is_empty() => {}
         Strategy::InPlace => refuse(

@@ -23,7 +23,7 @@ use liftlock_proto::strategy::Part;
 
 use crate::core::cluster::{ClusterReport, UNREADABLE_FILE};
 use crate::core::lists::listed;
-use crate::core::plan::gates::closed_before;
+use crate::core::plan::gates::{self, closed_before};
 use crate::core::plan::path::Path;
 use crate::core::plan::refusal::Refusal;
 use crate::core::plan::situation::{Candidate, Situation};
@@ -233,7 +233,7 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
             },
         );
         refusal!(
-            "window-too-short",
+            &gates::request::WINDOW_TOO_SHORT,
             "no maintenance window is long enough to upgrade a {name} node (about {}). Note: {known}. \
              Note: {longest}",
             minutes(duration(expected.lease_ms(role)))

@@ -56,7 +56,7 @@ pub(super) static MISSING: Gate = Gate {
 
 /// Refuses a node whose agent is not connected, because the last report of this agent may be
 /// outdated.
-pub(super) static NOT_CONNECTED: Gate = Gate {
+pub(in crate::core::plan) static NOT_CONNECTED: Gate = Gate {
     name: "agent-not-connected",
     about: "every agent is connected",
     acceptable: Acceptable::Never,
@@ -73,7 +73,7 @@ pub(super) static NOT_CONNECTED: Gate = Gate {
 };
 
 /// Refuses a target version that the nodes cannot download.
-pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
+pub(in crate::core::plan) static VERSION_NOT_OFFERED: Gate = Gate {
     name: "version-not-offered",
     about: "the nodes' package repositories offer the target version",
     acceptable: Acceptable::Never,

@@ -26,7 +26,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
 };
 
 /// Refuses a target version that the operator has not approved in the catalogue.
-pub(super) static OFF_CATALOGUE: Gate = Gate {
+pub(in crate::core::plan) static OFF_CATALOGUE: Gate = Gate {
     name: "off-catalogue",
     about: "the version catalogue lists the target version as approved (not checked without a catalogue)",
     acceptable: Acceptable::Never,

@@ -20,7 +20,7 @@ const DEFRAGMENT: &str = "defrag --cluster --command-timeout=5m";
 
 /// Refuses a cluster with an external etcd. Neither kubeadm nor Liftlock upgrades such an etcd or
 /// takes snapshots of it.
-pub(super) static EXTERNAL: Gate = Gate {
+pub(in crate::core::plan) static EXTERNAL: Gate = Gate {
     name: "external-etcd",
     about: "etcd runs on the control planes",
     acceptable: Acceptable::Always,
@@ -38,7 +38,7 @@ pub(super) static EXTERNAL: Gate = Gate {
 
 /// Refuses an upgrade while an etcd member is not healthy. The upgrade restarts the members one at
 /// a time. While a member is down, the others must keep the quorum.
-pub(super) static QUORUM: Gate = Gate {
+pub(in crate::core::plan) static QUORUM: Gate = Gate {
     name: "quorum",
     about: "every etcd member is healthy",
     acceptable: Acceptable::Never,
@@ -86,7 +86,7 @@ pub(super) static LEARNER: Gate = Gate {
 
 /// Refuses an upgrade while etcd has an alarm. With the alarm NOSPACE, etcd accepts no writes. With
 /// the alarm CORRUPT, its data is damaged, and nobody should write to it.
-pub(super) static ALARM: Gate = Gate {
+pub(in crate::core::plan) static ALARM: Gate = Gate {
     name: "etcd-alarm",
     about: "etcd has raised no alarm",
     acceptable: Acceptable::IfUnknown,
@@ -123,7 +123,7 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
 /// - Every member is new enough to be upgraded to the etcd release that comes with the target
 ///   Kubernetes version.
 /// - If the operator has pinned an etcd version, the new kubeadm can start that version.
-pub(super) static VERSION: Gate = Gate {
+pub(in crate::core::plan) static VERSION: Gate = Gate {
     name: "etcd-version",
     about: "every etcd member can be upgraded to the etcd version that the target version needs",
     acceptable: Acceptable::IfUnknown,

@@ -100,7 +100,7 @@ pub(super) static DISK_SPACE: Gate = Gate {
 /// Refuses nodes with cgroup v1 if the target version needs cgroup v2. From 1.35 on, kubeadm always
 /// refuses cgroup v1. The kubelet refuses it too, unless the kubelet's configuration allows cgroup
 /// v1.
-pub(super) static CGROUP_V1: Gate = Gate {
+pub(in crate::core::plan) static CGROUP_V1: Gate = Gate {
     name: "cgroup-v1",
     about: "every node has cgroup v2, if the new version of the kubelet or of kubeadm requires it",
     acceptable: Acceptable::IfUnknown,

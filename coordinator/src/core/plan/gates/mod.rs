@@ -34,14 +34,20 @@ mod manifests;
 mod nodes;
 mod planning;
 mod removed;
+pub mod request;
 mod system;
 
 #[cfg(test)]
 mod tests;
 
-pub(super) use etcd::{etcd_alarm, has_external_etcd};
-pub(super) use machines::cannot_join_on_cgroup_v1;
-pub(super) use nodes::not_ready;
+pub(super) use agents::{NOT_CONNECTED as AGENT_NOT_CONNECTED, VERSION_NOT_OFFERED};
+pub(super) use catalogue::OFF_CATALOGUE;
+pub(super) use etcd::{
+    ALARM as ETCD_ALARM, EXTERNAL as EXTERNAL_ETCD, QUORUM, VERSION as ETCD_VERSION, etcd_alarm,
+    has_external_etcd,
+};
+pub(super) use machines::{CGROUP_V1, cannot_join_on_cgroup_v1};
+pub(super) use nodes::{NOT_READY as NODE_NOT_READY, not_ready};
 pub(super) use planning::{DOWNGRADE, NO_CONTROL_PLANE, ON_BLOCKED};
 pub(crate) use planning::{NOTHING_TO_DO, ROLLOUT_ACTIVE};
 pub(super) use removed::UNKNOWN_MINOR;
@@ -260,9 +266,14 @@ pub static GATES: [&Gate; 51] = [
 /// The gate that is checked last. It is checked only if at least one node needs an upgrade.
 pub static LAST: &Gate = &nodes::DRAIN_ONLY_NODE;
 
-/// Every gate, in the order in which the gates are checked.
+/// Every gate that `liftlock gates` shows, in the order in which the gates are checked.
 pub fn all() -> impl Iterator<Item = &'static Gate> {
     GATES.into_iter().chain([LAST])
+}
+
+/// Every gate that can refuse a plan. The reference lists exactly these.
+pub fn listed() -> impl Iterator<Item = &'static Gate> {
+    all().chain(request::ALL.iter().copied())
 }
 
 /// The names of all gates that an operator can accept.
@@ -332,7 +343,7 @@ impl Gate {
             if acceptable {
                 message = format!("{message}. Hint: To continue anyway, use --accept {}", self.name);
             }
-            let refusal = Refusal { rule: self.name, message, acceptable };
+            let refusal = Refusal::of(self, message).acceptable_if(acceptable);
             // Remember which gate explains why a fact is unknown. Later gates then refer to that
             // gate instead of repeating the explanation. Skip accepted refusals, because the plan
             // does not show them.

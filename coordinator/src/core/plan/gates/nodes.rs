@@ -9,7 +9,7 @@ use crate::core::plan::sequence;
 
 /// Refuses an upgrade while a Node is not Ready. Workers must be Ready to take the pods of drained
 /// nodes, and kubeadm needs every control plane.
-pub(super) static NOT_READY: Gate = Gate {
+pub(in crate::core::plan) static NOT_READY: Gate = Gate {
     name: "node-not-ready",
     about: "every Node is Ready",
     acceptable: Acceptable::Never,

@@ -4,7 +4,6 @@
 //! finding of the matching gate.
 
 use super::{Acceptable, Gate, GateCheck, When};
-use crate::core::plan::refusal;
 
 /// Refuses every new plan while a rollout is active. The coordinator's `Keeper` checks this gate.
 pub(crate) static ROLLOUT_ACTIVE: Gate =
@@ -12,7 +11,7 @@ pub(crate) static ROLLOUT_ACTIVE: Gate =
 
 /// Refuses a plan if the state of the cluster is unknown.
 pub(in crate::core::plan) static NO_CONTROL_PLANE: Gate =
-    of_plans(refusal::NO_CONTROL_PLANE, "a control plane has reported the state of the cluster");
+    of_plans("no-control-plane", "a control plane has reported the state of the cluster");
 
 /// Refuses invalid `onBlocked` settings. `onBlocked` decides what happens if a drain is blocked.
 pub(in crate::core::plan) static ON_BLOCKED: Gate = of_plans(
@@ -26,7 +25,7 @@ pub(in crate::core::plan) static DOWNGRADE: Gate =
 
 /// Refuses a plan that has no steps.
 pub(crate) static NOTHING_TO_DO: Gate =
-    of_plans(refusal::NOTHING_TO_DO, "at least one node does not run the target version yet");
+    of_plans("nothing-to-do", "at least one node does not run the target version yet");
 
 const fn of_plans(name: &'static str, about: &'static str) -> Gate {
     Gate { name, about, acceptable: Acceptable::Never, when: When::Before, check: GateCheck::Elsewhere }

@@ -97,9 +97,9 @@ fn healthy_cluster_passes_every_gate_on_every_minor_version() {
 
 #[test]
 fn every_gate_has_a_unique_name_and_a_description() {
-    let names: BTreeSet<&str> = all().map(|gate| gate.name).collect();
-    assert_eq!(names.len(), all().count());
-    for Gate { name, about, .. } in all() {
+    let names: BTreeSet<&str> = listed().map(|gate| gate.name).collect();
+    assert_eq!(names.len(), listed().count());
+    for Gate { name, about, .. } in listed() {
         assert!(
             name.bytes().all(|byte| byte.is_ascii_lowercase() || b"-0123456789".contains(&byte)),
             "{name}"
@@ -107,6 +107,12 @@ fn every_gate_has_a_unique_name_and_a_description() {
         assert!(!about.is_empty() && !about.ends_with('.'), "{about}");
     }
     assert!(acceptable_names().all(|name| names.contains(name)));
+}
+
+#[test]
+#[should_panic(expected = "add the gate forgotten")]
+fn gate_that_the_reference_lacks_cannot_refuse_a_plan() {
+    Refusal::of(&Gate { name: "forgotten", check: GateCheck::Elsewhere, ..DOWNGRADE }, "no");
 }
 
 // Invariant: HOLD-2

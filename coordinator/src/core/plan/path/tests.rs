@@ -77,7 +77,7 @@ fn path_is_refused_if_an_intermediate_minor_is_unavailable() {
     let mut without = report(3, 2, minor(19, 7));
     without.agent_mut("w2").offered.retain(|version| version.minor != 20);
     let against = refusals(&without, minor(22, 2));
-    let [Refusal { rule: "version-not-offered", message, acceptable: false }] = &against[..] else {
+    let [Refusal { rule: "version-not-offered", message, acceptable: false, .. }] = &against[..] else {
         panic!("{against:?}")
     };
     assert!(message.contains("w2") && message.contains("v1.20") && message.contains("v1.22.2"), "{message}");
@@ -106,7 +106,7 @@ fn refusal_mentions_an_unknown_target_version_before_other_reasons() {
         ),
     ] {
         let against = refusals(&report, target);
-        let [Refusal { rule: "unknown-minor", message, acceptable: true }, ..] = &against[..] else {
+        let [Refusal { rule: "unknown-minor", message, acceptable: true, .. }, ..] = &against[..] else {
             panic!("{against:?}")
         };
         assert!(message.contains(expected), "{message}");

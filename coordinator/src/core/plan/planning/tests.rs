@@ -184,7 +184,7 @@ fn plan_is_refused_and_shows_the_changed_lines_if_a_manifest_was_edited() {
     let path = "/etc/kubernetes/manifests/kube-apiserver.yaml".to_owned();
     report.agent_mut("cp2").drift = Ok(vec![Drift { path, lines }]);
     let refusals = make_plan(&report, TO, &Policy::default()).unwrap_err();
-    let [Refusal { rule: "drift", message, acceptable: true }] = &refusals[..] else {
+    let [Refusal { rule: "drift", message, acceptable: true, .. }] = &refusals[..] else {
         panic!("{refusals:?}")
     };
     for part in ["cp2", "kube-apiserver.yaml", "--edited=0", "…", "--accept drift"] {

@@ -19,7 +19,7 @@ use liftlock_proto::version::KubernetesVersion;
 use crate::core::cluster::{AgentReport, ClusterReport, ControlPlaneReport, Etcd, NodeReport};
 use crate::core::lists::listed_or_none;
 use crate::core::plan::gates::{
-    cannot_join_on_cgroup_v1, etcd_alarm, has_external_etcd, not_ready, suggestion,
+    self, cannot_join_on_cgroup_v1, etcd_alarm, has_external_etcd, not_ready, suggestion,
 };
 use crate::core::plan::membership::Membership;
 use crate::core::plan::planning::{planned_node, seal, shared_option_rules};
@@ -31,7 +31,7 @@ use crate::core::plan::sequence::{
 /// The name of the gate that refuses to replace a node whose agent is disconnected. Such a node may
 /// still run its pods. By accepting this gate, the operator confirms that the machine is
 /// permanently off.
-pub const NODE_IS_GONE: &str = "node-is-gone";
+pub const NODE_IS_GONE: &str = gates::request::NODE_IS_GONE.name;
 
 /// The gates whose findings an operator can accept when a node is replaced.
 pub const ACCEPTABLE_GATES: [&str; 3] = [API_OUTAGE, DRAIN_ONLY_NODE, NODE_IS_GONE];
@@ -56,7 +56,10 @@ pub fn plan(
     };
     refusals.extend(new_node(report, target, with, Some(old), policy));
     let Some(node) = report.nodes.get(old).filter(|node| node.object.is_some()) else {
-        refusals.push(refusal!("no-such-node", "the cluster has no Node {old}. Hint: See `liftlock nodes`"));
+        refusals.push(refusal!(
+            &gates::request::NO_SUCH_NODE,
+            "the cluster has no Node {old}. Hint: See `liftlock nodes`"
+        ));
         return Err(refusals);
     };
     let agent = node.agent.as_ref().filter(|agent| agent.connected);
@@ -73,7 +76,7 @@ pub fn plan(
     let actor = actor(report, &[old, with]);
     if actor.is_none() {
         refusals.push(refusal!(
-            "no-other-control-plane",
+            &gates::request::NO_OTHER_CONTROL_PLANE,
             "no remaining control plane has both a connected agent and a working API server. Note: Liftlock \
              needs such a control plane to add {with} to the cluster and to remove {old}. Hint: See \
              `liftlock nodes`"
@@ -104,7 +107,7 @@ fn refuse_unknown_gates(policy: &Policy) -> Vec<Refusal> {
     unknown
         .map(|name| {
             refusal!(
-                "unknown-consent",
+                &gates::request::UNKNOWN_CONSENT,
                 "\"{name}\" is not a gate that you can accept when you replace a node: {}",
                 suggestion(name, &ACCEPTABLE_GATES)
             )
@@ -141,13 +144,13 @@ pub(super) fn new_node(
             Some(_) => format!("{with} is already in a cluster. Hint: Choose another machine"),
         };
         return Some(refusal!(
-            "no-fresh-node",
+            &gates::request::NO_FRESH_NODE,
             "{why}. Note: Spare machines that can join the cluster: {others}"
         ));
     };
     if report.object(with).is_some() && old != Some(with) {
         return Some(refusal!(
-            "node-name-taken",
+            &gates::request::NODE_NAME_TAKEN,
             "the new machine {with} cannot join the cluster, because an old Node still has the name \
              {with}. Hint: Choose a machine with another name. Hint: Or, if the new machine should replace \
              the old Node {with}, run `liftlock replace {with} --with {with}`"
@@ -155,33 +158,31 @@ pub(super) fn new_node(
     }
     if !agent.offered.contains(&version) {
         return Some(refusal!(
-            "version-not-offered",
+            &gates::VERSION_NOT_OFFERED,
             "{with}'s package repositories do not offer {version} of kubeadm, kubelet and kubectl. Note: A \
              new node must run the same version as the cluster. Hint: Add {} on that machine",
             agent.missing_repository(version)
         ));
     }
-    cannot_join_on_cgroup_v1(with, agent, version, policy).map(|why| Refusal::of("cgroup-v1", why))
+    cannot_join_on_cgroup_v1(with, agent, version, policy).map(|why| Refusal::of(&gates::CGROUP_V1, why))
 }
 
 /// Explains why the node `old` cannot be replaced while its agent is not connected.
 fn disconnected_refusal(old: &NodeName, node: &NodeReport) -> Refusal {
     if node.object.as_ref().is_some_and(|object| object.ready) {
         return refusal!(
-            "agent-not-connected",
+            &gates::AGENT_NOT_CONNECTED,
             "{old} cannot be drained and reset, because its agent is not connected. Note: The Node is \
              Ready, so the machine is still running. Hint: See `systemctl status liftlock-agent` on {old}"
         );
     }
-    Refusal {
-        rule: NODE_IS_GONE,
-        message: format!(
-            "Liftlock cannot tell whether {old} is powered off or only unreachable. Cause: {old} is not \
-             Ready and its agent is not connected. Note: The node's pods may still be running. Hint: If the \
-             machine is permanently powered off, confirm this with --accept {NODE_IS_GONE}"
-        ),
-        acceptable: true,
-    }
+    refusal!(
+        &gates::request::NODE_IS_GONE,
+        "Liftlock cannot tell whether {old} is powered off or only unreachable. Cause: {old} is not \
+         Ready and its agent is not connected. Note: The node's pods may still be running. Hint: If the \
+         machine is permanently powered off, confirm this with --accept {NODE_IS_GONE}"
+    )
+    .acceptable_if(true)
 }
 
 /// Before a replacement, checks the nodes that will stay in the cluster. Returns refusals if these
@@ -196,7 +197,7 @@ pub(super) fn remaining_node_refusals(
     let present = cluster.kubeadm_config_version;
     if present != target {
         refusals.push(refusal!(
-            "version",
+            &gates::request::VERSION,
             "a new node must run the same version as the cluster. Hint: Use {present} instead of {target}"
         ));
     }
@@ -207,12 +208,12 @@ pub(super) fn remaining_node_refusals(
     let stays = |name: &NodeName| !leaving.contains(name);
     for (name, node) in report.nodes.iter().filter(|(name, node)| stays(name) && node.object.is_some()) {
         if node.object.as_ref().is_some_and(|object| !object.ready) {
-            refusals.push(Refusal::of("node-not-ready", not_ready(name)));
+            refusals.push(Refusal::of(&gates::NODE_NOT_READY, not_ready(name)));
         }
         let Some(agent) = &node.agent else { continue };
         if let Some(version) = agent.control_plane_version.filter(|version| *version != present) {
             refusals.push(refusal!(
-                "control-plane-behind",
+                &gates::request::CONTROL_PLANE_BEHIND,
                 "an earlier upgrade is incomplete. Cause: the API server of {name} runs {version}, but the \
                  ConfigMap kubeadm-config says {present}. Hint: First complete the upgrade with `liftlock \
                  apply {}`",
@@ -222,7 +223,7 @@ pub(super) fn remaining_node_refusals(
         let Ok(server) = &agent.findings.kubelet_api_server else { continue };
         if let Some(old) = leaving.iter().find(|old| address(old).as_ref() == Some(server)) {
             refusals.push(refusal!(
-                "way-in",
+                &gates::request::WAY_IN,
                 "the kubelet of {name} would lose its API connection when {old} leaves the cluster. \
                  Cause: the kubelet connects to {server}, the API server of {old}. Hint: First set `server` \
                  in /etc/kubernetes/kubelet.conf on {name} to the address of a load balancer. Then set \
@@ -248,7 +249,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     let ControlPlaneReport { etcd_members: members, etcd_healthy_members: healthy, .. } = *cluster;
     if has_external_etcd(cluster) {
         return vec![Refusal::of(
-            "external-etcd",
+            &gates::EXTERNAL_ETCD,
             "Liftlock cannot replace a control plane in a cluster with an external etcd. Hint: Replace the \
              control plane by hand with kubeadm",
         )];
@@ -257,7 +258,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         Ok(etcd) => etcd,
         Err(why) => {
             return vec![refusal!(
-                "quorum",
+                &gates::QUORUM,
                 "the state of the etcd members is unknown. Cause: {why}. Hint: See etcd's log in \
                  /var/log/pods/kube-system_etcd-… on each control plane"
             )];
@@ -266,7 +267,7 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     let mut refusals = Vec::new();
     for member in unhealthy_members(known).filter(|member| answers || *member != old.as_str()) {
         refusals.push(refusal!(
-            "quorum",
+            &gates::QUORUM,
             "etcd's member {member} is not healthy. Note: With an unhealthy member, etcd could lose its \
              quorum when Liftlock adds or removes a member. Hint: To see the problem, run `{} endpoint \
              health --cluster`",
@@ -276,13 +277,13 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     let quorum = members / 2 + 1;
     if !answers && healthy < quorum {
         refusals.push(refusal!(
-            "quorum",
+            &gates::QUORUM,
             "only {healthy} of {members} etcd members are healthy, but {quorum} must be healthy before a \
              member can be removed. Hint: Repair the unhealthy members. Hint: Or restore etcd with the \
              commands that `liftlock etcd restore --cluster` prints"
         ));
     }
-    refusals.extend(etcd_alarm(known).map(|why| Refusal::of("etcd-alarm", why)));
+    refusals.extend(etcd_alarm(known).map(|why| Refusal::of(&gates::ETCD_ALARM, why)));
     refusals
 }
 

@@ -30,7 +30,7 @@ use liftlock_proto::workers::{Share, Workers};
 use crate::core::cluster::{ClusterReport, NodeObject, NodeReport};
 use crate::core::lists::{listed, listed_or_none};
 use crate::core::plan::blocked;
-use crate::core::plan::gates::has_external_etcd;
+use crate::core::plan::gates::{self, has_external_etcd};
 use crate::core::plan::membership::Membership;
 use crate::core::plan::planning::{planned_node, seal};
 use crate::core::plan::pools::Arrangement;
@@ -126,7 +126,7 @@ fn machines(
     let unknown = workers.with.iter().filter(|name| find(name).is_none());
     let refusal = |name| {
         refusal!(
-            "no-fresh-node",
+            &gates::request::NO_FRESH_NODE,
             "the new worker {name} cannot join the cluster. Cause: {name} has no connected agent, or is \
              already in a cluster. Hint: Check the names in the option --with or the setting \
              `workers.with`. Note: Spare machines that can join the cluster: {listed_there}"
@@ -158,7 +158,7 @@ fn machines(
         ),
     };
     Err(vec![refusal!(
-        "no-fresh-node",
+        &gates::request::NO_FRESH_NODE,
         "to replace {}, Liftlock needs {machines} (available: {listed_there}). Hint: To add a spare \
          machine, install kubeadm, kubelet, kubectl and liftlock-agent on a machine outside the cluster. \
          Then run `liftlock token create --nodes NAME`, and run the printed command on that machine{fewer}",
@@ -219,7 +219,7 @@ pub fn plan(
     let coming_and_going: Vec<&NodeName> = turn.joins.iter().chain(&going).collect();
     let Some(actor) = actor(report, &coming_and_going) else {
         refusals.push(Refusal::of(
-            "no-other-control-plane",
+            &gates::request::NO_OTHER_CONTROL_PLANE,
             "no remaining control plane has both a connected agent and a working API server. Note: Liftlock \
              needs such a control plane to add and remove nodes. Hint: See `liftlock nodes`",
         ));
@@ -283,7 +283,10 @@ fn nodes(
 /// needed to drain and reset the node.
 fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     if report.object(name).is_none() {
-        return Some(refusal!("no-such-node", "the cluster has no Node {name}. Hint: See `liftlock nodes`"));
+        return Some(refusal!(
+            &gates::request::NO_SUCH_NODE,
+            "the cluster has no Node {name}. Hint: See `liftlock nodes`"
+        ));
     }
     let message = match report.agent(name).filter(|agent| agent.connected) {
         None => format!(
@@ -298,7 +301,7 @@ fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
         ),
         Some(_) => return None,
     };
-    Some(Refusal::of("agent-not-connected", message))
+    Some(Refusal::of(&gates::AGENT_NOT_CONNECTED, message))
 }
 
 /// Changes `report` to describe the cluster after one round of node replacement: the machines in

@@ -17,10 +17,11 @@ use liftlock_proto::version::KubernetesVersion;
 use super::plans;
 use crate::core::cluster::ClusterReport;
 use crate::core::lists::{counted, listed_or_none};
+use crate::core::plan::gates;
 use crate::core::plan::membership::Membership;
 use crate::core::plan::refusal::Refusal;
 use crate::core::plan::replace::replacement::unjoined_machines;
-use crate::core::plan::strategy::{RULE, replaces_control_planes};
+use crate::core::plan::strategy::replaces_control_planes;
 
 /// Makes the plans that replace control planes with other machines, and returns them in order.
 /// Returns no plans if the cluster already has the wanted control planes.
@@ -53,7 +54,7 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
     let unknown = wanted.iter().filter(|name| !is_known(name));
     let refusal = |name| {
         refusal!(
-            "no-fresh-node",
+            &gates::request::NO_FRESH_NODE,
             "the setting `controlPlanes.nodes` lists {name}, which cannot join the cluster. Cause: {name} \
              has no connected agent, or is already in a cluster. Hint: List only current control planes \
              ({listed}) and spare machines (available: {})",
@@ -63,7 +64,7 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
     let mut refusals: Vec<Refusal> = unknown.map(refusal).collect();
     if wanted.len() != there.len() {
         refusals.push(refusal!(
-            RULE,
+            &gates::request::STRATEGY,
             "the setting `controlPlanes.nodes` lists {}, but the cluster has {} ({listed}). Hint: List \
              exactly {}, because a rollout cannot change the number of control planes",
             counted(wanted.len(), "name"),

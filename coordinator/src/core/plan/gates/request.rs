@@ -1,0 +1,88 @@
+//! Gates that are checked only when a plan is requested, by the code that needs the condition. Most
+//! depend on the plan's settings, so `liftlock gates` cannot show them.
+
+use super::{Acceptable, Gate, GateCheck, When};
+
+/// Defines the gates together with their list, so that the list cannot lack one.
+macro_rules! gates {
+    ($($GATE:ident = $name:literal, $acceptable:ident, $about:literal;)+) => {
+        $(
+            #[doc = concat!("The gate `", $name, "`.")]
+            pub static $GATE: Gate = Gate {
+                name: $name,
+                about: $about,
+                acceptable: Acceptable::$acceptable,
+                when: When::Before,
+                check: GateCheck::Elsewhere,
+            };
+        )+
+
+        /// All gates of this module.
+        pub static ALL: &[&Gate] = &[$(&$GATE),+];
+    };
+}
+
+gates! {
+    AGENT_SILENT = "agent-silent", Never,
+        "every connected agent reports the state of its node in time";
+    CATALOGUE_UNREAD = "catalogue-unread", Never,
+        "the version catalogue can be read, if one is configured";
+    SKIPPED_MINOR = "skipped-minor", Never,
+        "no plan skips a minor version";
+    UNKNOWN_CONSENT = "unknown-consent", Never,
+        "`--accept` names only gates that can be accepted";
+    PREFLIGHT_NAME = "preflight-name", Never,
+        "`--ignore-preflight-errors` has only valid names of checks";
+    DRAIN_TIMEOUT = "drain-timeout", Never,
+        "the drain timeout is longer than 0 s";
+    STRATEGY = "strategy", Never,
+        "the strategies fit the other settings, the cluster and the catalogue";
+    MAX_UNAVAILABLE = "max-unavailable", Never,
+        "`maxUnavailable` is valid, and leaves a node that accepts pods";
+    FAILURE_BUDGET = "failure-budget", Never,
+        "`failureBudget` is not combined with a rollback on failure";
+    POOL_NAME = "pool-name", Never,
+        "every pool has a valid name of its own";
+    POOL_SELECTOR = "pool-selector", Never,
+        "every pool has a valid selector";
+    POOL_EMPTY = "pool-empty", Never,
+        "every pool has a worker";
+    LABELS_UNKNOWN = "labels-unknown", Never,
+        "the labels that the pools' selectors need are known";
+    WINDOW_TOO_SHORT = "window-too-short", Never,
+        "a maintenance window is long enough to upgrade a node";
+    ALERTS_NOT_CONFIGURED = "alerts-not-configured", Never,
+        "a Prometheus is configured if `spec.alerts` is set";
+    UNKNOWN_HOOK = "unknown-hook", Never,
+        "every hook is defined on the machine that must run it";
+    HOOK_REFUSED = "hook-refused", Never,
+        "the nodes can run their hooks";
+    HOOK_URL = "hook-url", Never,
+        "the coordinator's configuration allows the URL of every hook";
+    HOOKS_WITHOUT_POOLS = "hooks-without-pools", Never,
+        "the plan has pools if it has hooks for pools";
+    ADDONS_REFUSED = "addons-refused", Never,
+        "the API server accepts the add-on manifests of the first stop";
+    REDEPLOY_NOT_CONFIGURED = "redeploy-not-configured", Never,
+        "every node is configured for `--redeploy`";
+    REDEPLOY_REFUSED = "redeploy-refused", Never,
+        "every node can use its configuration for `--redeploy`";
+    NO_SUCH_NODE = "no-such-node", Never,
+        "a node that is replaced is in the cluster";
+    NODE_IS_GONE = "node-is-gone", Always,
+        "a node that is replaced is Ready or has a connected agent";
+    NO_FRESH_NODE = "no-fresh-node", Never,
+        "the new machines have connected agents and are in no cluster";
+    NODE_NAME_TAKEN = "node-name-taken", Never,
+        "no other Node has the name of a new machine";
+    NO_OTHER_CONTROL_PLANE = "no-other-control-plane", Never,
+        "a working control plane stays to add and remove nodes";
+    VERSION = "version", Never,
+        "a new node gets the version that the cluster runs";
+    CONTROL_PLANE_BEHIND = "control-plane-behind", Never,
+        "every API server that stays runs the cluster's version";
+    WAY_IN = "way-in", Never,
+        "no kubelet that stays connects to the API server of a node that leaves";
+    UNREADABLE_PLAN = "unreadable-plan", Never,
+        "Liftlock can compute the plan's ID";
+}
