@@ -35,6 +35,8 @@ pub struct Live {
     pub revoked: bool,
     /// The last line that a command printed on the node.
     pub last_output: String,
+    /// What that line says about the node.
+    pub last_output_kind: v1::OutputKind,
     /// The time at which the node last made progress under its lease, in milliseconds since the
     /// Unix epoch; 0 without a lease.
     pub progressed_at_ms: u64,
@@ -210,6 +212,7 @@ fn node(plan: &Plan, planned: &PlannedNode, state: &NodeState, live: Live) -> v1
         }),
         connected: live.connected,
         last_output: live.last_output,
+        last_output_kind: live.last_output_kind.into(),
         purpose: purpose(state).into(),
         progressed_at_ms: live.progressed_at_ms,
         absent_since_ms: live.absent_since_ms,

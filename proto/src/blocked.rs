@@ -9,10 +9,6 @@ use crate::{named, same_fields};
 /// cannot be drained: `pause`, `skip` or `force`.
 pub const ON_BLOCKED: &str = "liftlock.dev/on-blocked";
 
-/// A drain includes this text in its message if it cannot evict some pods yet. `liftlock status`
-/// looks for the text to detect a blocked drain.
-pub const NOT_EVICTED: &str = "these cannot be evicted yet";
-
 named! {
     /// What to do if a worker's drain reaches its time limit because the API server keeps refusing
     /// evictions.

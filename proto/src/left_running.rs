@@ -2,9 +2,7 @@
 //! the node's lease was revoked. Liftlock does not change the node again until this command has
 //! ended.
 
-/// A phrase that appears in every message about a command that is still running after the lease was
-/// revoked. `liftlock status` looks for this phrase to recognise such messages.
-pub const LEFT_RUNNING: &str = "still runs, although its lease was revoked";
+use crate::frozen::LEFT_RUNNING;
 
 /// Returns a message saying that the command in the systemd unit `unit` is still running.
 pub fn left_running(unit: &str) -> String {

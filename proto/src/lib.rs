@@ -18,6 +18,7 @@ pub mod convert;
 pub mod encryption;
 pub mod enrollment;
 pub mod etcd_release;
+pub mod frozen;
 pub mod image;
 pub mod join_token;
 pub mod kube_proxy;

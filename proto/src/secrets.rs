@@ -8,6 +8,8 @@
 
 use serde_json::Value;
 
+use crate::frozen::LAST_OUTPUT;
+
 /// What is shown instead of a secret.
 pub const MASK: &str = "***";
 
@@ -23,9 +25,6 @@ const PATHS: [&str; 4] = ["file", "path", "dir", "folder"];
 /// operator has set, such as the value of a flag in a static pod manifest. Any such value can be a
 /// secret.
 const VALUES: [&str; 2] = ["value", "instead"];
-
-/// In an error message, this prefix comes before the output of a failed command.
-const OUTPUT: &str = "last output: ";
 
 /// Every JSON Web Token starts with this text. It is the Base64 encoding of the start of a JSON
 /// object.
@@ -164,8 +163,8 @@ fn without_operator_commands(message: &str) -> String {
                 shown.push(' ');
                 shown.push_str(MASK);
             }
-        } else if let Some((before, _)) = part.split_once(OUTPUT).filter(|_| is_own) {
-            return shown + before + OUTPUT + MASK;
+        } else if let Some((before, _)) = part.split_once(LAST_OUTPUT).filter(|_| is_own) {
+            return shown + before + LAST_OUTPUT + MASK;
         } else {
             shown.push_str(part);
         }

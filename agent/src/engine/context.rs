@@ -19,6 +19,10 @@ pub trait Reporter: Send + Sync {
     /// Reports a line of output. The line comes from a child process or from the step itself. For
     /// example, a drain lists the pods that it waits for.
     fn line(&self, step: &str, line: &str);
+    /// Reports a line of output, and that the drain cannot evict some pods yet.
+    fn drain_blocked(&self, step: &str, line: &str) {
+        self.line(step, line);
+    }
     /// Reports a line of output, and also adds it to the rollout's history. For example, a step can
     /// announce what it is about to do.
     fn remark(&self, step: &str, text: &str) {

@@ -80,6 +80,10 @@ impl Reporter for Meter {
         self.inner.line(step, line);
     }
 
+    fn drain_blocked(&self, step: &str, line: &str) {
+        self.inner.drain_blocked(step, line);
+    }
+
     fn remark(&self, step: &str, text: &str) {
         self.inner.remark(step, text);
     }

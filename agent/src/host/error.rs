@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use liftlock_proto::argv::Argv;
+use liftlock_proto::frozen::LAST_OUTPUT;
 use liftlock_proto::message::with_note;
 use rustix::io::Errno;
 
@@ -109,7 +110,7 @@ impl HostError {
 /// Formats the last lines that a command printed, for the end of an error message. Empty if the
 /// command printed nothing.
 fn last_output(output: &str) -> String {
-    if output.is_empty() { String::new() } else { format!(". Command's last output: {output}") }
+    if output.is_empty() { String::new() } else { format!(". Command's {LAST_OUTPUT}{output}") }
 }
 
 #[cfg(test)]

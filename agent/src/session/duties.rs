@@ -558,10 +558,11 @@ impl Stage {
             let waits = |unit: &str| {
                 let line = left_running(unit);
                 tracing::warn!("{line}");
+                let kind = v1::OutputKind::CommandRuns.into();
                 // The message's fields for the plan and the step stay empty. `line` already
                 // contains the name of the systemd unit, and that name includes the plan and the
                 // step.
-                outbox.push(Message::OutputLine(v1::OutputLine { line, ..v1::OutputLine::default() }));
+                outbox.push(Message::OutputLine(v1::OutputLine { line, kind, ..v1::OutputLine::default() }));
             };
             while let Err(error) = host.commands.until_idle(&waits).await {
                 tracing::warn!(%error, "cannot tell whether the commands of the revoked lease are still \

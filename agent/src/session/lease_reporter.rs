@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use liftlock_proto::name::{FencingToken, PlanId};
 use liftlock_proto::v1::agent_message::Message;
-use liftlock_proto::v1::{OutputLine, Remark, StepReport, StepState};
+use liftlock_proto::v1::{OutputKind, OutputLine, Remark, StepReport, StepState};
 
 use crate::engine::context::{Reporter, TimeSpent};
 use crate::engine::journal::Header;
@@ -29,6 +29,15 @@ impl LeaseReporter {
         Self { outbox, clock, plan, token }
     }
 
+    fn push_line(&self, step: &str, line: &str, kind: OutputKind) {
+        self.outbox.push(Message::OutputLine(OutputLine {
+            plan_id: self.plan.to_string(),
+            step: step.to_owned(),
+            line: line.to_owned(),
+            kind: kind.into(),
+        }));
+    }
+
     fn push_remark(&self, step: &str, text: &str, warning: bool) {
         self.line(step, text);
         self.outbox.push(Message::Remark(Remark {
@@ -45,11 +54,11 @@ impl LeaseReporter {
 
 impl Reporter for LeaseReporter {
     fn line(&self, step: &str, line: &str) {
-        self.outbox.push(Message::OutputLine(OutputLine {
-            plan_id: self.plan.to_string(),
-            step: step.to_owned(),
-            line: line.to_owned(),
-        }));
+        self.push_line(step, line, OutputKind::Text);
+    }
+
+    fn drain_blocked(&self, step: &str, line: &str) {
+        self.push_line(step, line, OutputKind::DrainBlocked);
     }
 
     fn remark(&self, step: &str, text: &str) {

@@ -125,7 +125,7 @@ mod tests {
 
     fn line(text: &str) -> Message {
         let text = text.to_owned();
-        Message::OutputLine(OutputLine { plan_id: String::new(), step: String::new(), line: text })
+        Message::OutputLine(OutputLine { line: text, ..OutputLine::default() })
     }
 
     fn drain(outbox: &Outbox) -> Vec<Message> {

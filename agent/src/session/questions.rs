@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use futures::future::select_all;
+use liftlock_proto::frozen::UNKNOWN_QUESTION;
 use liftlock_proto::name::{FencingToken, NameError, NodeName};
 use liftlock_proto::plan::Role;
-use liftlock_proto::unknown_question::UNKNOWN_QUESTION;
 use liftlock_proto::v1;
 use liftlock_proto::v1::answer::Outcome;
 use liftlock_proto::v1::asked::Kind;
@@ -55,6 +55,9 @@ enum NoReply {
     /// The agent refused to answer and changed nothing. The text says why.
     #[error("{0}")]
     Refused(String),
+    /// The agent is older than the question.
+    #[error("{0}")]
+    UnknownQuestion(String),
     /// The machine reported an error.
     #[error(transparent)]
     Host(#[from] HostError),
@@ -86,7 +89,7 @@ impl Questions {
     ) {
         let node = &place.node;
         let asked = match question.asked.and_then(|asked| asked.kind) {
-            None => Err(NoReply::Refused(format!(
+            None => Err(NoReply::UnknownQuestion(format!(
                 "the agent on {node} is probably too old for this command. Cause: the coordinator asked \
                  for information, but the agent {UNKNOWN_QUESTION}. Hint: Install the same version of \
                  Liftlock on {node} and on the coordinator"
@@ -120,14 +123,18 @@ impl Questions {
         let (reply, at, _) = select_all(self.0.iter_mut().map(|(_, reply)| reply)).await;
         let (id, _) = self.0.swap_remove(at);
         let reply = reply.unwrap_or_else(|failed| Err(failed.into()));
-        Answer { id, outcome: Some(outcome(reply)) }
+        let kind = match reply {
+            Err(NoReply::UnknownQuestion(_)) => v1::RefusalKind::UnknownQuestion,
+            _ => v1::RefusalKind::Other,
+        };
+        Answer { id, outcome: Some(outcome(reply)), refusal_kind: kind.into() }
     }
 }
 
 fn outcome(reply: Result<ReplyKind, NoReply>) -> Outcome {
     match reply {
         Ok(kind) => Outcome::Reply(Reply { kind: Some(kind) }),
-        Err(NoReply::Refused(why)) => Outcome::Refusal(why),
+        Err(NoReply::Refused(why) | NoReply::UnknownQuestion(why)) => Outcome::Refusal(why),
         Err(error) => Outcome::Failure(error.to_string()),
     }
 }

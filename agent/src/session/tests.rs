@@ -153,7 +153,7 @@ impl Stream {
 
     async fn ask(&mut self, id: u64, kind: Option<Kind>) -> Outcome {
         self.send(ToAgent::Question(v1::Question { id, asked: Some(v1::Asked { kind }) })).await;
-        hear!(self, FromAgent::Answer(v1::Answer { id: of, outcome: Some(outcome) }) if *of == id => outcome.clone())
+        hear!(self, FromAgent::Answer(v1::Answer { id: of, outcome: Some(outcome), .. }) if *of == id => outcome.clone())
     }
 
     /// Asks a question, and checks that the agent refuses it with an error that contains `reason`.
@@ -601,7 +601,8 @@ async fn revoked_lease_ends_only_after_its_running_command_exits() {
     };
     assert!(stream.passed.iter().all(is_of_lease_7), "lease 8 has started, or lease 7 has ended");
     assert!(!bench.is_closed() && !bench.node.done.load(Ordering::SeqCst));
-    let line = hear!(stream, FromAgent::OutputLine(output) => output.line.clone());
+    let (kind, line) = hear!(stream, FromAgent::OutputLine(output) => (output.kind(), output.line.clone()));
+    assert_eq!(kind, v1::OutputKind::CommandRuns);
     assert!(line.contains("run `systemctl stop liftlock-kubeadm.service`"), "{line}");
     drop(kubeadm);
     let revoked = stream.lease_end().await;

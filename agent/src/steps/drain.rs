@@ -8,7 +8,8 @@ use async_trait::async_trait;
 use futures::future::{Either, select};
 use futures::{StreamExt, stream};
 
-use liftlock_proto::blocked::{NOT_EVICTED, OnBlocked};
+use liftlock_proto::blocked::OnBlocked;
+use liftlock_proto::frozen::NOT_EVICTED;
 use liftlock_proto::message;
 
 use super::api::retry_transient;
@@ -330,7 +331,12 @@ impl Waiting {
         {
             return;
         }
-        cx.reporter.line(cx.step, &remaining(left, blocked));
+        let line = remaining(left, blocked);
+        if blocked.is_empty() {
+            cx.reporter.line(cx.step, &line);
+        } else {
+            cx.reporter.drain_blocked(cx.step, &line);
+        }
         self.last_logged = Some((now, what));
     }
 }

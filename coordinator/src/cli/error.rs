@@ -9,6 +9,7 @@ use liftlock_proto::convert::MessageError;
 use liftlock_proto::enrollment::EnrollmentError;
 use liftlock_proto::join_token::JoinTokenError;
 use liftlock_proto::message;
+use liftlock_proto::unknown_question;
 
 use rustls::CertificateError;
 use tonic::{Code, Status};
@@ -140,6 +141,9 @@ pub enum CliError {
     /// The command is refused, for example because a gate is closed.
     #[error("refused: {0}")]
     Refused(String),
+    /// An agent is older than the question that the command asks.
+    #[error("refused: {0}")]
+    UnknownQuestion(String),
     /// Something that the command needs does not exist, such as a node or a backup.
     #[error("{0}")]
     NotFound(String),
@@ -203,7 +207,7 @@ impl CliError {
     /// The message without the prefix `refused:`.
     pub(super) fn unlabelled(&self) -> String {
         match self {
-            Self::Refused(why) => why.clone(),
+            Self::Refused(why) | Self::UnknownQuestion(why) => why.clone(),
             other => other.to_string(),
         }
     }
@@ -216,7 +220,7 @@ impl CliError {
             }
             Self::Backup(error) if error.is_refusal() => Exit::Refused,
             Self::NotCompared(_) => Exit::NotCompared,
-            Self::Refused(_) => Exit::Refused,
+            Self::Refused(_) | Self::UnknownQuestion(_) => Exit::Refused,
             Self::ReaderGone => Exit::Done,
             Self::Unreachable { .. }
             | Self::Lost(_)
@@ -245,6 +249,7 @@ impl From<Status> for CliError {
         let message = status.message().to_owned();
         match status.code() {
             Code::PermissionDenied | Code::Unauthenticated => Self::NotPermitted(message),
+            _ if unknown_question::is_cause_of(&status) => Self::UnknownQuestion(message),
             Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => Self::Refused(message),
             Code::NotFound => Self::NotFound(message),
             Code::InvalidArgument => Self::Usage(message),

@@ -215,7 +215,11 @@ impl Following<'_> {
     async fn wait_to_retry(&mut self, error: CliError) -> Result<(), CliError> {
         let away = matches!(
             error,
-            CliError::Refused(_) | CliError::Agent(_) | CliError::Lost(_) | CliError::Unreachable { .. }
+            CliError::Refused(_)
+                | CliError::UnknownQuestion(_)
+                | CliError::Agent(_)
+                | CliError::Lost(_)
+                | CliError::Unreachable { .. }
         );
         let patient = self.away_since.is_none_or(|since| since.elapsed() < RECONNECT_TIMEOUT);
         if self.read.is_none() || !away || !patient {

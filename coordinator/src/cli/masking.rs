@@ -17,6 +17,7 @@ pub(super) fn rollout(mut rollout: v1::Rollout) -> v1::Rollout {
     for node in &mut rollout.nodes {
         // Remove the node's last output line, because it may come from a hook and contain a secret.
         node.last_output.clear();
+        node.set_last_output_kind(v1::OutputKind::Text);
         node.failure = masked(&node.failure);
     }
     let texts = [&mut rollout.reason, &mut rollout.plans, &mut rollout.taint];

@@ -11,7 +11,6 @@ use clap::Args;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::is_version;
-use liftlock_proto::unknown_question::UNKNOWN_QUESTION;
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{
     AskRequest, Asked, DescribeAgentPackage, ListNodesRequest, NodeEntry, UpgradeAgent,
@@ -155,18 +154,15 @@ async fn check_for_upgrade(mut client: Client, node: NodeName, wanted: String) -
             );
             (package.installed, AgentState::Skipped(why))
         }
-        Err(CliError::Refused(why) | CliError::Agent(why)) => {
-            let why = if why.contains(UNKNOWN_QUESTION) {
-                format!(
-                    "the agent on {node} is too old to upgrade itself. Hint: Copy the new package to \
-                     {node}. Then run `apt install ./liftlock-agent_*.deb` or `dnf install \
-                     ./liftlock-agent-*.rpm` there"
-                )
-            } else {
-                why
-            };
+        Err(CliError::UnknownQuestion(_)) => {
+            let why = format!(
+                "the agent on {node} is too old to upgrade itself. Hint: Copy the new package to \
+                 {node}. Then run `apt install ./liftlock-agent_*.deb` or `dnf install \
+                 ./liftlock-agent-*.rpm` there"
+            );
             (String::new(), AgentState::Skipped(why))
         }
+        Err(CliError::Refused(why) | CliError::Agent(why)) => (String::new(), AgentState::Skipped(why)),
         Err(error) => return Err(error),
     };
     Ok(Agent { node, version, state })

@@ -405,7 +405,7 @@ pub struct Setting {
 pub struct ExpiringCertificate {
     /// The file with the certificate: `/etc/kubernetes/pki/ca.crt`
     pub path: String,
-    /// The time at which the certificate expires: `2026-12-24 18:00:00 +00:00`
+    /// The time at which the certificate expires: `expires on 2026-12-24 18:00:00 +00:00`
     pub ends: String,
     /// Why an upgrade does not renew the certificate.
     pub why: String,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use liftlock_proto::frozen;
 use liftlock_proto::v1;
 
 use crate::core::cluster::edits::{Edit, RewrittenFile, RewrittenFiles};
@@ -141,7 +142,7 @@ fn kubelet(message: &v1::KubeletFacts) -> Kubelet {
 
 fn expiring(message: &v1::ExpiringCertificate) -> ExpiringCertificate {
     let v1::ExpiringCertificate { path, ends, why } = message.clone();
-    ExpiringCertificate { path, ends, why }
+    ExpiringCertificate { path, ends: frozen::expiry(&ends).to_owned(), why }
 }
 
 fn api_server(message: &v1::ApiServerFacts) -> ApiServer {

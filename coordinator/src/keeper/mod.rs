@@ -150,7 +150,7 @@ struct State {
     disconnected_at_ms: BTreeMap<NodeName, u64>,
     /// The time at which the coordinator started, in milliseconds since the Unix epoch.
     started_at_ms: u64,
-    last_output: BTreeMap<NodeName, String>,
+    last_output: BTreeMap<NodeName, (v1::OutputKind, String)>,
     /// Nodes whose agents have reported their lease since this coordinator started.
     heard: BTreeSet<NodeName>,
     /// Leases that agents hold but the store does not contain. This happens if the store was
@@ -191,6 +191,9 @@ pub enum KeeperError {
     /// understand.
     #[error("{0}")]
     Agent(String),
+    /// An agent is older than the question that it was asked.
+    #[error("{0}")]
+    UnknownQuestion(String),
     /// An agent did not answer.
     #[error("{0}")]
     Unanswered(String),

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use liftlock_proto::left_running::LEFT_RUNNING;
 use liftlock_proto::message;
 use liftlock_proto::name::{NodeName, PlanId};
 use liftlock_proto::plan::Policy;
@@ -291,11 +290,14 @@ impl State {
 
     fn live(&self, node: &NodeName, lease: Option<Lease>, newest: bool) -> Live {
         let connected = self.sessions.contains_key(node);
+        let (last_output_kind, last_output) =
+            self.last_output.get(node).filter(|_| newest).cloned().unwrap_or_default();
         Live {
             connected,
             revoked: self.is_revoked(node),
             absent_since_ms: if connected { 0 } else { self.absent_since_ms(node) },
-            last_output: self.last_output.get(node).filter(|_| newest).cloned().unwrap_or_default(),
+            last_output,
+            last_output_kind,
             progressed_at_ms: lease.map_or(0, |lease| last_progress_ms(self.saved.history_of(lease.token))),
         }
     }
@@ -322,8 +324,9 @@ impl State {
         }
         let unknown_lease = || {
             self.holder_of_unknown_lease().map(|node| {
-                let left = self.last_output.get(&node).filter(|line| line.contains(LEFT_RUNNING));
-                let left = left.map(|line| format!(". Also: on {node}, {line}")).unwrap_or_default();
+                let left =
+                    self.last_output.get(&node).filter(|(kind, _)| *kind == v1::OutputKind::CommandRuns);
+                let left = left.map(|(_, line)| format!(". Also: on {node}, {line}")).unwrap_or_default();
                 format!(
                     "the agent on {node} may be changing that node, but the coordinator has no record of \
                      this work. Cause: the coordinator's database was restored from an old backup. Note: No \

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use liftlock_proto::frozen;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::v1;
 use liftlock_proto::v1::answer::Outcome;
@@ -28,10 +29,10 @@ pub(super) type Unanswered = BTreeMap<u64, Waiting>;
 pub(super) enum Waiting {
     /// The answer goes to the caller of [`Keeper::ask`]. The question comes from an operator, or
     /// from the coordinator on an operator's behalf.
-    Caller(oneshot::Sender<Outcome>),
+    Caller(oneshot::Sender<Result<v1::Reply>>),
     /// The answer goes to the operator who requested the upgrade of this agent. The upgrade
     /// continues even if the operator stops waiting.
-    Upgrade(oneshot::Sender<Outcome>),
+    Upgrade(oneshot::Sender<Result<v1::Reply>>),
     /// The answer goes to a machine that is joining the cluster. The fields are the machine's name
     /// and the fencing token of its lease.
     Joining(NodeName, FencingToken),
@@ -41,26 +42,17 @@ impl Keeper {
     /// Sends a question to a node's agent, and waits up to `limit` for the answer.
     pub async fn ask(&self, node: &NodeName, asked: v1::Asked, limit: Duration) -> Result<v1::Reply> {
         let answer = self.lock().put_question(node, asked, self.clock.unix_ms())?;
-        let outcome = match tokio::time::timeout(limit, answer).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_ended)) => {
-                return Err(KeeperError::Unanswered(format!(
-                    "{node}'s agent disconnected before it answered. Hint: See `liftlock nodes`, then try \
-                     again"
-                )));
-            }
-            Err(_elapsed) => {
-                return Err(KeeperError::Unanswered(format!(
-                    "{node}'s agent is connected but did not answer within {} s. Hint: Check `journalctl -u \
-                     liftlock-agent` on {node}",
-                    limit.as_secs()
-                )));
-            }
-        };
-        match outcome {
-            Outcome::Reply(reply) => Ok(reply),
-            Outcome::Refusal(why) => Err(KeeperError::NotNow(clipped(&why))),
-            Outcome::Failure(why) => Err(KeeperError::Agent(clipped(&why))),
+        match tokio::time::timeout(limit, answer).await {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(_ended)) => Err(KeeperError::Unanswered(format!(
+                "{node}'s agent disconnected before it answered. Hint: See `liftlock nodes`, then try \
+                 again"
+            ))),
+            Err(_elapsed) => Err(KeeperError::Unanswered(format!(
+                "{node}'s agent is connected but did not answer within {} s. Hint: Check `journalctl -u \
+                 liftlock-agent` on {node}",
+                limit.as_secs()
+            ))),
         }
     }
 
@@ -121,7 +113,7 @@ impl State {
         node: &NodeName,
         asked: v1::Asked,
         now_ms: u64,
-    ) -> Result<oneshot::Receiver<Outcome>> {
+    ) -> Result<oneshot::Receiver<Result<v1::Reply>>> {
         self.refuse_removing_needed_backups(node, &asked)?;
         self.refuse_agent_upgrade(node, &asked)?;
         let (waiting, answer) = oneshot::channel();
@@ -174,6 +166,7 @@ impl State {
     /// Delivers an agent's answer to the caller that asked. Ignores the answer if the caller no
     /// longer waits.
     pub(super) fn answered(&mut self, node: &NodeName, answer: v1::Answer) -> Result<()> {
+        let kind = answer.refusal_kind();
         let outcome = answer.outcome.ok_or_else(|| {
             KeeperError::Invalid(format!(
                 "the agent on {node} sent an answer that the coordinator does not understand. Hint: Install \
@@ -182,7 +175,9 @@ impl State {
         })?;
         match self.unanswered_of(node).and_then(|unanswered| unanswered.remove(&answer.id)) {
             // Ignore a failure to send: it only means that the caller has just stopped waiting.
-            Some(Waiting::Caller(waiting) | Waiting::Upgrade(waiting)) => drop(waiting.send(outcome)),
+            Some(Waiting::Caller(waiting) | Waiting::Upgrade(waiting)) => {
+                drop(waiting.send(reply(outcome, kind)))
+            }
             Some(Waiting::Joining(joining, token)) => {
                 self.forward_join_answer(node, &joining, token, outcome);
             }
@@ -191,5 +186,17 @@ impl State {
             }
         }
         Ok(())
+    }
+}
+
+/// Converts an agent's answer to the result that the caller gets.
+fn reply(outcome: Outcome, kind: v1::RefusalKind) -> Result<v1::Reply> {
+    match outcome {
+        Outcome::Reply(reply) => Ok(reply),
+        Outcome::Refusal(why) => Err(match frozen::refusal_kind(kind, &why) {
+            v1::RefusalKind::UnknownQuestion => KeeperError::UnknownQuestion(clipped(&why)),
+            v1::RefusalKind::Other | v1::RefusalKind::Unspecified => KeeperError::NotNow(clipped(&why)),
+        }),
+        Outcome::Failure(why) => Err(KeeperError::Agent(clipped(&why))),
     }
 }

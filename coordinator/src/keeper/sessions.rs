@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use liftlock_proto::approval::Signers;
 use liftlock_proto::blocked::OnBlocked;
+use liftlock_proto::frozen;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::{PlannedNode, Purpose};
 use liftlock_proto::step::{STEP_LIST_VERSION, Step};
@@ -183,7 +184,8 @@ impl Keeper {
             }
             FromAgent::StepReport(report) => self.step_reported(&mut state, node, &report),
             FromAgent::OutputLine(line) => {
-                state.last_output.insert(node.clone(), clipped(&line.line));
+                let kind = frozen::output_kind(line.kind(), &line.line);
+                state.last_output.insert(node.clone(), (kind, clipped(&line.line)));
                 self.announce();
                 // Return without calling `advance`. No decision depends on a command's output, and
                 // a command can print a thousand lines a second.

@@ -1082,6 +1082,37 @@ fn changed_or_outdated_plan_cannot_be_applied() {
 }
 
 #[test]
+fn blocked_drain_of_a_new_or_an_old_agent_reaches_the_status() {
+    use v1::OutputKind::{DrainBlocked, Text, Unspecified};
+    let (coordinator, agents) = running();
+    let old = "waiting for 1 pods; not allowed to go yet: web/a";
+    for (sent, line, shown) in
+        [(DrainBlocked, "any", DrainBlocked), (Text, old, Text), (Unspecified, old, DrainBlocked)]
+    {
+        let line = v1::OutputLine { line: line.to_owned(), kind: sent.into(), ..v1::OutputLine::default() };
+        agents[0].sends(&coordinator, FromAgent::OutputLine(line)).unwrap();
+        assert_eq!(coordinator.node("cp1").last_output_kind(), shown);
+    }
+}
+
+#[tokio::test]
+async fn unknown_question_of_a_new_or_an_old_agent_is_recognised() {
+    let coordinator = Coordinator::new();
+    let mut cp1 = coordinator.connect("cp1");
+    for (kind, why) in [
+        (v1::RefusalKind::UnknownQuestion, "any words"),
+        (v1::RefusalKind::Unspecified, "the agent on cp1 does not know this question"),
+    ] {
+        let asked = coordinator.ask(|| {
+            let outcome = Some(Outcome::Refusal(why.to_owned()));
+            let answer = v1::Answer { id: cp1.question(), outcome, refusal_kind: kind.into() };
+            cp1.sends(&coordinator, FromAgent::Answer(answer)).unwrap();
+        });
+        assert!(matches!(asked.await, Err(KeeperError::UnknownQuestion(text)) if text == why));
+    }
+}
+
+#[test]
 fn last_line_of_command_output_is_shown_but_not_stored() {
     let (coordinator, agents) = running();
     let line = v1::OutputLine { line: "[upgrade] \u{1b}[1mpulling".to_owned(), ..v1::OutputLine::default() };
@@ -1369,7 +1400,11 @@ impl Agent {
     }
 
     fn answers(&self, coordinator: &Coordinator, id: u64, outcome: Outcome) {
-        self.sends(coordinator, FromAgent::Answer(v1::Answer { id, outcome: Some(outcome) })).unwrap();
+        self.sends(
+            coordinator,
+            FromAgent::Answer(v1::Answer { id, outcome: Some(outcome), ..v1::Answer::default() }),
+        )
+        .unwrap();
     }
 
     /// Answers the question that the agent has just received, and returns the question's id. The

@@ -139,7 +139,9 @@ impl From<KeeperError> for Failure {
     fn from(error: KeeperError) -> Self {
         let status = match error {
             KeeperError::NotFound(_) => StatusCode::NOT_FOUND,
-            KeeperError::NotNow(_) | KeeperError::Transition(_) => StatusCode::CONFLICT,
+            KeeperError::NotNow(_) | KeeperError::UnknownQuestion(_) | KeeperError::Transition(_) => {
+                StatusCode::CONFLICT
+            }
             KeeperError::Invalid(_) => StatusCode::BAD_REQUEST,
             KeeperError::Denied(_) | KeeperError::Token(_) => StatusCode::FORBIDDEN,
             KeeperError::Agent(_) | KeeperError::Unanswered(_) => StatusCode::BAD_GATEWAY,
@@ -287,7 +289,7 @@ async fn drains(State(site): State<Arc<Site>>, visitor: Visitor) -> Result<Html<
             let forecast = ForecastView::from(forecast).table(Paint::OFF);
             format!("What will happen when the remaining nodes are drained:\n{forecast}")
         }
-        Err(KeeperError::NotFound(why) | KeeperError::NotNow(why)) => why,
+        Err(KeeperError::NotFound(why) | KeeperError::NotNow(why) | KeeperError::UnknownQuestion(why)) => why,
         Err(error) => return Err(error.into()),
     };
     let content = html! {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use liftlock_proto::unknown_question;
 use tonic::{Code, Status};
 
 use crate::identity::authority::IdentityError;
@@ -39,6 +40,7 @@ fn status(error: &KeeperError) -> Status {
     let code = match error {
         KeeperError::NotFound(_) => Code::NotFound,
         KeeperError::NotNow(_) | KeeperError::Transition(_) => Code::FailedPrecondition,
+        KeeperError::UnknownQuestion(why) => return unknown_question::status(why),
         KeeperError::Denied(_) => Code::PermissionDenied,
         // `AlreadyExists` tells an agent that its join token has already been used, perhaps by this
         // same agent.

@@ -141,7 +141,11 @@ fn speak(
                 for (node, session) in &agents[..CONTROL_PLANES] {
                     let outcome = Some(Outcome::Refusal("not here".to_owned()));
                     keeper
-                        .handle_message(node, *session, FromAgent::Answer(v1::Answer { id, outcome }))
+                        .handle_message(
+                            node,
+                            *session,
+                            FromAgent::Answer(v1::Answer { id, outcome, ..v1::Answer::default() }),
+                        )
                         .unwrap();
                 }
             }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use jiff::Timestamp;
+use liftlock_proto::frozen;
 use liftlock_proto::v1;
 use serde::Serialize;
 
@@ -77,8 +78,7 @@ impl HistoryEventView {
     pub(crate) fn sentence(&self) -> Cow<'_, str> {
         match self.kind.as_str() {
             "plan-applied" => format!("started an upgrade: {}", self.text).into(),
-            // Earlier releases stored this event's text without its verb.
-            "token-created" if !self.text.starts_with("created ") => format!("created {}", self.text).into(),
+            "token-created" => frozen::token_created(&self.text),
             _ => self.text.as_str().into(),
         }
     }

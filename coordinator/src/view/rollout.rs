@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
+use liftlock_proto::frozen;
 use liftlock_proto::plan::Role;
 use liftlock_proto::v1::{self, NodePhase, RolloutPhase};
 use serde::Serialize;
@@ -137,6 +138,9 @@ pub struct RolloutNodeView {
     pub connected: bool,
     /// The last line that a command printed, or null.
     pub last_output: Option<String>,
+    /// What that line says about the node.
+    #[serde(skip)]
+    pub last_output_kind: v1::OutputKind,
     /// The time at which the node last made progress under its current lease; `None` if it has no
     /// lease.
     #[serde(skip)]
@@ -250,6 +254,7 @@ impl From<v1::Stop> for StopView {
 impl From<v1::RolloutNode> for RolloutNodeView {
     fn from(message: v1::RolloutNode) -> Self {
         let phase = message.phase();
+        let last_output_kind = frozen::output_kind(message.last_output_kind(), &message.last_output);
         let ended = message.lease_ended_at_ms > 0;
         let rolls_back = message.purpose() == v1::Purpose::RollBack;
         Self {
@@ -266,6 +271,7 @@ impl From<v1::RolloutNode> for RolloutNodeView {
             time: message.timings.filter(|_| ended).map(Into::into).unwrap_or_default(),
             connected: message.connected,
             last_output: non_empty(message.last_output),
+            last_output_kind,
             progressed_at: from_unix_ms(message.progressed_at_ms),
             absent_since: from_unix_ms(message.absent_since_ms),
             revoked: message.revoked,

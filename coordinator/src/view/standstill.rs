@@ -1,30 +1,17 @@
-//! Decides whether a rollout is making progress. If it is not, this module reports when the wait
-//! began, why the rollout is waiting, and what an operator can do.
+//! Explains why a rollout makes no progress: when the wait began, why the rollout is waiting, and
+//! what an operator can do.
 
 use jiff::{SignedDuration, Timestamp};
-use liftlock_proto::blocked::NOT_EVICTED;
-use liftlock_proto::left_running::LEFT_RUNNING;
 use liftlock_proto::message;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 
 use crate::core::rollout::absent::enrol_again;
 use crate::core::rollout::cause::Cause;
+use crate::core::rollout::stuck::{Activity, Delay, DelayKind};
 use crate::core::rollout::window::minutes;
 use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::{RolloutNodeView, RolloutView, sentence};
 use crate::view::time::{elapsed, format_timestamp};
-
-/// How long an agent may be disconnected before the rollout counts as stuck. A normal reboot takes
-/// less time.
-const DISCONNECTED_THRESHOLD: SignedDuration = SignedDuration::from_mins(5);
-
-/// How long pods may block a drain before the rollout counts as stuck. A short delay is normal: a
-/// disruption budget blocks the drain until the evicted pods have been replaced by ready pods.
-const BLOCKED_DRAIN_THRESHOLD: SignedDuration = SignedDuration::from_mins(2);
-
-/// How long a step may run before the rollout counts as stuck. The agent has its own time limits
-/// for commands, and nearly all of them are shorter than this.
-const STEP_THRESHOLD: SignedDuration = SignedDuration::from_mins(30);
 
 /// Why a rollout makes no progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,8 +73,10 @@ impl RolloutView {
             _ => {
                 let mut leased = self.nodes.iter().filter(|node| node.phase == NodePhase::Leased);
                 leased
-                    .find_map(|node| node.stuck_under_lease(now))
-                    .or_else(|| self.next()?.without_agent("is next", now))
+                    .find_map(|node| Some(node.explain(node.activity().delay_under_lease(now)?)))
+                    .or_else(|| {
+                        self.next().and_then(|node| Some(node.explain(node.activity().absence(now)?)))
+                    })
                     .or_else(|| self.waiting(now))
             }
         }
@@ -195,40 +184,45 @@ impl RolloutView {
 }
 
 impl RolloutNodeView {
-    fn stuck_under_lease(&self, now: Timestamp) -> Option<Standstill> {
-        if !self.connected {
-            return self.without_agent("is being changed", now);
+    fn activity(&self) -> Activity<'_> {
+        Activity {
+            connected: self.connected,
+            absent_since: self.absent_since,
+            progressed_at: self.progressed_at,
+            step: self.step.as_deref(),
+            output: self.last_output_kind,
         }
-        let (name, since) = (&self.name, self.progressed_at?);
-        let lasts = now.duration_since(since);
-        let step = self.step.as_deref().unwrap_or("its first step");
-        let output = self.last_output.as_deref().unwrap_or_default();
-        if self.step.is_none() && output.contains(LEFT_RUNNING) {
-            let why = format!("on {name}, {output}");
-            let waits = self.stuck(Cause::CommandRuns, Some(since), why, String::new());
-            return Some(Standstill { stuck: lasts >= STEP_THRESHOLD, ..waits });
-        }
-        if step == "drain" && output.contains(NOT_EVICTED) && lasts >= BLOCKED_DRAIN_THRESHOLD {
-            let why = format!("the drain of {name} is blocked. Last state: {output}");
-            let help = "`kubectl get pdb -A` shows which disruption budgets allow no eviction.";
-            return Some(self.stuck(Cause::DrainBlocked, Some(since), why, help.to_owned()));
-        }
-        let help = format!("`liftlock logs {name}` shows the output.");
-        let why = format!("{name} has not finished {step}");
-        (lasts >= STEP_THRESHOLD).then(|| self.stuck(Cause::StepSlow, Some(since), why, help))
     }
 
-    fn without_agent(&self, role: &str, now: Timestamp) -> Option<Standstill> {
-        let since = self.absent_since.filter(|since| now.duration_since(*since) >= DISCONNECTED_THRESHOLD)?;
+    fn explain(&self, Delay { kind, since, stuck }: Delay) -> Standstill {
         let name = &self.name;
-        let (why, help) = if self.revoked {
-            ("its certificate was revoked", sentence(&enrol_again(name)))
-        } else {
-            let help = format!("`systemctl status liftlock-agent` on {name} shows why.");
-            ("its agent is not connected", help)
+        let step = self.step.as_deref().unwrap_or("its first step");
+        let output = self.last_output.as_deref().unwrap_or_default();
+        let role = if self.phase == NodePhase::Leased { "is being changed" } else { "is next" };
+        let (cause, why, help) = match kind {
+            DelayKind::AgentAway if self.revoked => (
+                Cause::AgentAway,
+                format!("{name} {role}, but its certificate was revoked"),
+                sentence(&enrol_again(name)),
+            ),
+            DelayKind::AgentAway => (
+                Cause::AgentAway,
+                format!("{name} {role}, but its agent is not connected"),
+                format!("`systemctl status liftlock-agent` on {name} shows why."),
+            ),
+            DelayKind::CommandRuns => (Cause::CommandRuns, format!("on {name}, {output}"), String::new()),
+            DelayKind::DrainBlocked => (
+                Cause::DrainBlocked,
+                format!("the drain of {name} is blocked. Last state: {output}"),
+                "`kubectl get pdb -A` shows which disruption budgets allow no eviction.".to_owned(),
+            ),
+            DelayKind::StepSlow => (
+                Cause::StepSlow,
+                format!("{name} has not finished {step}"),
+                format!("`liftlock logs {name}` shows the output."),
+            ),
         };
-        let why = format!("{name} {role}, but {why}");
-        Some(self.stuck(Cause::AgentAway, Some(since), why, help))
+        Standstill { stuck, ..self.stuck(cause, Some(since), why, help) }
     }
 
     fn stuck(&self, cause: Cause, since: Option<Timestamp>, why: String, help: String) -> Standstill {
@@ -246,6 +240,7 @@ impl RolloutNodeView {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_proto::frozen::NOT_EVICTED;
     use liftlock_proto::left_running::left_running;
     use liftlock_proto::v1;
 
@@ -340,6 +335,13 @@ mod tests {
         };
         let blocked = format!("waiting for 1 pods; {NOT_EVICTED}: web/app-1: its budget allows none");
         assert_eq!(drain(1, &blocked), "");
+        assert!(drain(2, "waiting for 1 pods; not allowed to go yet: web/a").contains("is blocked"));
+        let by_kind = |step| {
+            let last_output_kind = v1::OutputKind::DrainBlocked.into();
+            line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output_kind, ..at(step, 2) })
+        };
+        assert!(by_kind("drain").contains("is blocked"));
+        assert_eq!(by_kind("install-kubelet"), "");
         assert_eq!(drain(8, "waiting for 1 pods to terminate"), "");
         assert_eq!(
             drain(8, &blocked),

@@ -87,7 +87,10 @@ fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply])
         frames.push(agent_frame(node, FromAgent::Facts(Box::new(node.facts.clone().unwrap()))));
     }
     let outcome = replies.last().cloned().map(answer::Outcome::Reply);
-    frames.push(agent_frame(&nodes[0], FromAgent::Answer(v1::Answer { id: 0, outcome })));
+    frames.push(agent_frame(
+        &nodes[0],
+        FromAgent::Answer(v1::Answer { id: 0, outcome, ..v1::Answer::default() }),
+    ));
     let request =
         v1::MakePlanRequest { to_version: TO.to_string(), policy: plan.policy.clone(), conduct: None };
     frames.push(frame(2, &request));

@@ -205,6 +205,7 @@ fn blocked_drain_times_out_and_names_the_disruption_budget() {
     assert!(took >= Duration::from_mins(10) && took < Duration::from_secs(610), "{took:?}");
     assert_contains_all(&why, &["app-budget", "default/app-w1"]);
     assert!(!why.contains("other"), "{why}");
+    assert_contains_all(&leased.log.lines().concat(), &["[blocked]", "these cannot be evicted yet"]);
     let lines = leased.log.lines().len();
     assert!(lines <= 42, "there must be fewer log lines than retries: {lines}");
     assert_eq!(leased.log.spent(TimeSpent::Wait), took);

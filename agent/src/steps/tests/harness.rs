@@ -63,6 +63,10 @@ impl Reporter for Log {
         self.lines.lock().unwrap().push(format!("{step}: {line}"));
     }
 
+    fn drain_blocked(&self, step: &str, line: &str) {
+        self.line(step, &format!("[blocked] {line}"));
+    }
+
     fn spent(&self, on: TimeSpent, during: Range<Duration>) {
         self.spent.lock().unwrap().entry(on).or_default().add(during);
     }

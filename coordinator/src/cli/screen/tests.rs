@@ -2,7 +2,7 @@
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp};
-use liftlock_proto::blocked::NOT_EVICTED;
+use liftlock_proto::frozen::NOT_EVICTED;
 use liftlock_proto::v1;
 use liftlock_proto::v1::preview_request::Order;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};

@@ -25,6 +25,7 @@ mod retry;
 mod revoked_holder;
 mod rollback;
 mod state;
+pub mod stuck;
 mod transition;
 mod waiting_nodes;
 pub mod window;

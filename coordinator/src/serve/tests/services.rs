@@ -425,7 +425,12 @@ async fn answered<T>(agent: &mut Agent, call: impl Future<Output = T>) -> (T, Ve
             ToAgent::FactsRequest(request) => agent.say("cp1", facts_of_cp1(&request)).await,
             ToAgent::Question(question) => {
                 let outcome = Some(Outcome::Failure("not in this test".to_owned()));
-                agent.say("cp1", FromAgent::Answer(v1::Answer { id: question.id, outcome })).await;
+                agent
+                    .say(
+                        "cp1",
+                        FromAgent::Answer(v1::Answer { id: question.id, outcome, ..v1::Answer::default() }),
+                    )
+                    .await;
             }
             message => rest.push(message),
         }

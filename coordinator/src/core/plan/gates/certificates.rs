@@ -26,10 +26,7 @@ pub(super) static EXPIRING: Gate = Gate {
     when: When::Before,
     check: GateCheck::Nodes(|_, node| {
         node.check("when the certificates expire", &node.agent()?.findings.expiring, |expiring| {
-            // An agent reports the expiry as "it expires on DATE".
-            let notes = expiring.iter().map(|one| {
-                format!("Note: {} {} ({})", one.path, one.ends.trim_start_matches("it "), one.why)
-            });
+            let notes = expiring.iter().map(|one| format!("Note: {} {} ({})", one.path, one.ends, one.why));
             let list = notes.reduce(|list, note| format!("{list}. {note}"))?;
             Some(format!(
                 "certificates on {} expire within 30 days, and the upgrade does not renew them. {list}. \

@@ -1,0 +1,80 @@
+//! Decides when a node has delayed a rollout for so long that the rollout is stuck. A halted
+//! rollout is stuck from the start.
+
+use jiff::{SignedDuration, Timestamp};
+use liftlock_proto::v1::OutputKind;
+
+/// How long an agent may be disconnected before the rollout counts as stuck. A normal reboot takes
+/// less time.
+const DISCONNECTED_THRESHOLD: SignedDuration = SignedDuration::from_mins(5);
+
+/// How long pods may block a drain before the rollout counts as stuck. A short delay is normal: a
+/// disruption budget blocks the drain until the evicted pods have been replaced by ready pods.
+const BLOCKED_DRAIN_THRESHOLD: SignedDuration = SignedDuration::from_mins(2);
+
+/// How long a step may run before the rollout counts as stuck. The agent has its own time limits
+/// for commands, and nearly all of them are shorter than this.
+const STEP_THRESHOLD: SignedDuration = SignedDuration::from_mins(30);
+
+/// What a node is doing.
+#[derive(Debug, Clone, Copy)]
+pub struct Activity<'a> {
+    /// Whether the agent is connected.
+    pub connected: bool,
+    /// When the agent disconnected.
+    pub absent_since: Option<Timestamp>,
+    /// When the node last made progress under its lease.
+    pub progressed_at: Option<Timestamp>,
+    /// The name of the current step; `None` before the first step.
+    pub step: Option<&'a str>,
+    /// The kind of the last line of output. The line may come from an earlier step.
+    pub output: OutputKind,
+}
+
+/// How a node delays the rollout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DelayKind {
+    /// The agent is not connected.
+    AgentAway,
+    /// A command of a revoked lease still runs.
+    CommandRuns,
+    /// The drain cannot evict some pods.
+    DrainBlocked,
+    /// A step takes much longer than usual.
+    StepSlow,
+}
+
+/// A delay that operators should know about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Delay {
+    /// How the node delays the rollout.
+    pub kind: DelayKind,
+    /// When the delay began.
+    pub since: Timestamp,
+    /// Whether an operator must act.
+    pub stuck: bool,
+}
+
+impl Activity<'_> {
+    /// The delay that this node causes while it holds a lease.
+    pub fn delay_under_lease(&self, now: Timestamp) -> Option<Delay> {
+        if !self.connected {
+            return self.absence(now);
+        }
+        let since = self.progressed_at?;
+        let (kind, threshold) = match (self.step, self.output) {
+            (None, OutputKind::CommandRuns) => (DelayKind::CommandRuns, STEP_THRESHOLD),
+            (Some("drain"), OutputKind::DrainBlocked) => (DelayKind::DrainBlocked, BLOCKED_DRAIN_THRESHOLD),
+            _ => (DelayKind::StepSlow, STEP_THRESHOLD),
+        };
+        let stuck = now.duration_since(since) >= threshold;
+        // A leftover command is reported at once, because no step explains the wait.
+        (stuck || kind == DelayKind::CommandRuns).then_some(Delay { kind, since, stuck })
+    }
+
+    /// The delay that this node causes if the rollout needs its agent.
+    pub fn absence(&self, now: Timestamp) -> Option<Delay> {
+        let since = self.absent_since.filter(|since| now.duration_since(*since) >= DISCONNECTED_THRESHOLD)?;
+        Some(Delay { kind: DelayKind::AgentAway, since, stuck: true })
+    }
+}
