@@ -66,9 +66,9 @@ pub fn refused(path: &Path, previews: &[v1::StopAddons]) -> Vec<Refusal> {
             &gates::request::ADDONS_REFUSED,
             format!(
                 "the API server refuses the {} in the add-on manifest for {} (file {} on {}). Cause: {}. \
-             Hint: Correct the manifest on every control plane. Hint: If another tool owns the changed \
-             fields, make that tool release them. To overwrite them instead, set `take-over = true` under \
-             [addons] in agent.toml",
+                 Hint: Correct the manifest on every control plane. Hint: If another tool owns the changed \
+                 fields, make that tool release them. To overwrite them instead, set `take-over = true` under \
+                 [addons] in agent.toml",
                 change.object, stop.to_version, change.file, stop.node, change.message
             ),
         )

@@ -85,8 +85,8 @@ impl Keeper {
             Refusal::of(
                 &gates::request::AGENT_SILENT,
                 format!(
-                    "{node}'s agent is connected but did not report the node's state within {} s. Hint: Check \
-                 `journalctl -u liftlock-agent` on that node",
+                    "{node}'s agent is connected but did not report the node's state within {} s. \
+                     Hint: Check `journalctl -u liftlock-agent` on that node",
                     LIMIT.as_secs()
                 ),
             )

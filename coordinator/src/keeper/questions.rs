@@ -176,7 +176,7 @@ impl State {
         match self.unanswered_of(node).and_then(|unanswered| unanswered.remove(&answer.id)) {
             // Ignore a failure to send: it only means that the caller has just stopped waiting.
             Some(Waiting::Caller(waiting) | Waiting::Upgrade(waiting)) => {
-                drop(waiting.send(reply(outcome, kind)))
+                drop(waiting.send(reply(outcome, kind)));
             }
             Some(Waiting::Joining(joining, token)) => {
                 self.forward_join_answer(node, &joining, token, outcome);

@@ -76,6 +76,7 @@ impl Proposal {
 }
 
 /// Whether the plan's version and policy allow this step on this node.
+#[deny(clippy::wildcard_enum_match_arm, reason = "a new step needs a decision here")]
 fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
     let (policy, node) = (&plan.policy, &planned.name);
     let outage = |allowed: &bool| !allowed || policy.accepts(API_OUTAGE);
