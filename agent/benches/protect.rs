@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use camino::{Utf8Path, Utf8PathBuf};
-use liftlock_agent::host::Layout;
-use liftlock_agent::host::real::RealTrees;
-use liftlock_agent::host::trees::{Depth, Kind, Moment, Survey, Tree, Trees};
+use liftlock_agent_host::Layout;
+use liftlock_agent_host::trees::{Depth, Kind, Moment, Survey, Tree, Trees};
+use liftlock_agent_linux::system::RealTrees;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
 
 /// The number of files in each folder.

@@ -9,6 +9,16 @@ use std::time::Duration;
 use camino::{Utf8Path, Utf8PathBuf};
 use clap::Args;
 use jiff::SignedDuration;
+use liftlock_agent_host::API_TIMEOUT;
+use liftlock_agent_host::disk::Disk;
+use liftlock_agent_host::{Layout, Shortcuts};
+use liftlock_agent_linux::packages::PackageSettings;
+use liftlock_agent_linux::real_host::{PATH, RealConfig};
+use liftlock_agent_node::addons::Addons;
+use liftlock_agent_node::hook_commands::{HookCommands, Hooks};
+use liftlock_agent_node::redeploy::replacement::Replacement;
+use liftlock_agent_node::resources::Resources;
+use liftlock_agent_node::signing::Signing;
 use liftlock_proto::address::{CoordinatorUrl, listen_setting};
 use liftlock_proto::lists::optional_list;
 use liftlock_proto::name::{NameError, NodeName};
@@ -16,16 +26,7 @@ use liftlock_proto::retention::{Age, Retention, Size};
 use liftlock_proto::text_file;
 use serde::Deserialize;
 
-use crate::addons::Addons;
-use crate::disk::Disk;
-use crate::hook_commands::{HookCommands, Hooks};
-use crate::host::{Layout, Shortcuts};
 use crate::own_node;
-use crate::packages::PackageSettings;
-use crate::real_host::{API_TIMEOUT, PATH, RealConfig};
-use crate::redeploy::replacement::Replacement;
-use crate::resources::Resources;
-use crate::signing::Signing;
 
 /// The default configuration file.
 pub const DEFAULT_FILE: &str = "/etc/liftlock/agent.toml";
@@ -291,8 +292,9 @@ fn parse(path: &Utf8Path, bytes: &[u8]) -> Result<Settings, ConfigError> {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_model::memory_disk::MemoryDisk;
+
     use super::*;
-    use crate::disk::memory::MemoryDisk;
 
     fn load(text: &str, over: Settings) -> Result<Config, ConfigError> {
         let disk = MemoryDisk::default();

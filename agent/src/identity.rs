@@ -7,18 +7,17 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_agent_host::disk::Disk;
 use liftlock_proto::address::CoordinatorUrl;
-use liftlock_proto::enrollment::{self, CertificateRequest, EnrollmentError, Identity, Trust};
-use liftlock_proto::join_token::{JoinToken, JoinTokenError};
 use liftlock_proto::name::{NameError, NodeName};
 use liftlock_proto::text_file;
 use liftlock_proto::v1::{EnrollRequest, EnrollResponse};
+use liftlock_trust::enrollment::{self, CertificateRequest, EnrollmentError, Identity, Trust};
+use liftlock_trust::join_token::{JoinToken, JoinTokenError};
 use rcgen::{KeyPair, PublicKeyData};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-use crate::disk::Disk;
 
 const KEY: &str = "key.pem";
 const CA: &str = "ca.pem";
@@ -345,10 +344,10 @@ fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled,
 mod tests {
     use std::time::SystemTime;
 
+    use liftlock_model::memory_disk::MemoryDisk;
     use rcgen::{CertificateParams, DnType};
 
     use super::*;
-    use crate::disk::memory::MemoryDisk;
     use crate::session::TlsTransport;
 
     const HOUR: u64 = 3600;

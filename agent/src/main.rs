@@ -12,21 +12,25 @@ use clap::Parser;
 use clap_mangen::Man;
 use liftlock_agent::command_line::{Cli, JoinArgs, LogFormat, NodeArgs, RedeployVerb, Verb, command};
 use liftlock_agent::config::{Config, Settings};
-use liftlock_agent::disk::{Disk, LocalDisk};
-use liftlock_agent::host::real::{InstanceLock, RealCommands, lock_holder, lock_instance_within};
-use liftlock_agent::host::{self, Clock};
 use liftlock_agent::identity::{Enrolled, IdentityError, IdentityStore};
+use liftlock_agent::metrics;
 use liftlock_agent::network::process;
 use liftlock_agent::network::relay::Relay;
-use liftlock_agent::redeploy::import::Imported;
 use liftlock_agent::session::enrolling;
 use liftlock_agent::session::{Agent, AgentContext, PINNED_CA, Threads, TlsTransport, Transport};
-use liftlock_agent::{cluster_ca, invitation, metrics, steps};
+use liftlock_agent_host::Clock;
+use liftlock_agent_host::disk::Disk;
+use liftlock_agent_linux::LocalDisk;
+use liftlock_agent_linux::system;
+use liftlock_agent_linux::system::{InstanceLock, RealCommands, lock_holder, lock_instance_within};
+use liftlock_agent_node::redeploy::import::Imported;
+use liftlock_agent_node::{cluster_ca, invitation};
+use liftlock_agent_steps as steps;
 use liftlock_proto::causes::causes;
-use liftlock_proto::enrollment::EnrollmentError;
-use liftlock_proto::join_token::JoinToken;
 use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
+use liftlock_trust::enrollment::EnrollmentError;
+use liftlock_trust::join_token::JoinToken;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -209,7 +213,7 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     let mut stop = stop_signal()?;
     let _alone = start.acquire_instance_lock().await?;
     notify(NotifyState::Ready);
-    let clock = host::real::RealClock;
+    let clock = system::RealClock;
     let transport: Arc<dyn Transport> = if let Some(relay) = relay.clone() {
         Arc::new(relay)
     } else {
@@ -227,7 +231,7 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     if let Err(error) = RealCommands::new(&config.layout, config.path.clone()).forget_lost_units().await {
         tracing::warn!(%error, "cannot remove the logs of commands that have ended");
     }
-    let host = liftlock_agent::real_host::host(&config)?;
+    let host = liftlock_agent_linux::real_host::host(&config)?;
     let mut resources = start.config.resources();
     match invitation::own_key(start.disk.as_ref(), &config.layout.state_dir) {
         Ok(key) => resources.invitation_key = Some(key),
@@ -282,7 +286,7 @@ async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
 }
 
 async fn enroll(args: NodeArgs) -> Result<()> {
-    let enrolled = Start::new(args)?.enroll(&TlsTransport, &host::real::RealClock).await?;
+    let enrolled = Start::new(args)?.enroll(&TlsTransport, &system::RealClock).await?;
     tracing::info!(node = %enrolled.node, coordinator = %enrolled.coordinator, "this node has enrolled");
     Ok(())
 }
@@ -330,7 +334,7 @@ async fn join(args: JoinArgs) -> Result<()> {
             stored.and_then(|()| start.disk.replace(&start.token_file, token.to_string().as_bytes()));
         stored.with_context(|| format!("cannot write {}", start.token_file))?;
     }
-    let clock = host::real::RealClock;
+    let clock = system::RealClock;
     let enrolled = match start.enroll(&TlsTransport, &clock).await {
         Err(error) if was_used(&error) => start.reusable_identity(&own, &clock).ok_or(error),
         enrolled => enrolled,
@@ -376,7 +380,7 @@ async fn facts(args: NodeArgs) -> Result<()> {
         Some(enrolled) => enrolled.node,
         None => start.config.node_name(start.disk.as_ref())?,
     };
-    let host = liftlock_agent::real_host::host(&start.config.host(node))?;
+    let host = liftlock_agent_linux::real_host::host(&start.config.host(node))?;
     let facts = liftlock_agent::facts::as_json(
         &liftlock_agent::facts::gather(&host, &start.config.resources()).await,
     );
@@ -395,7 +399,7 @@ async fn keys(args: NodeArgs) -> Result<()> {
             config.layout.state_dir
         )
     })?;
-    let cluster = cluster_ca::own(&liftlock_agent::real_host::host(&config)?).await?;
+    let cluster = cluster_ca::own(&liftlock_agent_linux::real_host::host(&config)?).await?;
     let cluster = if cluster.is_empty() {
         "none; this machine does not belong to a cluster".to_owned()
     } else {
@@ -432,12 +436,12 @@ async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args:
     };
     let node = start.config.node_name(start.disk.as_ref())?;
     let config = start.config.host(node.clone());
-    let host = liftlock_agent::real_host::host(&config)?;
+    let host = liftlock_agent_linux::real_host::host(&config)?;
     // This lock lets only one import run at a time. If an operator starts a second import, that
     // import waits for the first one and then has nothing to do.
-    let _alone = host::real::lock_instance(&layout.root).await?;
+    let _alone = system::lock_instance(&layout.root).await?;
     let key_file = key_file.or_else(|| start.config.redeploy()?.key_file.clone());
-    match liftlock_agent::redeploy::import::import(&host, &node, &store, key_file.as_deref()).await? {
+    match liftlock_agent_node::redeploy::import::import(&host, &node, &store, key_file.as_deref()).await? {
         Imported::Nothing(why) => {
             tracing::info!(why, "did not restore any saved files");
         }

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use liftlock_agent_host::Host;
+use liftlock_agent_node::backup::inventory::Stored;
 use liftlock_proto::metrics::{Labels, Metrics, server};
 use liftlock_proto::name::NodeName;
 
-use crate::backup::inventory::Stored;
-use crate::host::Host;
 use crate::identity::IdentityStore;
 use crate::network::relay::Relay;
 use crate::session::ConnectionStatus;

@@ -3,12 +3,11 @@
 //! `nodeRegistration.name` in kubeadm's configuration. The kubelet's certificate contains the name
 //! that the cluster uses.
 
+use liftlock_agent_host::Layout;
+use liftlock_agent_host::disk::Disk;
+use liftlock_agent_node::kubeconfig::{ClientCertificate, client_certificate};
 use liftlock_proto::name::NodeName;
 use x509_parser::pem::Pem;
-
-use crate::disk::Disk;
-use crate::host::Layout;
-use crate::kubeconfig::{ClientCertificate, client_certificate};
 
 /// The beginning of the common name in a kubelet's certificate.
 const KUBELET: &str = "system:node:";
@@ -33,10 +32,10 @@ pub fn of_kubelet(disk: &dyn Disk, layout: &Layout) -> Option<NodeName> {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_model::memory_disk::MemoryDisk;
     use rcgen::{CertificateParams, DnType, KeyPair};
 
     use super::*;
-    use crate::disk::memory::MemoryDisk;
 
     #[test]
     fn node_name_comes_from_the_kubelet_certificate() {

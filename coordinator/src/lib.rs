@@ -1,40 +1,16 @@
-//! The coordinator and the operator's command line. ARCHITECTURE.md follows one upgrade through
-//! these modules.
-//!
-//! | module | job |
-//! |---|---|
-//! | `core` | makes all decisions, without I/O, clock or randomness |
-//! | `keeper` | stores each decision of `core`, and then sends it to the agents |
-//! | `store` | the database (sled) |
-//! | `identity` | the CA, the certificates and the join tokens |
-//! | `rpc`, `serve` | the gRPC services and the server process |
-//! | `backup` | makes and restores a backup of the coordinator itself |
-//! | `messages` | converts the types of `core` to and from gRPC messages |
-//! | `view` | makes texts, tables and JSON from gRPC messages |
-//! | `page` | the web page for operators, and the reports of upgrades |
-//! | `document` | reads an `UpgradePlan` in YAML |
-//! | `plans` | watches the `UpgradePlan`s in a folder or in the cluster |
-//! | `notify` | sends the notifications that `core::notice` chooses |
-//! | `cli` | the subcommands (called verbs), and the full-screen view |
+//! The operator's command line: the subcommands (called verbs), and the full-screen view. The
+//! coordinator itself is in the crates next to this folder, which ARCHITECTURE.md lists.
 
-pub mod backup;
-mod blocking;
 pub mod cli;
-pub mod clock;
-pub mod core;
-pub mod document;
-mod https;
-pub mod identity;
-pub mod keeper;
-pub mod messages;
-pub mod notify;
-mod page;
-pub mod plans;
-pub mod printable;
-pub mod rpc;
-pub mod serve;
-pub mod store;
 mod systemd;
-#[cfg(test)]
-mod testing;
-pub mod view;
+
+// Code that was written against Liftlock 0.1 finds the other crates under these names.
+pub use liftlock_core::{self as core, messages};
+pub use liftlock_document as document;
+pub use liftlock_identity::{self as identity, clock};
+pub use liftlock_keeper as keeper;
+pub use liftlock_proto::printable;
+pub use liftlock_server::{notify, plans, rpc, serve};
+pub use liftlock_store::{self as store, backup};
+pub use liftlock_trust::{approval, encryption, enrollment, join_token, pinned};
+pub use liftlock_view as view;

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use liftlock::cli::exit::Exit;
 use liftlock::cli::{self, Cli, Verb, overview};
-use liftlock::serve::{self, ServeOptions};
-use liftlock::view::paint::Paint;
+use liftlock_server::serve::{self, ServeOptions};
+use liftlock_view::paint::Paint;
 use tokio::runtime::{Builder, Runtime};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::filter::Targets;

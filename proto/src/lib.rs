@@ -1,13 +1,12 @@
 //! The gRPC messages between the coordinator, agents and operators (`liftlock.v1`), and the types
 //! that `liftlock` and `liftlock-agent` share. These types cover versions, names, fencing tokens,
-//! steps, the exact commands of each step, and enrollment. The two programs also share their
+//! steps and the exact commands of each step. The two programs also share their
 //! metrics format and their metrics server.
 //!
 //! This crate also has the parts of etcd's API and of the container runtime interface (CRI) that
 //! agents use.
 
 pub mod address;
-pub mod approval;
 pub mod argv;
 pub mod blocked;
 pub mod causes;
@@ -15,12 +14,9 @@ mod check;
 pub mod checksums;
 pub mod control_planes;
 pub mod convert;
-pub mod encryption;
-pub mod enrollment;
 pub mod etcd_release;
 pub mod frozen;
 pub mod image;
-pub mod join_token;
 pub mod kube_proxy;
 pub mod left_running;
 pub mod lists;
@@ -33,8 +29,8 @@ pub mod node_hooks;
 pub mod not_raised;
 mod options;
 pub mod packages;
-pub mod pinned;
 pub mod plan;
+pub mod printable;
 pub mod retention;
 pub mod secrets;
 pub mod step;

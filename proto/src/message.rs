@@ -20,7 +20,7 @@
 //! Terminals and the web page show each part on its own line.
 //!
 //! Only a label may follow a nested message. Any other text would seem to belong to the nested
-//! message's last hint. `tests/tests/messages.rs` checks this rule.
+//! message's last hint. `tests/repository/tests/messages.rs` checks this rule.
 
 use std::borrow::Borrow;
 

@@ -13,9 +13,9 @@
 /// | setting | content | where it is used |
 /// |---|---|---|
 /// | `stored` | serde's attributes | `proto/src/plan.rs` |
-/// | `document` | the type that validates the value | `coordinator/src/document/spec.rs` |
+/// | `document` | the type that validates the value | `coordinator/document/src/spec.rs` |
 /// | `flag` | clap's attributes | `coordinator/src/cli/general_options.rs` |
-/// | `output` (optional) | serde's attributes for `-o json` | `coordinator/src/view/policy.rs` |
+/// | `output` (optional) | serde's attributes for `-o json` | `coordinator/view/src/policy.rs` |
 ///
 /// A plan's hash covers the stored form. To keep the hashes of existing plans, do not reorder the
 /// entries, and give each new entry `stored(skip_serializing_if = "is_default")`.

@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use liftlock_agent_host::disk::Disk;
+use liftlock_agent_host::{Host, HostResult};
+use liftlock_agent_steps::missing_space;
 use liftlock_proto::argv::systemctl_show_service;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::in_words;
 use liftlock_proto::plan::Role;
 use liftlock_proto::v1::{Check, Checkup};
 
-use crate::disk::Disk;
 use crate::facts::not_joined;
-use crate::host::{Host, HostResult};
 use crate::identity::IdentityStore;
-use crate::steps::missing_space;
 
 /// How long systemd may take to answer.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -202,12 +202,12 @@ async fn own_api_server(host: &Host, node: &NodeName) -> Check {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_agent_host::Space;
+    use liftlock_model::{Shape, Twin};
     use liftlock_proto::v1::CheckResult;
     use liftlock_proto::version::KubernetesVersion;
 
     use super::*;
-    use crate::host::Space;
-    use crate::twin::{Shape, Twin};
 
     /// The name and the suggested fix of each check that did not pass.
     fn problems(twin: &Twin, node: &str) -> Vec<(String, String)> {

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use camino::Utf8Path;
+use liftlock_agent_host::Host;
+use liftlock_agent_host::disk::Disk;
 use liftlock_proto::argv::journalctl;
 use liftlock_proto::secrets::{masked_config, masked_lines, starts_entry};
 use liftlock_proto::v1::AgentDescription;
-
-use crate::disk::Disk;
-use crate::host::Host;
 
 /// The time limit for `journalctl`. Reading a large journal from a slow disk takes a long time.
 const JOURNALCTL_TIMEOUT: Duration = Duration::from_mins(1);

@@ -1,13 +1,13 @@
 //! Checks whether the API server accepts new pods, now and during a drain. An upgrade needs new
 //! pods: kubeadm first checks the cluster with a Job, and evicted pods must be created again.
 
+use liftlock_agent_host::objects::{Applied, ObjectName, Resource};
+use liftlock_agent_host::{Host, HostResult, NodeState};
+use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
 use liftlock_proto::v1::AdmissionFacts;
 use serde_json::{Value, json};
 
 use super::{or_unread, webhooks};
-use crate::host::objects::{Applied, ObjectName, Resource};
-use crate::host::{Host, HostResult, NodeState};
-use crate::kubeadm_config::ClusterConfiguration;
 
 /// Checks whether the API server accepts new pods. `nodes` contains all Nodes of the cluster.
 pub(crate) async fn admission(host: &Host, nodes: &[NodeState]) -> AdmissionFacts {

@@ -1,12 +1,12 @@
 //! Reads the state of this control plane's own API server, and finds out which deprecated APIs are
 //! in use.
 
+use liftlock_agent_host::{Host, HostError, HostResult};
+use liftlock_agent_node::graceful_shutdown;
+use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_proto::v1::{ApiServerFacts, GracefulReason, GracefulShutdown, RequestedApi};
 
 use super::or_unread;
-use crate::graceful_shutdown;
-use crate::host::{Host, HostError, HostResult};
-use crate::kube::static_pod::StaticPod;
 
 /// Reads whether this node's API server is ready, and which deprecated APIs clients request from
 /// it.

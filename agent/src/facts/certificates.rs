@@ -3,12 +3,12 @@
 //! certificate.
 
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_agent_host::{Host, HostResult};
+use liftlock_agent_node::certificates::{authorities, leaves, read_expiry};
 use liftlock_proto::v1::{CertificateFacts, ExpiringCertificate};
 use x509_parser::time::ASN1Time;
 
 use super::or_unread;
-use crate::certificates::{authorities, leaves, read_expiry};
-use crate::host::{Host, HostResult};
 
 /// A certificate is reported if it expires within this many seconds (30 days). Every upgrade takes
 /// less time than that.
@@ -48,4 +48,61 @@ async fn find(host: &Host) -> HostResult<CertificateFacts> {
         why,
     });
     Ok(CertificateFacts { unread: String::new(), expiring: expiring.collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::ByteString;
+    use liftlock_model::{Shape, Twin};
+    use liftlock_proto::version::KubernetesVersion;
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+    use serde_json::json;
+
+    use crate::facts::{certificates, obstacles};
+
+    /// A control plane whose certificates are in the folder where Kubespray puts them. Two of the
+    /// certificates have expired.
+    fn control_plane() -> Twin {
+        let version = KubernetesVersion::new(1, 30, 4);
+        let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });
+        let mut ended = CertificateParams::default();
+        ended.not_after = date_time_ymd(2020, 1, 1);
+        let ended = ended.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+        let user = json!({"client-certificate-data": ByteString(ended.clone().into_bytes())});
+        let kubeconfig = json!({"users": [{"name": "x", "user": user}]}).to_string();
+        let flag = "--kubelet-client-certificate=/etc/kubernetes/ssl/apiserver-kubelet-client.crt";
+        let manifest =
+            format!("spec: {{containers: [{{name: kube-apiserver, command: [kube-apiserver, {flag}]}}]}}");
+        twin.world().change("cp1", |machine| {
+            machine.disk.put("/etc/kubernetes/manifests/kube-apiserver.yaml", manifest, 0o600);
+            machine.disk.put("/etc/kubernetes/ssl/apiserver.crt", ended, 0o644);
+            machine.disk.put("/etc/kubernetes/controller-manager.conf", kubeconfig, 0o600);
+        });
+        twin
+    }
+
+    #[test]
+    fn kubeadm_certs_renew_is_suggested_only_if_the_node_has_the_ca_key() {
+        const ENDED: [&str; 2] =
+            ["/etc/kubernetes/ssl/apiserver.crt", "/etc/kubernetes/controller-manager.conf"];
+        let twin = control_plane();
+        let look = || {
+            let host = twin.host("cp1");
+            let looking = async { (obstacles::find(&host).await, certificates::certificates(&host).await) };
+            let (obstacles, expiring) = twin.drive(looking).done().unwrap();
+            let messages: Vec<String> = obstacles.unwrap().into_iter().map(|one| one.message).collect();
+            (messages, expiring.expiring)
+        };
+        let (obstacles, expiring) = look();
+        let [message] = obstacles.as_slice() else { panic!("{obstacles:?}") };
+        assert!(ENDED.iter().all(|path| message.contains(path)), "{message}");
+        assert!(message.contains("(/etc/kubernetes/ssl/ca.key) is not on this node"), "{message}");
+        assert!(!message.contains("`kubeadm certs renew all`"), "it would renew nothing: {message}");
+        assert_eq!(expiring.iter().map(|one| one.path.as_str()).collect::<Vec<_>>(), ENDED);
+        twin.world().change("cp1", |machine| machine.disk.put("/etc/kubernetes/ssl/ca.key", "key", 0o600));
+        let (obstacles, expiring) = look();
+        let [message] = obstacles.as_slice() else { panic!("{obstacles:?}") };
+        assert!(message.contains("`kubeadm certs renew all`"), "{message}");
+        assert!(expiring.is_empty(), "an upgrade renews them: {expiring:?}");
+    }
 }

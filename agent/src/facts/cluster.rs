@@ -1,15 +1,15 @@
 //! Facts that a control plane reads about the cluster: etcd, the workloads of kube-system, and
 //! kubeadm-config.
 
+use liftlock_agent_host::{EtcdMember, Host, HostResult, Replicas};
+use liftlock_agent_node::edits::FIRST_WITH_PATCHES;
+use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
+use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_proto::v1::{
     self, ArgumentFacts, EtcdFacts, EtcdMemberFacts, EtcdPinFacts, ExtraArgument, WorkloadFacts,
 };
 
 use super::or_unread;
-use crate::edits::FIRST_WITH_PATCHES;
-use crate::host::{EtcdMember, Host, HostResult, Replicas};
-use crate::kube::static_pod::StaticPod;
-use crate::kubeadm_config::ClusterConfiguration;
 
 /// etcd's default for `--quota-backend-bytes`: 2 GiB
 /// (<https://etcd.io/docs/v3.5/dev-guide/limit/#storage-size-limit>).

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_agent_host::{Host, HostError, HostResult};
+use liftlock_agent_node::edits::{KUBELET_CONFIGURATION, kubelet_settings_after_upgrade};
+use liftlock_agent_node::kubeadm_config::normalize_flag_name;
+use liftlock_agent_node::yaml;
 use liftlock_proto::v1::{FileSetting, KubeconfigFacts, KubeletFacts};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::or_unread;
-use crate::edits::{KUBELET_CONFIGURATION, kubelet_settings_after_upgrade};
-use crate::host::{Host, HostError, HostResult};
-use crate::kubeadm_config::normalize_flag_name;
-use crate::yaml;
 
 /// The files with the kubelet's flags. kubeadm writes the first file. Administrators edit the
 /// second file on Debian, and the third file on Red Hat.
@@ -215,10 +215,10 @@ async fn server(host: &Host) -> HostResult<String> {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_model::{Shape, Twin};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::twin::{Shape, Twin};
 
     fn pair(name: &str, value: &str) -> (String, String) {
         (name.to_owned(), value.to_owned())

@@ -1,9 +1,8 @@
 //! Selects which Node labels the agent includes in its report to the coordinator. The size of the
 //! report is limited, so some labels may be left out.
 
+use liftlock_agent_host::NodeState;
 use liftlock_proto::v1::Label;
-
-use crate::host::NodeState;
 
 /// The maximum total size of one Node's labels, in bytes. A Node at a large cloud provider has
 /// about 40 labels.

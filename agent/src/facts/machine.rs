@@ -1,9 +1,9 @@
 //! Collects facts about the machine that matter to the kubelet, such as its memory and swap.
 
+use liftlock_agent_host::{Host, HostError, HostResult};
 use liftlock_proto::v1::{CgroupFacts, RoomFacts, SwapFacts};
 
 use super::or_unread;
-use crate::host::{Host, HostError, HostResult};
 
 /// A file that exists only if the machine uses cgroup v2 without v1. If both versions are mounted,
 /// /sys/fs/cgroup is the v1 mount and does not contain this file.

@@ -3,16 +3,15 @@
 
 use std::fmt::Display;
 
+use liftlock_agent_host::{Host, HostResult, Replicas, RunningContainer};
+use liftlock_agent_node::edits::{Edits, diff};
+use liftlock_agent_node::resources::Resources;
+use liftlock_agent_node::{addons, control_plane_folders, edits};
 use liftlock_proto::image::tag;
 use liftlock_proto::machine::{MACHINE_ID, hash_machine_id};
 use liftlock_proto::v1::{self, ClusterFacts, ClusterNode, NodeFacts};
 use liftlock_proto::version::KubernetesVersion;
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
-
-use crate::edits::{Edits, diff};
-use crate::host::{Host, HostResult, Replicas, RunningContainer};
-use crate::resources::Resources;
-use crate::{addons, control_plane_folders, edits};
 
 mod admission;
 mod api_server;
@@ -246,7 +245,9 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         admission: Some(admission),
         // Ignore an error here, because only signed plans need the hashes of the cluster's CA. If
         // the hashes are missing, an operator gets an error when signing a plan.
-        ca_cert_hashes: crate::cluster_ca::in_folder(host, &certificates).await.unwrap_or_default(),
+        ca_cert_hashes: liftlock_agent_node::cluster_ca::in_folder(host, &certificates)
+            .await
+            .unwrap_or_default(),
         certificates: certificates.into_string(),
     })
 }
@@ -285,9 +286,10 @@ fn or_unread<T: Default>(read: HostResult<T>, unread: fn(&mut T) -> &mut String)
 
 #[cfg(test)]
 mod tests {
+    use liftlock_agent_node::edits::KUBELET_CONFIGURATION;
+    use liftlock_model::{Shape, Twin};
+
     use super::*;
-    use crate::edits::KUBELET_CONFIGURATION;
-    use crate::twin::{Shape, Twin};
 
     fn container(name: &str, image: &str, created_at_ns: i64) -> RunningContainer {
         RunningContainer {

@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 use camino::Utf8Path;
+use liftlock_agent_host::{Files, Host, HostError, HostResult};
+use liftlock_agent_node::certificates::leaves;
+use liftlock_agent_node::edits;
+use liftlock_agent_steps::missing_space;
 use liftlock_proto::plan::Role;
 use liftlock_proto::v1::{Obstacle, ObstacleKind};
 use serde_json::Value;
-
-use crate::certificates::leaves;
-use crate::edits;
-use crate::host::{Files, Host, HostError, HostResult};
-use crate::steps::missing_space;
 
 /// The names of the static pods whose manifests kubeadm writes.
 const STATIC_PODS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
@@ -125,10 +124,10 @@ async fn expired_certificates(host: &Host) -> HostResult<Vec<Obstacle>> {
 #[cfg(test)]
 mod tests {
     use camino::Utf8PathBuf;
+    use liftlock_agent_host::Layout;
+    use liftlock_agent_linux::system::RealFiles;
 
     use super::*;
-    use crate::host::Layout;
-    use crate::host::real::RealFiles;
 
     /// A manifest in a subfolder does not count as a duplicate.
     #[tokio::test]

@@ -1,10 +1,10 @@
 //! Finds objects in etcd whose kind is removed in a later minor version of Kubernetes. That version
 //! cannot read these objects.
 
+use liftlock_agent_host::{Host, HostResult};
 use liftlock_proto::v1::{StoredFacts, StoredKind};
 
 use super::or_unread;
-use crate::host::{Host, HostResult};
 
 /// The object kinds that newer Kubernetes versions no longer support. Each entry has a kind and the
 /// API paths at which it was last served. A table in the coordinator says when and why each kind

@@ -3,12 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use liftlock_agent_host::{Host, HostError, HostResult};
+use liftlock_agent_linux::kube::Selector;
 use liftlock_proto::v1::LoneWebhook;
 use serde::Deserialize;
 use serde_json::Value;
-
-use crate::host::{Host, HostError, HostResult};
-use crate::kube::Selector;
 
 /// The API paths of webhook configurations.
 const CONFIGURATIONS: [&str; 2] = [
@@ -102,10 +101,10 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_model::{Shape, Twin};
     use serde_json::json;
 
     use super::*;
-    use crate::twin::{Shape, Twin};
 
     /// If all pods of a webhook run on one node, a drain of this node makes the webhook
     /// unavailable.

@@ -10,8 +10,6 @@ use camino::Utf8PathBuf;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use liftlock_proto::address::CoordinatorUrl;
-use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
-use liftlock_proto::pinned::ForeignCa;
 use liftlock_proto::v1::from_network::Kind as Answer;
 use liftlock_proto::v1::request_certificate::Trust as TrustMessage;
 use liftlock_proto::v1::to_network::Kind as Request;
@@ -19,6 +17,8 @@ use liftlock_proto::v1::{
     AgentMessage, EnrollRequest, EnrollResponse, FromNetwork, GrpcStatus, OpenSession, RequestCertificate,
     ToNetwork,
 };
+use liftlock_trust::enrollment::{DialError, EnrollmentError, Identity, Trust};
+use liftlock_trust::pinned::ForeignCa;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -5,19 +5,19 @@
 use std::io;
 
 use camino::Utf8PathBuf;
-use liftlock_proto::approval::{self, NodeAuthorization, SignatureError, Signed, Signers, Work};
-use liftlock_proto::encryption::Recipient;
+use liftlock_agent_engine::journal::{Header, JournalError};
+use liftlock_agent_engine::recovery::Journals;
+use liftlock_agent_host::HostError;
+use liftlock_agent_node::cluster_ca;
 use liftlock_proto::name::{FencingToken, NodeName, PlanId};
 use liftlock_proto::plan::{Purpose, Role};
 use liftlock_proto::step::Step;
 use liftlock_proto::v1::Approval;
+use liftlock_trust::approval::{self, NodeAuthorization, SignatureError, Signed, Signers, Work};
+use liftlock_trust::encryption::Recipient;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster_ca;
-use crate::engine::journal::{Header, JournalError};
-use crate::engine::recovery::Journals;
-use crate::host::HostError;
 use crate::session::duties::AgentContext;
 
 /// The name of a file in the state folder. The file stores the last signed lease that this node has

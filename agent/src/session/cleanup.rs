@@ -1,12 +1,13 @@
 //! Removes files that are no longer needed for an upgrade or a rollback. This cleanup runs after a
 //! rollout has upgraded every node.
 
-use crate::backup::inventory::Inventory;
-use crate::backup::prune::{PruneOptions, prune};
-use crate::engine::recovery::Journals;
-use crate::host::idle::Idle;
-use crate::packages::cleanup;
-use crate::redeploy::store;
+use liftlock_agent_engine::recovery::Journals;
+use liftlock_agent_host::idle::Idle;
+use liftlock_agent_linux::packages::cleanup;
+use liftlock_agent_node::backup::inventory::Inventory;
+use liftlock_agent_node::backup::prune::{PruneOptions, prune};
+use liftlock_agent_node::redeploy::store;
+
 use crate::session::AgentContext;
 
 /// Removes old backups, packages, journals and exports. An export holds the files that the agent

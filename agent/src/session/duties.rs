@@ -4,6 +4,17 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use liftlock_agent_engine::fence::{Fence, FenceError};
+use liftlock_agent_engine::journal::{Header, Journal};
+use liftlock_agent_engine::recovery::{Journals, LeaseAction};
+use liftlock_agent_engine::runner::{Engine, EngineDeps, Stopped};
+use liftlock_agent_engine::step::{Preparation, StepRunner};
+use liftlock_agent_engine::transition::{End, Spent};
+use liftlock_agent_host::Host;
+use liftlock_agent_host::disk::Disk;
+use liftlock_agent_host::idle::WorkLock;
+use liftlock_agent_host::lease::Lease;
+use liftlock_agent_node::resources::Resources;
 use liftlock_proto::left_running::left_running;
 use liftlock_proto::name::{FencingToken, NodeName, PlanId};
 use liftlock_proto::plan::Purpose;
@@ -12,17 +23,6 @@ use liftlock_proto::step::Step;
 use liftlock_proto::v1;
 use liftlock_proto::v1::agent_message::Message;
 
-use crate::disk::Disk;
-use crate::engine::fence::{Fence, FenceError};
-use crate::engine::journal::{Header, Journal};
-use crate::engine::recovery::{Journals, LeaseAction};
-use crate::engine::runner::{Engine, EngineDeps, Stopped};
-use crate::engine::step::{Preparation, StepRunner};
-use crate::engine::transition::{End, Spent};
-use crate::host::Host;
-use crate::host::idle::WorkLock;
-use crate::host::lease::Lease;
-use crate::resources::Resources;
 use crate::session::StartError;
 use crate::session::admission;
 use crate::session::cleanup::tidy;

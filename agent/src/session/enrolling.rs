@@ -2,11 +2,11 @@
 //! coordinator.
 
 use camino::Utf8Path;
+use liftlock_agent_host::Clock;
 use liftlock_proto::address::CoordinatorUrl;
-use liftlock_proto::enrollment::EnrollmentError;
 use liftlock_proto::name::NodeName;
+use liftlock_trust::enrollment::EnrollmentError;
 
-use crate::host::Clock;
 use crate::identity::{Enrolled, IdentityError, IdentityStore};
 use crate::session::backoff::Backoff;
 use crate::session::transport::Transport;

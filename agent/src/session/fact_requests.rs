@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use liftlock_agent_host::outputs::Origin;
+use liftlock_agent_host::{Host, Lines};
+use liftlock_agent_node::resources::Resources;
 use liftlock_proto::v1::{FactsRequest, NodeFacts};
 
 use crate::facts;
-use crate::host::outputs::Origin;
-use crate::host::{Host, Lines};
-use crate::resources::Resources;
 use crate::session::duties::AgentContext;
 use crate::session::tasks::Task;
 

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, TryStreamExt};
+use liftlock_agent_host::Clock;
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::causes;
-use liftlock_proto::enrollment::CONNECT_TIMEOUT;
 use liftlock_proto::name::FencingToken;
 use liftlock_proto::step::STEP_LIST_VERSION;
 use liftlock_proto::v1::agent_message::Message;
 use liftlock_proto::v1::coordinator_message::Message as Order;
 use liftlock_proto::v1::{AgentMessage, CoordinatorMessage, Hello};
+use liftlock_trust::enrollment::CONNECT_TIMEOUT;
 use tokio::sync::mpsc::{self, Permit, Sender};
 use tonic::Status;
 
-use crate::host::Clock;
 use crate::session::duties::{Done, EngineFailed, Finished};
 use crate::session::order::{self, Unreadable};
 use crate::session::transport::{IncomingMessages, TransportError};

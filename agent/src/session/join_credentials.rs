@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{Either, select};
-use liftlock_proto::encryption::SecretKey;
+use liftlock_agent_host::lease::Permit;
+use liftlock_agent_host::{Clock, HostError, HostResult};
+use liftlock_agent_node::invitation::{Invitation, Invitations};
 use liftlock_proto::name::{FencingToken, PlanId};
 use liftlock_proto::v1::agent_message::Message;
 use liftlock_proto::v1::join_answer::Outcome;
 use liftlock_proto::v1::{AskToJoin, JoinAnswer};
+use liftlock_trust::encryption::SecretKey;
 use tokio::sync::Notify;
 
-use crate::host::lease::Permit;
-use crate::host::{Clock, HostError, HostResult};
-use crate::invitation::{Invitation, Invitations};
 use crate::session::outbox::Outbox;
 
 /// How long the agent waits for the coordinator to send the credentials for joining the cluster.

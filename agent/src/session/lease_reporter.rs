@@ -4,15 +4,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use liftlock_agent_engine::context::{Reporter, TimeSpent};
+use liftlock_agent_engine::journal::Header;
+use liftlock_agent_engine::runner::Observer;
+use liftlock_agent_engine::transition::Event;
+use liftlock_agent_host::Clock;
 use liftlock_proto::name::{FencingToken, PlanId};
 use liftlock_proto::v1::agent_message::Message;
 use liftlock_proto::v1::{OutputKind, OutputLine, Remark, StepReport, StepState};
 
-use crate::engine::context::{Reporter, TimeSpent};
-use crate::engine::journal::Header;
-use crate::engine::runner::Observer;
-use crate::engine::transition::Event;
-use crate::host::Clock;
 use crate::session::outbox::Outbox;
 
 /// Queues a lease's step reports and output, to be sent to the coordinator. Also handles steps that

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use liftlock_agent_engine::fence::FenceError;
+use liftlock_agent_engine::journal::JournalError;
 use tokio::sync::watch;
 
-use crate::engine::fence::FenceError;
-use crate::engine::journal::JournalError;
 use crate::identity::{Enrolled, IdentityStore};
 
 mod admission;
@@ -31,15 +31,14 @@ mod transport;
 mod unchanged;
 
 pub use admission::PINNED_CA;
-pub use connection_status::ConnectionStatus;
-pub use duties::{AgentContext, LeasedSteps, PreparationTable};
-pub use tasks::{Tasks, Threads};
-pub use transport::{IncomingMessages, TlsTransport, Transport, TransportError, jitter};
-
 use backoff::Backoff;
+pub use connection_status::ConnectionStatus;
 use duties::Duties;
+pub use duties::{AgentContext, LeasedSteps, PreparationTable};
 use grpc_stream::Broken;
 use outbox::Outbox;
+pub use tasks::{Tasks, Threads};
+pub use transport::{IncomingMessages, TlsTransport, Transport, TransportError, jitter};
 
 /// Why the agent cannot continue.
 #[derive(Debug, thiserror::Error)]

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use liftlock_agent_engine::journal::Header;
 use liftlock_proto::name::{FencingToken, NameError, NodeName, PlanId};
 use liftlock_proto::plan::{self, Purpose};
 use liftlock_proto::step::Step;
 use liftlock_proto::v1::coordinator_message::Message;
 use liftlock_proto::v1::{CoordinatorMessage, Grant, MarkNodes, Prepare};
 
-use crate::engine::journal::Header;
 use crate::session::taint_requests;
 
 /// The error for a message that the agent cannot parse or accept.

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
+use liftlock_agent_engine::context::{PrepareContext, Reporter};
+use liftlock_agent_steps::signed_packages;
 use liftlock_proto::name::{FencingToken, PlanId};
 use liftlock_proto::step::Step;
 use liftlock_proto::v1::{Approval, PrepareReport};
 
-use crate::engine::context::{PrepareContext, Reporter};
 use crate::session::admission;
 use crate::session::duties::AgentContext;
 use crate::session::lease_reporter::LeaseReporter;
 use crate::session::outbox::Outbox;
 use crate::session::tasks::Task;
-use crate::steps::signed_packages;
 
 /// The plan for which this node is being prepared, if any, and the task that prepares it.
 #[derive(Default)]

@@ -7,10 +7,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use liftlock_agent_host::{Host, HostError, HostResult, Marked};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::NodesMarked;
 
-use crate::host::{Host, HostError, HostResult, Marked};
 use crate::session::duties::AgentContext;
 use crate::session::tasks::Task;
 

@@ -6,9 +6,18 @@ use std::time::{Duration, UNIX_EPOCH};
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use futures::StreamExt;
+use liftlock_agent_engine::context::{Context, PrepareContext};
+use liftlock_agent_engine::step::{Observed, PreState, Preparation, StepFailure, StepRunner};
+use liftlock_agent_host::disk::Disk;
+use liftlock_agent_host::idle::Idle;
+use liftlock_agent_host::lease::Permit;
+use liftlock_agent_host::{Bounds, Clock, Commands, Host, HostResult, Limits, Lines, UnitState};
+use liftlock_agent_linux::LocalDisk;
+use liftlock_agent_linux::system::RealClock;
+use liftlock_agent_node::resources::Resources;
+use liftlock_model::{Shape, Twin};
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::argv::Argv;
-use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
 use liftlock_proto::retention::Retention;
 use liftlock_proto::step::Step;
 use liftlock_proto::v1::agent_message::Message as FromAgent;
@@ -17,6 +26,7 @@ use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use liftlock_proto::v1::{self, AgentMessage, CoordinatorMessage};
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_trust::enrollment::{DialError, EnrollmentError, Identity, Trust};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use secrecy::SecretString;
 use tokio::sync::{OwnedMutexGuard, mpsc};
@@ -26,16 +36,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::*;
-use crate::disk::{Disk, LocalDisk};
-use crate::engine::context::{Context, PrepareContext};
-use crate::engine::step::{Observed, PreState, Preparation, StepFailure, StepRunner};
-use crate::host::idle::Idle;
-use crate::host::lease::Permit;
-use crate::host::real::RealClock;
-use crate::host::{Bounds, Clock, Commands, Host, HostResult, Limits, Lines, UnitState};
 use crate::identity::Issuer;
-use crate::resources::Resources;
-use crate::twin::{Shape, Twin};
 
 /// How long a test waits for the agent before the test fails. This is long enough even on a busy
 /// machine.

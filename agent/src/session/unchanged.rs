@@ -6,11 +6,10 @@
 //! been lost. So the agent also looks for traces of an upgrade on the node: first for a backup,
 //! then for the new kubeadm and kubelet.
 
+use liftlock_agent_engine::journal::Header;
+use liftlock_agent_engine::recovery::Journals;
+use liftlock_agent_host::{Host, HostResult};
 use liftlock_proto::step::Step;
-
-use crate::engine::journal::Header;
-use crate::engine::recovery::Journals;
-use crate::host::{Host, HostResult};
 
 /// Returns true only if it is certain that the plan of this lease has changed nothing on this node.
 pub(super) async fn is_unchanged(host: &Host, journals: &Journals, lease: &Header) -> bool {
@@ -55,15 +54,15 @@ async fn is_as_before(host: &Host, lease: &Header) -> HostResult<bool> {
 mod tests {
     use std::sync::Arc;
 
+    use liftlock_agent_engine::journal::JournalError;
+    use liftlock_agent_host::HALF_REMOVED;
+    use liftlock_model::memory_disk::MemoryDisk;
+    use liftlock_model::{Machine, Shape, Twin};
     use liftlock_proto::name::{FencingToken, NodeName};
     use liftlock_proto::plan::Purpose;
     use liftlock_proto::version::KubernetesVersion;
 
     use super::*;
-    use crate::disk::memory::MemoryDisk;
-    use crate::engine::journal::JournalError;
-    use crate::host::HALF_REMOVED;
-    use crate::twin::{Machine, Shape, Twin};
 
     /// A node that runs v1.30.4. The node's disk was full when its agent received the lease for the
     /// upgrade to v1.31.2.

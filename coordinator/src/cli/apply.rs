@@ -1,8 +1,14 @@
 //! `liftlock apply VERSION`. Other subcommands that start a rollout also use this code.
 
 use clap::Args;
+use liftlock_core::approval::Proposal;
 use liftlock_proto::plan::{Plan, Policy, Purpose};
 use liftlock_proto::v1::{self, ApplyRequest, MakePlanRequest};
+use liftlock_view::format::Format;
+use liftlock_view::plan::PlanAnswerView;
+use liftlock_view::refusal::upgrade_refused;
+use liftlock_view::rollout::RolloutView;
+use liftlock_view::{View as _, counted};
 
 use crate::cli::CliContext;
 use crate::cli::approve::{self, DigestArgs, SignArgs};
@@ -10,13 +16,9 @@ use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::output::{self, Format, OutputArgs};
+use crate::cli::output::{self, OutputArgs};
 use crate::cli::upgrade_options::UpgradeSpecArgs;
 use crate::cli::{follow, plan, progress, screen};
-use crate::core::approval::Proposal;
-use crate::view::plan::PlanAnswerView;
-use crate::view::rollout::RolloutView;
-use crate::view::{View as _, counted};
 
 /// Options of `apply`.
 #[derive(Debug, Args)]
@@ -107,7 +109,7 @@ pub(crate) async fn run(context: &CliContext, args: ApplyArgs) -> Result<Exit, C
     let planned = Planned::ask(&mut client, request, document).await?;
     let answer = &planned.view;
     let Some(view) = &answer.plan else {
-        return plan::refuse(context, &plan::upgrade_refused(&to_version), answer, args.start.output);
+        return plan::refuse(context, &upgrade_refused(&to_version), answer, args.start.output);
     };
     let (nodes, stops) = (counted(view.nodes.len(), "node"), stops(answer.onward.len()));
     let question = format!("Upgrade {nodes} to {to_version}{stops}? [y/N] ");

@@ -5,10 +5,18 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use liftlock_proto::approval::{Signature, statement};
+use liftlock_core::approval::{MAX_DIGESTS, Proposal};
+use liftlock_identity::clock::{Clock as _, SystemClock};
+use liftlock_identity::files;
 use liftlock_proto::checksums;
 use liftlock_proto::plan::Purpose;
+use liftlock_proto::printable;
 use liftlock_proto::v1::{self, ApproveRequest, GetProposalRequest, GetProposalResponse};
+use liftlock_trust::approval::{Signature, statement};
+use liftlock_view::View as _;
+use liftlock_view::plan::{PlanAnswerView, PlanView};
+use liftlock_view::rollout::RolloutView;
+use liftlock_view::time::{format_timestamp, from_unix_ms};
 
 use crate::cli::CliContext;
 use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
@@ -18,14 +26,6 @@ use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
 use crate::cli::signing_key::SigningKey;
-use crate::clock::{Clock as _, SystemClock};
-use crate::core::approval::{MAX_DIGESTS, Proposal};
-use crate::identity::files;
-use crate::printable;
-use crate::view::View as _;
-use crate::view::plan::{PlanAnswerView, PlanView};
-use crate::view::rollout::RolloutView;
-use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// The options for signing a plan: `--sign` and `--valid-for`.
 #[derive(Debug, Args)]

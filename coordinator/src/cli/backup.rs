@@ -5,18 +5,18 @@ use std::io::{ErrorKind, IsTerminal as _, stdout};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use liftlock_proto::encryption::{Recipient, encrypt};
+use liftlock_identity::authority::{KeyAndCertificate, read_ca};
+use liftlock_identity::clock::{Clock as _, SystemClock};
+use liftlock_identity::{files, rotation};
 use liftlock_proto::v1::ReadStoreRequest;
+use liftlock_server::serve::StateArgs;
+use liftlock_store::backup::{Backup, BackupError};
+use liftlock_trust::encryption::{Recipient, encrypt};
+use liftlock_view::counted;
 
-use crate::backup::{Backup, BackupError};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::{CliContext, output};
-use crate::clock::{Clock as _, SystemClock};
-use crate::identity::authority::{KeyAndCertificate, read_ca};
-use crate::identity::{files, rotation};
-use crate::serve::StateArgs;
-use crate::view::counted;
 
 /// Options of `backup`.
 #[derive(Debug, Args)]

@@ -5,6 +5,8 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::retention::{Age, Retention, Size};
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{ListBackups, PruneBackups, VerifyBackups};
+use liftlock_view::View;
+use liftlock_view::backups::{BackupsView, PrunedView, VerdictsView};
 
 use crate::cli::CliContext;
 use crate::cli::ask::{NodeArgs, answer, ask};
@@ -12,8 +14,6 @@ use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
-use crate::view::View;
-use crate::view::backups::{BackupsView, PrunedView, VerdictsView};
 
 /// Options of `backups`.
 #[derive(Debug, Args)]

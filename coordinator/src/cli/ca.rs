@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use clap::{Args, Subcommand};
+use liftlock_identity::clock::SystemClock;
+use liftlock_identity::{files, rotation};
 use liftlock_proto::v1::CheckCoordinatorRequest;
+use liftlock_server::serve::StateArgs;
+use liftlock_store::backup::BackupError;
 
-use crate::backup::BackupError;
 use crate::cli::backup::own_ca;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::{CliContext, output};
-use crate::clock::SystemClock;
-use crate::identity::{files, rotation};
-use crate::serve::StateArgs;
 
 /// Options of `ca`.
 #[derive(Debug, Args)]

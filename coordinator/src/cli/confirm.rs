@@ -3,10 +3,10 @@
 use std::io::{self, IsTerminal, Write};
 
 use clap::{Arg, Args};
+use liftlock_view::format::escape_control_chars;
 use tokio::task::spawn_blocking;
 
 use crate::cli::error::CliError;
-use crate::cli::output;
 
 /// The options `--dry-run` and `--yes`, for subcommands that ask for confirmation before they
 /// change something.
@@ -64,7 +64,7 @@ pub async fn confirm(question: String) -> Result<(), CliError> {
 pub async fn ask(question: String) -> Result<String, CliError> {
     let answer = spawn_blocking(move || {
         let mut stderr = io::stderr().lock();
-        stderr.write_all(output::escape_control_chars(&question).as_bytes())?;
+        stderr.write_all(escape_control_chars(&question).as_bytes())?;
         stderr.flush()?;
         let mut answer = String::new();
         io::stdin().read_line(&mut answer).map(|_| answer)

@@ -2,20 +2,21 @@
 
 use std::path::{Path, PathBuf};
 
+use liftlock_identity::clock::{Clock, SystemClock};
+use liftlock_identity::files;
+use liftlock_identity::subject::Peer;
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::{causes, find_cause};
-use liftlock_proto::enrollment::{DialError, Identity, dial};
 use liftlock_proto::message::without_hints;
 use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
 use liftlock_proto::v1::{GetRequest, Rollout};
+use liftlock_server::rpc::operators;
+use liftlock_trust::enrollment::{DialError, Identity, dial};
+use liftlock_view::time::{format_timestamp, from_unix_ms};
 use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::cli::error::CliError;
-use crate::clock::{Clock, SystemClock};
-use crate::identity::files;
-use crate::identity::subject::Peer;
-use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// The client of the coordinator's operator service.
 pub type Client = OperatorServiceClient<Channel>;
@@ -96,9 +97,7 @@ impl ConnectOptions {
         let endpoint =
             found.identity.endpoint(&found.coordinator).map_err(|error| found.unusable(causes(&error)))?;
         let channel = dial(&endpoint).await.map_err(|error| not_connected(&found.coordinator, &error))?;
-        // Do not limit the size of answers: they grow with the size of the cluster. The coordinator
-        // is trusted, because the user chose it.
-        Ok(OperatorServiceClient::new(channel).max_decoding_message_size(usize::MAX))
+        Ok(operators::client(channel))
     }
 }
 
@@ -174,10 +173,11 @@ fn not_connected(coordinator: &CoordinatorUrl, error: &DialError) -> CliError {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_identity::authority::Authority;
+    use liftlock_testing::assert_fails;
+
     use super::*;
     use crate::cli::exit::Exit;
-    use crate::identity::authority::Authority;
-    use crate::testing::assert_fails;
 
     fn connect_options(folder: &Path) -> ConnectOptions {
         ConnectOptions { identity: Some(folder.to_owned()), coordinator: None, own_folder: None }

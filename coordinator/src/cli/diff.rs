@@ -1,7 +1,10 @@
 //! `liftlock diff -f FILE`
 
 use clap::Args;
+use liftlock_document::Spec;
 use liftlock_proto::v1::ListNodesRequest;
+use liftlock_view::diff::DiffView;
+use liftlock_view::nodes::NodesView;
 
 use crate::cli::CliContext;
 use crate::cli::connect::newest_rollout;
@@ -9,9 +12,6 @@ use crate::cli::document::DocumentArgs;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::document::Spec;
-use crate::view::diff::DiffView;
-use crate::view::nodes::NodesView;
 
 /// Options of `diff`.
 #[derive(Debug, Args)]

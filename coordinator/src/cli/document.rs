@@ -5,11 +5,12 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use liftlock_document as document;
+use liftlock_document::UpgradePlan;
+use liftlock_identity::files;
 use liftlock_proto::v1;
 
 use crate::cli::error::CliError;
-use crate::document::{self, UpgradePlan};
-use crate::identity::files;
 
 /// The file name that means standard input.
 const STDIN: &str = "-";

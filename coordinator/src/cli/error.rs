@@ -3,22 +3,22 @@
 use std::error::Error as _;
 use std::path::PathBuf;
 
+use liftlock_document::DocumentError;
+use liftlock_identity::files::FileError;
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::causes;
 use liftlock_proto::convert::MessageError;
-use liftlock_proto::enrollment::EnrollmentError;
-use liftlock_proto::join_token::JoinTokenError;
 use liftlock_proto::message;
 use liftlock_proto::unknown_question;
-
+use liftlock_server::serve::ServeError;
+use liftlock_store::backup::BackupError;
+use liftlock_trust::enrollment::EnrollmentError;
+use liftlock_trust::join_token::JoinTokenError;
+use liftlock_view::format::FormatError;
 use rustls::CertificateError;
 use tonic::{Code, Status};
 
-use crate::backup::BackupError;
 use crate::cli::exit::Exit;
-use crate::document::DocumentError;
-use crate::identity::files::FileError;
-use crate::serve::ServeError;
 
 /// Why a subcommand failed.
 #[derive(Debug, thiserror::Error)]
@@ -291,6 +291,15 @@ fn certificate_advice(why: &CertificateError) -> &'static str {
              coordinator's. Hint: If the coordinator has a new CA, run `liftlock login` with a new token"
         }
         _ => "the certificate is invalid. Hint: Check that the address is your coordinator's",
+    }
+}
+
+impl From<FormatError> for CliError {
+    fn from(error: FormatError) -> Self {
+        match error {
+            FormatError::Json(error) => Self::Json(error),
+            FormatError::Yaml(error) => Self::Yaml(error),
+        }
     }
 }
 

@@ -1,10 +1,14 @@
 //! `liftlock etcd restore`
 
 use clap::{Args, Subcommand, ValueEnum};
+use liftlock_core::restoration::{Loss, Situation, Snapshot};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{DescribeEtcd, ListBackups, ListNodesRequest, RehearseSnapshot};
+use liftlock_view::counted;
+use liftlock_view::restoration::RestorationView;
+use liftlock_view::time::{format_timestamp, from_unix_ms};
 
 use crate::cli::CliContext;
 use crate::cli::ask::{answer, ask};
@@ -12,10 +16,6 @@ use crate::cli::connect::{Client, newest_rollout};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
-use crate::core::restoration::{Loss, Situation, Snapshot};
-use crate::view::counted;
-use crate::view::restoration::RestorationView;
-use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// Options of `etcd`.
 #[derive(Debug, Args)]

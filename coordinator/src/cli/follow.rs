@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use liftlock_proto::v1::{GetRequest, RolloutPhase};
+use liftlock_view::Named as _;
+use liftlock_view::format::{Format, render};
+use liftlock_view::paint::Paint;
+use liftlock_view::rollout::RolloutView;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -10,11 +14,8 @@ use crate::cli::CliContext;
 use crate::cli::connect::Client;
 use crate::cli::error::{CliError, is_connection_lost};
 use crate::cli::exit::Exit;
-use crate::cli::output::{self, Format};
+use crate::cli::output::{self};
 use crate::cli::progress::Display;
-use crate::view::Named as _;
-use crate::view::paint::Paint;
-use crate::view::rollout::RolloutView;
 
 /// How long to wait for a coordinator that does not answer: long enough for a restart.
 const RECONNECT_TIMEOUT: Duration = Duration::from_mins(2);
@@ -58,7 +59,7 @@ fn exit(last: &RolloutView) -> Exit {
 
 /// Prints the state in which a rollout ended or halted. Returns the exit code.
 pub(super) fn conclude(last: &RolloutView, format: Format, paint: Paint) -> Result<Exit, CliError> {
-    output::write(&output::render(last, format, paint)?)?;
+    output::write(&render(last, format, paint)?)?;
     Ok(exit(last))
 }
 

@@ -3,12 +3,12 @@
 use clap::Args;
 use liftlock_proto::v1::ListGatesRequest;
 use liftlock_proto::version::LenientVersion;
+use liftlock_view::gates::GatesView;
 
 use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::view::gates::GatesView;
 
 /// Options of `gates`.
 #[derive(Debug, Args)]

@@ -2,12 +2,12 @@
 
 use clap::Args;
 use liftlock_proto::v1::GetRequest;
+use liftlock_view::upgrade_plan::UpgradePlanView;
 
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
 use crate::cli::{CliContext, plan_or_node};
-use crate::view::upgrade_plan::UpgradePlanView;
 
 /// Options of `get`.
 #[derive(Debug, Args)]

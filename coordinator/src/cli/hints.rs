@@ -11,11 +11,11 @@ use std::slice;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 use clap::{Command, CommandFactory as _, FromArgMatches as _};
+use liftlock_view::paint::Paint;
+use liftlock_view::wrap::wrapped;
 
 use crate::cli::error::CliError;
 use crate::cli::{Cli, output, print_error, upgrade_options};
-use crate::view::paint::Paint;
-use crate::view::wrap::wrapped;
 
 /// Subcommands that other tools have but `liftlock` does not. Each entry has the hint that
 /// `liftlock` prints if a user types that name. If `liftlock` has exactly one equivalent

@@ -2,13 +2,13 @@
 
 use clap::Args;
 use liftlock_proto::v1::HistoryRequest;
+use liftlock_view::history::HistoryView;
 
 use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
 use crate::cli::plan_or_node::PlanOrNode;
-use crate::view::history::HistoryView;
 
 /// Options of `history`.
 #[derive(Debug, Args)]

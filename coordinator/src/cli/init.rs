@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use liftlock_identity::files;
 use liftlock_proto::v1::ListNodesRequest;
+use liftlock_server::serve::{DEFAULT_CONFIG, Installed, host_name, parse_name};
 use nix::unistd::geteuid;
 use tokio::time::{Instant, sleep};
 
@@ -15,8 +17,6 @@ use crate::cli::connect::ConnectOptions;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output;
-use crate::identity::files;
-use crate::serve::{DEFAULT_CONFIG, Installed, host_name, parse_name};
 use crate::systemd;
 
 /// How long to wait for the coordinator's first answer after its service has started.

@@ -4,14 +4,14 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use liftlock_proto::enrollment::{EnrollmentError, enroll, new_key};
-use liftlock_proto::join_token::JoinToken;
+use liftlock_identity::files;
 use liftlock_proto::text_file;
+use liftlock_trust::enrollment::{EnrollmentError, enroll, new_key};
+use liftlock_trust::join_token::JoinToken;
 
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::{CliContext, connect, output};
-use crate::identity::files;
 
 /// The name of the file that holds a new private key until the coordinator has issued a certificate
 /// for this key.

@@ -7,6 +7,10 @@ use clap::Args;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{ListCommands, OutputText, ReadOutput};
+use liftlock_view::format::{Format, render, render_one_of_many};
+use liftlock_view::logs::{CommandView, LogsView};
+use liftlock_view::outputs;
+use liftlock_view::rollout::RolloutView;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::CliContext;
@@ -14,10 +18,7 @@ use crate::cli::ask::{answer, ask};
 use crate::cli::connect::{Client, newest_rollout};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::output::{self, Format, OutputArgs};
-use crate::view::logs::{CommandView, LogsView};
-use crate::view::outputs;
-use crate::view::rollout::RolloutView;
+use crate::cli::output::{self, OutputArgs};
 
 /// The time between two requests for new output.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -155,7 +156,7 @@ impl Following<'_> {
             output::note(&format!("the upgrade or rollback of {} has not started yet", self.source.node));
         }
         if view.commands.is_empty() && !more {
-            output::write(&output::render(&view, self.format, self.context.paint)?)?;
+            output::write(&render(&view, self.format, self.context.paint)?)?;
         }
         for command in view.commands {
             let listed_only = first && command.output.is_none();
@@ -203,7 +204,7 @@ impl Following<'_> {
     }
 
     fn print_document(&self, command: &CommandView) -> Result<(), CliError> {
-        output::write(&output::render_one_of_many(command, self.format, self.context.paint)?)
+        output::write(&render_one_of_many(command, self.format, self.context.paint)?)
     }
 
     /// Decides whether to keep following the log after `error`. If the agent or the coordinator has

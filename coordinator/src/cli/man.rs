@@ -154,8 +154,9 @@ fn escape(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_identity::files;
+
     use super::*;
-    use crate::identity::files;
 
     #[test]
     fn command_line_definition_is_consistent() {

@@ -3,10 +3,9 @@
 
 use liftlock_proto::secrets::{MASK, is_operator_command, masked, masked_command, masked_output};
 use liftlock_proto::v1;
-
-use crate::view::history::HistoryEventView;
-use crate::view::logs::LogsView;
-use crate::view::plan::PlanView;
+use liftlock_view::history::HistoryEventView;
+use liftlock_view::logs::LogsView;
+use liftlock_view::plan::PlanView;
 
 /// The warning that `liftlock bundle` and `liftlock report` print after writing a file.
 pub(super) const WARNING: &str =
@@ -58,14 +57,14 @@ pub(super) fn plan(mut plan: PlanView) -> PlanView {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_core::plan::sequence::under_lease;
     use liftlock_proto::plan::{Policy, Role};
     use liftlock_proto::version::KubernetesVersion;
+    use liftlock_testing as testing;
+    use liftlock_view::View as _;
+    use liftlock_view::paint::Paint;
 
     use super::*;
-    use crate::core::plan::sequence::under_lease;
-    use crate::testing;
-    use crate::view::View as _;
-    use crate::view::paint::Paint;
 
     /// A secret that looks like an ordinary word.
     const SECRET: &str = "opensesame";

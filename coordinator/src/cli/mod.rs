@@ -60,14 +60,15 @@ use std::path::PathBuf;
 
 use clap::{Arg, Args, ColorChoice, CommandFactory, Parser, Subcommand};
 use liftlock_proto::address::CoordinatorUrl;
+use liftlock_server::serve::{ServeOptions, run_hook};
+use liftlock_view::View;
+use liftlock_view::format::render;
+use liftlock_view::paint::{Paint, Tone};
 
 use crate::cli::connect::ConnectOptions;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::serve::{ServeOptions, run_hook};
-use crate::view::View;
-use crate::view::paint::{Paint, Tone};
 
 /// Upgrade a kubeadm cluster to a newer Kubernetes version, unattended.
 ///
@@ -352,7 +353,7 @@ impl CliContext {
 
     /// Prints the output of a subcommand to standard output. Returns [`Exit::Done`].
     pub(crate) fn show(&self, view: &impl View, args: OutputArgs) -> Result<Exit, CliError> {
-        output::write(&output::render(view, args.output, self.paint)?)?;
+        output::write(&render(view, args.output, self.paint)?)?;
         Ok(Exit::Done)
     }
 }

@@ -2,13 +2,13 @@
 
 use jiff::Timestamp;
 use liftlock_proto::v1::ListNodesRequest;
+use liftlock_view::nodes::NodesView;
 
 use crate::cli::CliContext;
 use crate::cli::connect::newest_rollout;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::view::nodes::NodesView;
 
 pub(crate) async fn run(context: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
     let request = ListNodesRequest { ask_anew: false };

@@ -2,12 +2,12 @@
 
 use clap::Args;
 use liftlock_proto::v1::NotifyRequest;
+use liftlock_view::notify::NotifyView;
 
 use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::view::notify::NotifyView;
 
 /// Options of `notify`.
 #[derive(Debug, Args)]

@@ -9,6 +9,9 @@ use liftlock_proto::v1::{
     AbortRequest, EditRequest, PauseRequest, PreviewRequest, ResumeRequest, RetryRequest, RollbackRequest,
     Rollout,
 };
+use liftlock_view::paint::Paint;
+use liftlock_view::preview::{Preview, question};
+use liftlock_view::rollout::RolloutView;
 use tonic::{Code, Response, Status};
 
 use crate::cli::CliContext;
@@ -19,9 +22,6 @@ use crate::cli::document::{self, DocumentArgs};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
-use crate::view::paint::Paint;
-use crate::view::preview::{Preview, question};
-use crate::view::rollout::RolloutView;
 
 /// Options of `resume`, `abort`, `retry` and `rollback`.
 #[derive(Debug, Args)]

@@ -1,31 +1,15 @@
 //! Writes the output of subcommands, for people or for programs.
 
-use std::borrow::Cow;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
+use liftlock_identity::files;
+use liftlock_view::format::{Format, for_terminal};
 use terminal_size::{Width, terminal_size_of};
 
 use crate::cli::error::CliError;
-use crate::identity::files;
-use crate::printable;
-use crate::view::View;
-use crate::view::paint::{Paint, SEQUENCES};
-use crate::view::wrap::wrapped;
-
-/// An output format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub enum Format {
-    /// A table for people. Its layout may change.
-    #[default]
-    Table,
-    /// One JSON document.
-    Json,
-    /// One YAML document.
-    Yaml,
-}
 
 /// The `--output` option. Most subcommands have it.
 #[derive(Debug, Clone, Copy, Args)]
@@ -33,25 +17,6 @@ pub struct OutputArgs {
     /// Output format.
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
     pub output: Format,
-}
-
-/// Formats the output of a subcommand. Each line ends with a newline.
-pub fn render(view: &impl View, format: Format, paint: Paint) -> Result<String, CliError> {
-    match format {
-        Format::Table => Ok(for_terminal(&view.table(paint), paint.columns()).into_owned()),
-        Format::Json => Ok(serde_json::to_string_pretty(view)? + "\n"),
-        Format::Yaml => Ok(serde_saphyr::to_string(view)?),
-    }
-}
-
-/// Formats one document in a stream of documents: as one line of JSON, or as YAML that starts with
-/// `---`.
-pub fn render_one_of_many(view: &impl View, format: Format, paint: Paint) -> Result<String, CliError> {
-    match format {
-        Format::Table => render(view, format, paint),
-        Format::Json => Ok(serde_json::to_string(view)? + "\n"),
-        Format::Yaml => Ok(format!("---\n{}", render(view, format, paint)?)),
-    }
 }
 
 /// Writes `text` to standard output and flushes the stream. If the pipe is closed, as with
@@ -93,24 +58,6 @@ pub(crate) fn columns(stream: impl AsFd) -> Option<usize> {
     terminal_size_of(stream).map(|(Width(columns), _)| columns.into())
 }
 
-/// Escapes control characters in `text` as [`escape_control_chars`] does, and wraps lines that are
-/// wider than `columns`.
-pub(crate) fn for_terminal(text: &str, columns: Option<usize>) -> Cow<'_, str> {
-    let text = escape_control_chars(text);
-    match columns {
-        Some(columns) => Cow::Owned(wrapped(&text, columns)),
-        None => text,
-    }
-}
-
-/// Escapes control characters, so that names and messages from other machines cannot control the
-/// terminal. Keeps newlines and this program's own colour codes.
-pub fn escape_control_chars(text: &str) -> Cow<'_, str> {
-    let mut kept = vec!["\n"];
-    kept.extend(SEQUENCES);
-    printable::escape_except(text, &kept)
-}
-
 /// Writes a line to standard error. A failure is ignored, because there is nowhere to report it.
 pub fn note(line: &str) {
     let line = for_terminal(line, columns(io::stderr()));
@@ -119,9 +66,9 @@ pub fn note(line: &str) {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_testing::assert_fails;
+
     use super::*;
-    use crate::testing::assert_fails;
-    use crate::view::paint::Tone;
 
     #[test]
     fn output_file_is_refused_if_its_path_is_a_folder_or_a_device() {
@@ -143,17 +90,5 @@ mod tests {
             &["missing cannot be written. Cause: No such"],
         );
         check_file(Path::new("bundle.tar.gz")).unwrap();
-    }
-
-    // Invariant: ACCESS-4
-    #[test]
-    fn control_characters_in_text_from_a_node_are_escaped_before_printing() {
-        let painted = Paint::ON.paint(Tone::Bad, "failed");
-        assert_eq!(escape_control_chars(&format!("{painted}\n")), format!("{painted}\n"));
-        let node = "w1\u{1b}[2J\u{1b}]0;owned\u{7}";
-        assert_eq!(
-            escape_control_chars(&format!("{painted} {node}")),
-            format!("{painted} {}", node.escape_default())
-        );
     }
 }

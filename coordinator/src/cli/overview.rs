@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
+use liftlock_core::rollout::absent::enrol_again;
 use liftlock_proto::v1::ListNodesRequest;
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_view::counted;
+use liftlock_view::nodes::{NodeView, NodesView};
+use liftlock_view::paint::{Paint, Tone};
+use liftlock_view::rollout::RolloutView;
 
 use crate::cli::connect::newest_rollout;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::{CliContext, Globals, output, print_error};
-use crate::core::rollout::absent::enrol_again;
-use crate::view::counted;
-use crate::view::nodes::{NodeView, NodesView};
-use crate::view::paint::{Paint, Tone};
-use crate::view::rollout::RolloutView;
 
 /// The text for a user who has no identity (key and certificate) yet. It lists the commands to run
 /// first.

@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 
 use http::Uri;
 use liftlock_proto::v1::{OpenPageRequest, OpenPageResponse};
+use liftlock_server::page::is_loopback;
 
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::{CliContext, output};
-use crate::page::is_loopback;
 
 pub(crate) async fn run(context: &CliContext) -> Result<Exit, CliError> {
     let host = context.connect_options.find()?.coordinator().host().to_owned();
@@ -70,8 +70,9 @@ fn open(link: &str) {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_testing::assert_has;
+
     use super::*;
-    use crate::testing::assert_has;
 
     fn page(url: &str, certificate_sha256: &str) -> OpenPageResponse {
         let (url, certificate_sha256) = (url.to_owned(), certificate_sha256.to_owned());

@@ -1,16 +1,15 @@
 //! `liftlock plan VERSION`
 
-use std::fmt::Write as _;
-
 use clap::Args;
+use liftlock_view::format::Format;
+use liftlock_view::plan::PlanAnswerView;
+use liftlock_view::refusal::{reasons, upgrade_refused};
 
 use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::output::{self, Format, OutputArgs};
+use crate::cli::output::{self, OutputArgs};
 use crate::cli::upgrade_options::UpgradeSpecArgs;
-use crate::view::paint::{Paint, Tone};
-use crate::view::plan::{PlanAnswerView, RefusalView};
 
 /// Options of `plan`.
 #[derive(Debug, Args)]
@@ -44,12 +43,6 @@ pub(crate) fn show(context: &CliContext, view: &PlanAnswerView, args: OutputArgs
     Ok(Exit::Done)
 }
 
-/// Returns the heading for a refused upgrade to `to_version`. [`refuse`] prints this heading before
-/// the reasons.
-pub(crate) fn upgrade_refused(to_version: &str) -> String {
-    format!("the cluster cannot be upgraded to {to_version}")
-}
-
 /// Prints a refusal and its reasons to standard error. With `-o json` or `-o yaml`, also prints
 /// `view` to standard output.
 pub(crate) fn refuse(
@@ -63,19 +56,4 @@ pub(crate) fn refuse(
     }
     output::note(reasons(what, &view.refusals, context.error_paint).trim_end());
     Ok(Exit::Refused)
-}
-
-/// Formats a refusal: a first line that says what is refused, and then one line for each reason.
-pub(crate) fn reasons(what: &str, refusals: &[RefusalView], paint: Paint) -> String {
-    let mut text = format!("{} {what}:\n", paint.paint(Tone::Bad, "refused:"));
-    for refusal in refusals {
-        let hint = if refusal.acceptable && !refusal.message.contains("--accept") {
-            format!(". Hint: To continue anyway, use --accept {}", refusal.rule)
-        } else {
-            String::new()
-        };
-        let rule = paint.paint(Tone::Strong, &refusal.rule);
-        let _ = writeln!(text, "  {rule}: {}{hint}", refusal.message);
-    }
-    text
 }

@@ -3,14 +3,15 @@
 
 use jiff::Timestamp;
 use liftlock_proto::v1::RolloutPhase;
+use liftlock_view::changes::changes;
+use liftlock_view::format::{Format, render_one_of_many};
+use liftlock_view::paint::{Paint, Tone};
+use liftlock_view::rollout::RolloutView;
+use liftlock_view::time::format_timestamp;
 
 use crate::cli::CliContext;
 use crate::cli::error::CliError;
-use crate::cli::output::{self, Format};
-use crate::view::changes::changes;
-use crate::view::paint::{Paint, Tone};
-use crate::view::rollout::RolloutView;
-use crate::view::time::format_timestamp;
+use crate::cli::output::{self};
 
 /// Shows a rollout as it changes.
 pub(crate) trait Display {
@@ -48,7 +49,7 @@ pub(crate) struct Documents(pub(crate) Format);
 
 impl Display for Documents {
     fn show(&mut self, rollout: &RolloutView) -> Result<(), CliError> {
-        output::write(&output::render_one_of_many(rollout, self.0, Paint::OFF)?)
+        output::write(&render_one_of_many(rollout, self.0, Paint::OFF)?)
     }
 
     fn note(&mut self, text: &str) -> Result<(), CliError> {

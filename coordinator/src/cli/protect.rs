@@ -3,12 +3,12 @@
 use clap::{Args, Subcommand};
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{CompareProtectedPaths, ShowProtectedPaths};
+use liftlock_view::protect::{ProtectedPathsView, ProtectionVerdictView};
 
 use crate::cli::CliContext;
 use crate::cli::ask::{NodeArgs, answer, ask};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::view::protect::{ProtectedPathsView, ProtectionVerdictView};
 
 /// Options of `protect`.
 #[derive(Debug, Args)]

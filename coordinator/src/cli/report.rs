@@ -5,22 +5,22 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use jiff::Timestamp;
+use liftlock_identity::files;
 use liftlock_proto::name::NameError;
 use liftlock_proto::plan::Plan;
 use liftlock_proto::secrets::masked;
 use liftlock_proto::v1::{GetRequest, HistoryRequest};
+use liftlock_server::page::report::{Upgrade, document};
+use liftlock_view::history::HistoryView;
+use liftlock_view::logs::LogsView;
+use liftlock_view::plan::PlanView;
+use liftlock_view::rollout::{RolloutNodeView, RolloutView};
 
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::logs::Source;
 use crate::cli::{CliContext, masking, output, plan_or_node};
-use crate::identity::files;
-use crate::page::report::{Upgrade, document};
-use crate::view::history::HistoryView;
-use crate::view::logs::LogsView;
-use crate::view::plan::PlanView;
-use crate::view::rollout::{RolloutNodeView, RolloutView};
 
 /// Options of `report`.
 #[derive(Debug, Args)]

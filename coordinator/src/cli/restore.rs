@@ -4,17 +4,17 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use liftlock_proto::encryption::SecretKey;
+use liftlock_identity::clock::SystemClock;
+use liftlock_identity::files;
+use liftlock_server::serve::{StateArgs, state_dir_of};
+use liftlock_store::backup::{Backup, Restored, Stopped, restore};
+use liftlock_trust::encryption::SecretKey;
+use liftlock_view::restoration::quoted;
+use liftlock_view::time::{format_timestamp, from_unix_ms};
 
-use crate::backup::{Backup, Restored, Stopped, restore};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output;
-use crate::clock::SystemClock;
-use crate::identity::files;
-use crate::serve::{StateArgs, state_dir_of};
-use crate::view::restoration::quoted;
-use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// Options of `restore`.
 #[derive(Debug, Args)]
@@ -159,11 +159,11 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
 
 #[cfg(test)]
 mod tests {
+    use liftlock_identity::authority::KeyAndCertificate;
     use liftlock_proto::version::KubernetesVersion;
+    use liftlock_testing::{assert_fails, assert_has};
 
     use super::*;
-    use crate::identity::authority::KeyAndCertificate;
-    use crate::testing::{assert_fails, assert_has};
 
     #[test]
     fn restore_writes_the_configuration_file_only_if_the_backup_is_intact() {

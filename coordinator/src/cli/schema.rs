@@ -1,12 +1,12 @@
 //! `liftlock schema`
 
 use clap::Args;
+use liftlock_document as document;
+use liftlock_server::plans::resource;
 
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output;
-use crate::document;
-use crate::plans::resource;
 
 /// Options of `schema`.
 #[derive(Debug, Args)]

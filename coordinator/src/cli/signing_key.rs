@@ -5,13 +5,13 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use liftlock_proto::approval::{NAMESPACE, fingerprint};
+use liftlock_identity::files;
+use liftlock_trust::approval::{NAMESPACE, fingerprint};
 use ssh_key::{Algorithm, HashAlg, LineEnding, PrivateKey, PublicKey, Signature, SshSig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
 use crate::cli::error::CliError;
-use crate::identity::files;
 
 /// Message types of the ssh-agent protocol.
 const LIST_KEYS: u8 = 11;

@@ -3,16 +3,17 @@
 use clap::{Args, ValueEnum};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::{GetRequest, HistoryRequest};
+use liftlock_view::format::Format;
+use liftlock_view::node::RolloutNodeDetails;
+use liftlock_view::rollout::RolloutView;
 
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::output::{Format, OutputArgs};
+use crate::cli::output::OutputArgs;
 use crate::cli::plan_or_node::PlanOrNode;
 use crate::cli::progress::Documents;
 use crate::cli::{CliContext, follow, progress, screen};
-use crate::view::node::RolloutNodeDetails;
-use crate::view::rollout::RolloutView;
 
 /// Options of `status`.
 #[derive(Debug, Args)]

@@ -5,19 +5,20 @@ mod nodes;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use liftlock_identity::scope::{NodeRole, Right, Scope};
+use liftlock_identity::token::MAX_TTL_SECONDS;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Subject};
+use liftlock_view::format::Format;
+use liftlock_view::time::format_timestamp;
+use liftlock_view::tokens::{NewTokenView, TokensView};
 
 use crate::cli::CliContext;
 use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::node_list::{self, NodeList};
-use crate::cli::output::{self, Format, OutputArgs};
-use crate::identity::scope::{NodeRole, Right, Scope};
-use crate::identity::token::MAX_TTL_SECONDS;
-use crate::view::time::format_timestamp;
-use crate::view::tokens::{NewTokenView, TokensView};
+use crate::cli::output::{self, OutputArgs};
 
 /// Options of `token`.
 #[derive(Debug, Args)]

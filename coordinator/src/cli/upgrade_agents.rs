@@ -9,12 +9,15 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use liftlock_core::agent_upgrade::{Agent, AgentState, next};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::is_version;
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{
     AskRequest, Asked, DescribeAgentPackage, ListNodesRequest, NodeEntry, UpgradeAgent,
 };
+use liftlock_view::agents::AgentsView;
+use liftlock_view::{View as _, counted};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
@@ -26,9 +29,6 @@ use crate::cli::duration::parse_seconds;
 use crate::cli::error::{CliError, is_connection_lost};
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
-use crate::core::agent_upgrade::{Agent, AgentState, next};
-use crate::view::agents::AgentsView;
-use crate::view::{View as _, counted};
 
 /// How many agents look for newer packages at the same time.
 const MAX_CONCURRENT_AGENTS: usize = 32;

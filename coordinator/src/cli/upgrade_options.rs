@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Command, Id};
+use liftlock_document::UpgradePlan;
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
 use liftlock_proto::control_planes::ControlPlanes;
 use liftlock_proto::plan::Policy;
@@ -17,7 +18,6 @@ use crate::cli::document;
 use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
 use crate::cli::general_options::{self, SharedArgs, UpgradeArgs};
-use crate::document::UpgradePlan;
 
 /// The arguments that describe an upgrade: either a version with policy options, or a document that
 /// contains both.
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn every_policy_option_has_a_field_in_the_upgradeplan_schema() {
-        let (command, schema) = (command(), crate::document::schema().to_value());
+        let (command, schema) = (command(), liftlock_document::schema().to_value());
         let flags = command.get_arguments().filter_map(clap::Arg::get_long).map(|long| format!("--{long}"));
         for argument in flags.chain(["[VERSION]".to_owned()]) {
             let fields = field_for(&argument).unwrap_or_else(|| panic!("{argument} has no entry in FIELDS"));
@@ -258,7 +258,7 @@ mod tests {
             "onFailure": "roll-back-node", "workersSkipStops": true,
         });
         assert_eq!(serde_json::to_value(&policy).unwrap(), fields);
-        let spec: crate::document::PolicySpec = serde_json::from_value(fields).unwrap();
+        let spec: liftlock_document::PolicySpec = serde_json::from_value(fields).unwrap();
         assert_eq!(Policy::from(spec), policy);
     }
 }

@@ -1,12 +1,12 @@
 //! `liftlock versions`
 
 use liftlock_proto::v1::ListVersionsRequest;
+use liftlock_view::versions::VersionsView;
 
 use crate::cli::CliContext;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::view::versions::VersionsView;
 
 pub(crate) async fn run(context: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
     let request = ListVersionsRequest {};

@@ -1,11 +1,11 @@
 //! The fuzz targets for the binary files that the agent reads.
 
 use camino::Utf8Path;
-use liftlock_agent::disk::memory::MemoryDisk;
+use liftlock_model::memory_disk::MemoryDisk;
 
 /// Reads etcd's database file.
 pub fn etcd_file(bytes: &[u8]) -> Option<()> {
-    liftlock_agent::backup::bolt::contents(&mut bytes.to_vec()).ok().map(drop)
+    liftlock_agent_node::backup::bolt::contents(&mut bytes.to_vec()).ok().map(drop)
 }
 
 /// Parses the input as a journal. A fuzzer rarely produces a correct checksum. So this target also
@@ -15,7 +15,7 @@ pub fn journal(bytes: &[u8]) -> Option<()> {
     let read = |file: &[u8]| {
         let (disk, path) = (MemoryDisk::default(), Utf8Path::new("/journal"));
         disk.put(path, file);
-        liftlock_agent::engine::journal::records(&disk, path).ok()
+        liftlock_agent_engine::journal::records(&disk, path).ok()
     };
     let mut file = Vec::new();
     for record in bytes.split(|byte| *byte == b'\n') {

@@ -1,25 +1,25 @@
 //! The fuzz target for the code that reads and formats the coordinator's answers to an operator.
 
-use liftlock::core::approval::Proposal;
-use liftlock::core::restoration::{Situation, Snapshot};
-use liftlock::view::View;
-use liftlock::view::backups::{BackupsView, PrunedView, VerdictsView};
-use liftlock::view::doctor::{Component, DoctorView};
-use liftlock::view::gates::GatesView;
-use liftlock::view::history::HistoryView;
-use liftlock::view::logs::LogsView;
-use liftlock::view::nodes::NodesView;
-use liftlock::view::notify::NotifyView;
-use liftlock::view::paint::Paint;
-use liftlock::view::plan::{PlanAnswerView, PlanView};
-use liftlock::view::protect::{ProtectedPathsView, ProtectionVerdictView};
-use liftlock::view::restoration::RestorationView;
-use liftlock::view::rollout::RolloutView;
-use liftlock::view::tokens::{NewTokenView, TokensView};
-use liftlock::view::versions::VersionsView;
+use liftlock_core::approval::Proposal;
+use liftlock_core::restoration::{Situation, Snapshot};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 use liftlock_proto::v1::reply::Kind;
+use liftlock_view::View;
+use liftlock_view::backups::{BackupsView, PrunedView, VerdictsView};
+use liftlock_view::doctor::{Component, DoctorView};
+use liftlock_view::gates::GatesView;
+use liftlock_view::history::HistoryView;
+use liftlock_view::logs::LogsView;
+use liftlock_view::nodes::NodesView;
+use liftlock_view::notify::NotifyView;
+use liftlock_view::paint::Paint;
+use liftlock_view::plan::{PlanAnswerView, PlanView};
+use liftlock_view::protect::{ProtectedPathsView, ProtectionVerdictView};
+use liftlock_view::restoration::RestorationView;
+use liftlock_view::rollout::RolloutView;
+use liftlock_view::tokens::{NewTokenView, TokensView};
+use liftlock_view::versions::VersionsView;
 use prost::Message;
 
 /// Decodes `bytes` as an answer of the coordinator, and formats the answer as text. The first byte

@@ -1,5 +1,5 @@
-//! The program that `liftlock playground` starts: see [`liftlock_tests::demo::installed`].
+//! The program that `liftlock playground` starts: see [`liftlock_playground::installed`].
 
 fn main() -> std::process::ExitCode {
-    liftlock_tests::demo::installed::main()
+    liftlock_playground::installed::main()
 }

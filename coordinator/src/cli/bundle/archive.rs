@@ -7,13 +7,13 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
 use liftlock_proto::secrets::{cleaned, masked, masked_lines};
+use liftlock_view::backups::size;
+use liftlock_view::paint::Paint;
+use liftlock_view::table::{Cell, Table};
 use serde::Serialize;
 use tar::{Builder, Header};
 
 use crate::cli::error::CliError;
-use crate::view::backups::size;
-use crate::view::paint::Paint;
-use crate::view::table::{Cell, Table};
 
 /// The maximum total size of the archive's files before compression, in bytes. The first file that
 /// does not fit is left out, and so are all later files.

@@ -4,10 +4,17 @@ use std::path::PathBuf;
 
 use clap::Args;
 use jiff::Timestamp;
+use liftlock_identity::files;
 use liftlock_proto::secrets::starts_entry;
 use liftlock_proto::v1::{
     GetRequest, HistoryRequest, ListGatesRequest, ListNodesRequest, NodeEntry, Rollout,
 };
+use liftlock_view::backups::size;
+use liftlock_view::gates::GatesView;
+use liftlock_view::history::HistoryView;
+use liftlock_view::nodes::NodesView;
+use liftlock_view::rollout::RolloutView;
+use liftlock_view::upgrade_plan::UpgradePlanView;
 use nix::unistd::geteuid;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -18,13 +25,6 @@ use crate::cli::doctor::{self, Examination, machine};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::{CliContext, masking, output};
-use crate::identity::files;
-use crate::view::backups::size;
-use crate::view::gates::GatesView;
-use crate::view::history::HistoryView;
-use crate::view::nodes::NodesView;
-use crate::view::rollout::RolloutView;
-use crate::view::upgrade_plan::UpgradePlanView;
 
 mod archive;
 mod nodes;

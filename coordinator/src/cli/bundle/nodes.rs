@@ -9,6 +9,8 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::secrets::{is_operator_command, starts_entry};
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::{AgentDescription, DescribeAgent, NodeEntry};
+use liftlock_view::format::{Format, render};
+use liftlock_view::paint::Paint;
 use tokio::time::timeout;
 
 use super::archive::Archive;
@@ -17,8 +19,6 @@ use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::logs::Source;
 use crate::cli::masking;
-use crate::cli::output::{self, Format};
-use crate::view::paint::Paint;
 
 /// How long an agent may take to answer one question.
 const AGENT_TIMEOUT: Duration = Duration::from_mins(2);
@@ -121,5 +121,5 @@ async fn commands(client: Client, node: NodeName) -> Result<String, CliError> {
         }
         command.output = Some(text);
     }
-    output::render(&masking::logs(view), Format::Table, Paint::OFF)
+    Ok(render(&masking::logs(view), Format::Table, Paint::OFF)?)
 }

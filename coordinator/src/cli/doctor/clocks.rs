@@ -2,9 +2,8 @@
 //! and when it sent the response. With these two times, a slow response does not distort the
 //! comparison.
 
+use liftlock_identity::clock::{Clock as _, SystemClock};
 use liftlock_proto::v1::{Check, Checkup};
-
-use crate::clock::{Clock as _, SystemClock};
 
 /// The largest difference between two clocks that `liftlock doctor` accepts without a warning, in
 /// milliseconds. Liftlock also works with larger differences. But then logs are hard to compare,

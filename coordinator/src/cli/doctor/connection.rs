@@ -5,16 +5,16 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use liftlock_identity::clock::{Clock as _, SystemClock};
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::v1::{Check, CheckResult};
+use liftlock_view::doctor::{CheckView, Component};
+use liftlock_view::time::{format_timestamp, from_unix_ms};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use crate::cli::connect::{ConnectOptions, LoadedIdentity};
 use crate::cli::error::CliError;
-use crate::clock::{Clock as _, SystemClock};
-use crate::view::doctor::{CheckView, Component};
-use crate::view::time::{format_timestamp, from_unix_ms};
 
 /// How long a name server or the coordinator's machine may take to answer.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -125,11 +125,11 @@ async fn open_port(addresses: &[SocketAddr], coordinator: &CoordinatorUrl) -> Ch
 mod tests {
     use std::path::Path;
 
+    use liftlock_identity::authority::Authority;
+    use liftlock_view::doctor::State;
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
-    use crate::identity::authority::Authority;
-    use crate::view::doctor::State;
 
     /// Runs the doctor's connection checks against `address`, where no coordinator answers. Returns
     /// the names of the checks that failed.

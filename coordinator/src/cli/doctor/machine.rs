@@ -4,16 +4,15 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use liftlock_identity::files;
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::argv::{Argv, journalctl, systemctl_show_service};
 use liftlock_proto::v1::Check;
+use liftlock_server::serve::{DEFAULT_CONFIG, check_configuration};
+use liftlock_view::doctor::{CheckView, Component};
 use serde::Deserialize;
 use tokio::process::Command;
 use tokio::time::timeout;
-
-use crate::identity::files;
-use crate::serve::{DEFAULT_CONFIG, check_configuration};
-use crate::view::doctor::{CheckView, Component};
 
 /// The services of Liftlock that can run on this machine.
 const SERVICES: [&str; 2] = ["liftlock", "liftlock-agent"];

@@ -11,6 +11,7 @@ use liftlock_proto::v1::{
     Check, CheckCoordinatorRequest, CheckCoordinatorResponse, CheckMachine, Checkup, ListNodesRequest,
     NodeEntry,
 };
+use liftlock_view::doctor::{CheckView, Component, DoctorView};
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -20,7 +21,6 @@ use crate::cli::connect::{Client, ConnectOptions};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::view::doctor::{CheckView, Component, DoctorView};
 
 mod clocks;
 mod connection;

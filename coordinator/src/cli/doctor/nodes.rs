@@ -1,9 +1,8 @@
 //! Compares the Nodes of the cluster with the agents that the coordinator knows.
 
+use liftlock_core::rollout::absent::enrol_again;
 use liftlock_proto::v1::{Check, NodeEntry};
-
-use crate::core::rollout::absent::enrol_again;
-use crate::view::time::{format_timestamp, from_unix_ms};
+use liftlock_view::time::{format_timestamp, from_unix_ms};
 
 /// The name of the check that reports whether a Node has an agent.
 const AGENT: &str = "agent";
@@ -116,7 +115,7 @@ mod tests {
     fn one_problem(entry: &NodeEntry, parts: &[&str]) {
         let found = problems(entry);
         let [text] = found.as_slice() else { panic!("{found:?}") };
-        crate::testing::assert_has(text, parts);
+        liftlock_testing::assert_has(text, parts);
     }
 
     #[test]

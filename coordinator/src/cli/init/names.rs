@@ -1,9 +1,8 @@
 //! Changes the setting `names` in the text of coordinator.toml. All other text stays as it is.
 
+use liftlock_server::serve::Names;
 use serde::Deserialize;
 use toml::{Spanned, Value};
-
-use crate::serve::Names;
 
 /// The packaged coordinator.toml has a commented-out example of the setting `names`. That line
 /// starts with this text.

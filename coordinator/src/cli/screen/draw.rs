@@ -5,16 +5,16 @@ use std::mem::take;
 
 use jiff::Timestamp;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
+use liftlock_view::counted;
+use liftlock_view::paint::{Paint, Tone};
+use liftlock_view::preview::question;
+use liftlock_view::rollout::{RolloutNodeView, RolloutView};
+use liftlock_view::time::{elapsed, time_of_day};
 use ratatui::Frame;
 use ratatui::text::{Line, Text};
 
 use crate::cli::screen::model::{HELP, Model, Page};
 use crate::cli::screen::styled::lines;
-use crate::view::counted;
-use crate::view::paint::{Paint, Tone};
-use crate::view::preview::question;
-use crate::view::rollout::{RolloutNodeView, RolloutView};
-use crate::view::time::{elapsed, time_of_day};
 
 /// The width of the progress bar, in characters.
 const BAR: usize = 10;

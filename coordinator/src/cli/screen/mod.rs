@@ -21,6 +21,9 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use jiff::Timestamp;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::{PauseRequest, RolloutPhase};
+use liftlock_view::format::Format;
+use liftlock_view::paint::Paint;
+use liftlock_view::rollout::RolloutView;
 use nix::unistd::{getpgrp, tcgetpgrp};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, UnboundedSender};
@@ -33,12 +36,9 @@ use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::follow::{self, Following};
 use crate::cli::orders;
-use crate::cli::output::Format;
 use crate::cli::progress::Display;
 use crate::cli::screen::model::{Effect, Message, Model, Request};
 use crate::cli::screen::terminal::Terminal;
-use crate::view::paint::Paint;
-use crate::view::rollout::RolloutView;
 
 /// The interval at which the view is redrawn even if nothing has changed. This keeps the elapsed
 /// times in the view up to date.

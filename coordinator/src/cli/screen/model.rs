@@ -3,13 +3,12 @@
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp};
+use liftlock_proto::printable;
 use liftlock_proto::v1::preview_request::Order;
 use liftlock_proto::v1::{NodePhase, ResumeRequest, RetryRequest, RolloutPhase};
-
-use crate::printable;
-use crate::view::history::{HistoryEventView, HistoryView};
-use crate::view::logs::CommandView;
-use crate::view::rollout::{RolloutNodeView, RolloutView};
+use liftlock_view::history::{HistoryEventView, HistoryView};
+use liftlock_view::logs::CommandView;
+use liftlock_view::rollout::{RolloutNodeView, RolloutView};
 
 /// How long the view stays open after the rollout has halted, if nobody presses a key. The view
 /// closes by itself because a script may be waiting for the command's exit code.

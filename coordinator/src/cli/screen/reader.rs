@@ -8,6 +8,7 @@ use futures::stream::{Stream, unfold};
 use jiff::Timestamp;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::HistoryRequest;
+use liftlock_view::history::{HistoryEventView, HistoryView};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -15,7 +16,6 @@ use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::logs::Source;
 use crate::cli::screen::model::Piece;
-use crate::view::history::{HistoryEventView, HistoryView};
 
 /// How long the view pauses after each poll for events or for command output.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -1,11 +1,10 @@
 //! Converts coloured terminal text to the styled lines that the full-screen view draws.
 
+use liftlock_view::format::for_terminal;
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 
-use crate::cli::output::for_terminal;
-
-/// The start of every escape sequence in [`SEQUENCES`](crate::view::paint::SEQUENCES).
+/// The start of every escape sequence in [`SEQUENCES`](liftlock_view::paint::SEQUENCES).
 const START: &str = "\u{1b}[";
 
 /// Splits coloured terminal text into styled lines. If `columns` is set, wraps longer lines between
@@ -49,8 +48,9 @@ fn after(style: Style, code: &str) -> Style {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_view::paint::{Paint, Tone};
+
     use super::*;
-    use crate::view::paint::{Paint, Tone};
 
     #[test]
     fn full_screen_view_keeps_the_colours_of_a_text() {

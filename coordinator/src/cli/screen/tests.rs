@@ -6,15 +6,15 @@ use liftlock_proto::frozen::NOT_EVICTED;
 use liftlock_proto::v1;
 use liftlock_proto::v1::preview_request::Order;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
+use liftlock_view::history::HistoryView;
+use liftlock_view::paint::Paint;
+use liftlock_view::rollout::RolloutView;
 use ratatui::backend::TestBackend;
 use ratatui::buffer::Cell;
 use ratatui::style::Color;
 
 use super::draw::draw;
 use super::model::{Effect, Message, Model, Page, Piece, Request};
-use crate::view::history::HistoryView;
-use crate::view::paint::Paint;
-use crate::view::rollout::RolloutView;
 
 /// 2026-01-01T12:00:00Z, in milliseconds since the Unix epoch.
 const NOON: u64 = 1_767_268_800_000;

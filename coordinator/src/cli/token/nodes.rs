@@ -4,13 +4,19 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use liftlock_identity::token::MAX_AT_ONCE;
 use liftlock_proto::address::CoordinatorUrl;
-use liftlock_proto::join_token::JoinToken;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, CreateTokensRequest, ListNodesRequest, RevokeTokenRequest,
     Subject,
 };
+use liftlock_server::plans::resource;
+use liftlock_trust::join_token::JoinToken;
+use liftlock_view::counted;
+use liftlock_view::format::Format;
+use liftlock_view::time::{format_timestamp, from_unix_ms};
+use liftlock_view::tokens::{JoinCommandView, JoinCommandsView};
 use tonic::Code;
 
 use crate::cli::CliContext;
@@ -18,12 +24,7 @@ use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::node_list::NodeList;
-use crate::cli::output::{self, Format, OutputArgs};
-use crate::identity::token::MAX_AT_ONCE;
-use crate::plans::resource;
-use crate::view::counted;
-use crate::view::time::{format_timestamp, from_unix_ms};
-use crate::view::tokens::{JoinCommandView, JoinCommandsView};
+use crate::cli::output::{self, OutputArgs};
 
 /// Creates a token for each node, and prints the node's enrolment command. If printing fails,
 /// revokes the unprinted tokens, because nobody could use them.

@@ -1,0 +1,353 @@
+//! The client for etcd's own API. It supports kubeadm's stacked etcd: one member on each control
+//! plane, with mutual TLS.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use liftlock_agent_host::lease::Permit;
+use liftlock_agent_host::{
+    ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, EtcdValue, Files, HostError, HostResult, Layout,
+};
+use liftlock_agent_node::control_plane_folders;
+use liftlock_agent_node::etcd::manifest::{self, client_url, stacked};
+use liftlock_agent_node::static_pod::StaticPod;
+use liftlock_proto::causes::causes;
+use liftlock_proto::etcd::alarm_request::AlarmAction;
+use liftlock_proto::etcd::cluster_client::ClusterClient;
+use liftlock_proto::etcd::kv_client::KvClient;
+use liftlock_proto::etcd::maintenance_client::MaintenanceClient;
+use liftlock_proto::etcd::{
+    AlarmRequest, AlarmType, Member, MemberListRequest, MemberListResponse, MemberRemoveRequest, PutRequest,
+    RangeRequest, SnapshotRequest, StatusRequest, StatusResponse,
+};
+use tonic::Code;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+
+/// The time limit for a status request to an etcd member. A member that exceeds this limit does not
+/// count as healthy.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The usual time limit for a request to etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const COUNT_TIMEOUT: Duration = Duration::from_mins(1);
+/// The time limit for receiving the next chunk of a snapshot.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The etcd client. It talks to the member on this node and to the other members.
+pub struct RealEtcd {
+    layout: Layout,
+    files: Arc<dyn Files>,
+    endpoint: Option<String>,
+}
+
+/// A connection to the etcd member on this node.
+struct Local {
+    endpoint: String,
+    channel: Channel,
+    /// The prefix for error messages about this connection, such as `cannot take a snapshot of
+    /// etcd`.
+    what: &'static str,
+}
+
+impl RealEtcd {
+    /// Creates the client. If `endpoint` is given, the client connects to it and ignores the URL in
+    /// etcd's manifest.
+    pub fn new(layout: Layout, files: Arc<dyn Files>, endpoint: Option<String>) -> Self {
+        Self { layout, files, endpoint }
+    }
+
+    async fn endpoint(&self) -> HostResult<String> {
+        if let Some(endpoint) = &self.endpoint {
+            return Ok(endpoint.clone());
+        }
+        let etcd = StaticPod::read(self.files.as_ref(), &self.layout, "etcd").await?;
+        // The manifest is missing if kubeadm was interrupted while it replaced the manifest. etcd
+        // may still be running then, so fall back to the default URL.
+        Ok(etcd.as_ref().map_or_else(|| manifest::DEFAULT_CLIENT_URL.to_owned(), client_url))
+    }
+
+    /// The TLS settings for a connection. The certificates are read again each time, because
+    /// kubeadm renews them.
+    async fn tls(&self) -> HostResult<ClientTlsConfig> {
+        let certificates = control_plane_folders::certificates(self.files.as_ref(), &self.layout).await?;
+        let folder = self.layout.at(certificates.join("etcd").as_str());
+        let read = async |name: &str, cure: &str| {
+            let path = folder.join(name);
+            self.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
+                what: "the agent cannot connect to etcd".to_owned(),
+                why: format!("the file {path} is missing. Hint: {cure}"),
+            })
+        };
+        // If the CA is missing, the error tells the operator to copy the file. kubeadm cannot
+        // recreate it: kubeadm would generate a different CA, and all etcd members must use the
+        // same one.
+        let ca = "Copy it from another control plane, or from a backup in /etc/kubernetes/tmp";
+        let ca = read("ca.crt", ca).await?;
+        // The suggested fix first removes the certificate and its key, because kubeadm creates a
+        // new certificate only if both files are missing.
+        let client = format!(
+            "To create a new client certificate, run `rm -f {folder}/healthcheck-client.*` and then `kubeadm \
+             init phase certs etcd-healthcheck-client --cert-dir={certificates}`"
+        );
+        let certificate = read("healthcheck-client.crt", client.as_str()).await?;
+        let key = read("healthcheck-client.key", client.as_str()).await?;
+        Ok(ClientTlsConfig::new()
+            .ca_certificate(Certificate::from_pem(ca))
+            .identity(Identity::from_pem(certificate, key)))
+    }
+
+    async fn local(&self, what: &'static str) -> HostResult<Local> {
+        self.refuse_external().await?;
+        let (endpoint, tls) = (self.endpoint().await?, self.tls().await?);
+        match connect(&endpoint, tls).await {
+            Ok(channel) => Ok(Local { endpoint, channel, what }),
+            Err(why) => Err(error(what, endpoint, why)),
+        }
+    }
+
+    /// Refuses an external etcd. kubeadm does not upgrade it, and Liftlock does not back it up.
+    async fn refuse_external(&self) -> HostResult<()> {
+        let path = self.layout.manifests().join("kube-apiserver.yaml");
+        // The API server's manifest may be missing because kubeadm was interrupted while replacing
+        // it. This is not an error: the next request to the local etcd member will show whether
+        // this node runs etcd.
+        let Some(manifest) = self.files.read(&path).await? else {
+            return Ok(());
+        };
+        let pod = StaticPod::parse("kube-apiserver", &manifest)?;
+        let servers = pod.required("etcd-servers")?;
+        if stacked(servers, pod.flag("advertise-address")) {
+            return Ok(());
+        }
+        Err(HostError::Malformed {
+            what: "Liftlock cannot check or back up this cluster's etcd".to_owned(),
+            why: format!(
+                "{path} points the API server to an external etcd ({servers}). Hint: Take a snapshot of \
+                 this etcd yourself"
+            ),
+        })
+    }
+}
+
+impl Local {
+    async fn list(&self) -> HostResult<MemberListResponse> {
+        // Since etcd 3.5, this request is linearizable, so a member without quorum cannot answer
+        // it. In earlier releases, a member answers with the list that it knows locally.
+        let request = MemberListRequest { linearizable: true };
+        let mut client = ClusterClient::new(self.channel.clone());
+        let listed = call_with_timeout(REQUEST_TIMEOUT, client.member_list(request)).await;
+        listed.map_err(|why| error("cannot list etcd's members", self.endpoint.clone(), why))
+    }
+
+    async fn within<T>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> HostResult<T> {
+        call_with_timeout(limit, call).await.map_err(|why| self.error(why))
+    }
+
+    fn error(&self, why: String) -> HostError {
+        error(self.what, self.endpoint.clone(), why)
+    }
+}
+
+fn error(what: &str, endpoint: String, why: String) -> HostError {
+    HostError::Api { what: what.to_owned(), endpoint, why, transient: true }
+}
+
+#[async_trait]
+impl Etcd for RealEtcd {
+    async fn head(&self) -> HostResult<EtcdHead> {
+        let etcd = self.local("cannot read the revision of this node's etcd").await?;
+        let mut client = MaintenanceClient::new(etcd.channel.clone());
+        let status = etcd.within(REQUEST_TIMEOUT, client.status(StatusRequest {})).await?;
+        let revision = status.header.and_then(|header| u64::try_from(header.revision).ok());
+        Ok(EtcdHead { version: status.version, revision: revision.unwrap_or_default() })
+    }
+
+    async fn keys(&self, revision: u64) -> HostResult<u64> {
+        let etcd = self.local("cannot count the keys of this node's etcd").await?;
+        let mut client = KvClient::new(etcd.channel.clone());
+        // For etcd, the range from `\0` to `\0` means all keys. With `serializable`, this member
+        // answers without asking the other members.
+        let request = RangeRequest {
+            key: vec![0],
+            range_end: vec![0],
+            revision: i64::try_from(revision).unwrap_or(i64::MAX),
+            serializable: true,
+            count_only: true,
+        };
+        let counted = etcd.within(COUNT_TIMEOUT, client.range(request)).await?;
+        Ok(u64::try_from(counted.count).unwrap_or_default())
+    }
+
+    async fn get(&self, key: &str) -> HostResult<EtcdValue> {
+        let etcd = self.local("cannot read a key from this node's etcd").await?;
+        let mut client = KvClient::new(etcd.channel.clone());
+        let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
+        let found = etcd.within(REQUEST_TIMEOUT, client.range(request)).await?;
+        let header = found.header.unwrap_or_default();
+        let value = found.kvs.into_iter().next().map(|entry| entry.value);
+        Ok(EtcdValue { cluster_id: header.cluster_id, member_id: header.member_id, value })
+    }
+
+    async fn put(&self, _: &Permit, key: &str, value: &[u8]) -> HostResult<()> {
+        let etcd = self.local("cannot write a key to this node's etcd").await?;
+        let mut client = KvClient::new(etcd.channel.clone());
+        let request = PutRequest { key: key.into(), value: value.into() };
+        etcd.within(REQUEST_TIMEOUT, client.put(request)).await.map(drop)
+    }
+
+    async fn members(&self) -> HostResult<Vec<EtcdMember>> {
+        let etcd = self.local("cannot reach this node's etcd").await?;
+        let (list, channel) = (etcd.list().await?, etcd.channel);
+        let local = list.header.unwrap_or_default().member_id;
+        let tls = self.tls().await?;
+        let asked = list.members.into_iter().map(|member| {
+            let (channel, tls) = (channel.clone(), tls.clone());
+            async move {
+                let status = if member.id == local {
+                    status(Ok(channel)).await
+                } else if let Some(url) = member.client_urls.first() {
+                    status(connect(url, tls).await).await
+                } else {
+                    Err("the member has not started yet (it has no client URL)".to_owned())
+                };
+                to_etcd_member(member, local, status)
+            }
+        });
+        Ok(join_all(asked).await)
+    }
+
+    async fn alarms(&self) -> HostResult<Vec<String>> {
+        let etcd = self.local("cannot read etcd's alarms").await?;
+        let request = AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() };
+        let mut client = MaintenanceClient::new(etcd.channel.clone());
+        let alarms = etcd.within(REQUEST_TIMEOUT, client.alarm(request)).await?.alarms;
+        if alarms.is_empty() {
+            return Ok(Vec::new());
+        }
+        let members = etcd.list().await?.members;
+        let raised = alarms.into_iter().map(|alarm| {
+            let name = members.iter().find(|member| member.id == alarm.member_id).map(name_of);
+            let name = name.unwrap_or_else(|| format!("member {:x}", alarm.member_id));
+            let kind = AlarmType::try_from(alarm.alarm).map_or("an unknown alarm", |kind| kind.as_str_name());
+            format!("{kind} on {name}")
+        });
+        Ok(raised.collect())
+    }
+
+    async fn remove_member(&self, _: &Permit, id: u64) -> HostResult<()> {
+        let etcd = self.local("cannot remove a member from etcd").await?;
+        let mut client = ClusterClient::new(etcd.channel.clone());
+        let removal = async {
+            match client.member_remove(MemberRemoveRequest { id }).await {
+                // The member was already removed.
+                Err(status) if status.code() == Code::NotFound => Ok(tonic::Response::new(())),
+                removed => removed.map(|_| tonic::Response::new(())),
+            }
+        };
+        etcd.within(REQUEST_TIMEOUT, removal).await
+    }
+
+    async fn snapshot(&self, sink: &mut dyn ChunkSink) -> HostResult<()> {
+        let etcd = self.local("cannot take a snapshot of etcd").await?;
+        let mut client = MaintenanceClient::new(etcd.channel.clone());
+        let mut chunks = etcd.within(REQUEST_TIMEOUT, client.snapshot(SnapshotRequest {})).await?;
+        loop {
+            let chunk = tokio::time::timeout(CHUNK_TIMEOUT, chunks.message())
+                .await
+                .map_err(|_| etcd.error(format!("etcd sent no data for {CHUNK_TIMEOUT:?}")))?
+                .map_err(|status| etcd.error(error_text(&status)))?;
+            match chunk {
+                Some(chunk) => sink.chunk(&chunk.blob).await?,
+                None => return Ok(()),
+            }
+        }
+    }
+}
+
+async fn connect(endpoint: &str, tls: ClientTlsConfig) -> Result<Channel, String> {
+    let endpoint = Endpoint::from_shared(endpoint.to_owned()).map_err(|error| causes(&error))?;
+    let endpoint = endpoint.tls_config(tls).map_err(|error| causes(&error))?;
+    endpoint.connect_timeout(STATUS_TIMEOUT).connect().await.map_err(|error| causes(&error))
+}
+
+async fn status(channel: Result<Channel, String>) -> Result<StatusResponse, String> {
+    call_with_timeout(STATUS_TIMEOUT, MaintenanceClient::new(channel?).status(StatusRequest {})).await
+}
+
+async fn call_with_timeout<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, String> {
+    match tokio::time::timeout(limit, call).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(error_text(&status)),
+        Err(_) => Err(format!("no answer within {limit:?}")),
+    }
+}
+
+fn error_text(status: &tonic::Status) -> String {
+    format!("{} ({:?})", status.message(), status.code())
+}
+
+fn name_of(member: &Member) -> String {
+    if member.name.is_empty() { format!("member {:x}", member.id) } else { member.name.clone() }
+}
+
+fn to_etcd_member(member: Member, local: u64, status: Result<StatusResponse, String>) -> EtcdMember {
+    EtcdMember {
+        id: member.id,
+        name: member.name,
+        peer_urls: member.peer_urls,
+        learner: member.is_learner,
+        local: member.id == local,
+        status: status.map(|status| EtcdStatus {
+            version: status.version,
+            db_size: u64::try_from(status.db_size).unwrap_or_default(),
+            leader: status.leader,
+            errors: status.errors,
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::NodeFolder;
+
+    #[tokio::test]
+    async fn configured_etcd_endpoint_overrides_the_one_in_the_manifest() {
+        let folder = NodeFolder::new();
+        let endpoint = async |configured: Option<&str>| {
+            let configured = configured.map(str::to_owned);
+            let etcd = RealEtcd::new(folder.layout.clone(), folder.files.clone(), configured);
+            etcd.endpoint().await.unwrap()
+        };
+        assert_eq!(endpoint(None).await, "https://127.0.0.1:2379");
+        let manifest = "spec: {containers: [{name: etcd, command: [etcd, \
+                        '--listen-client-urls=https://[::1]:2379,https://[fd00::1]:2379']}]}";
+        folder.put("etc/kubernetes/manifests/etcd.yaml", manifest, 0o600);
+        assert_eq!(endpoint(None).await, "https://[::1]:2379");
+        assert_eq!(endpoint(Some("https://cp1:1")).await, "https://cp1:1");
+    }
+
+    #[tokio::test]
+    async fn error_says_how_to_replace_each_missing_etcd_certificate() {
+        let folder = NodeFolder::new();
+        let etcd = RealEtcd::new(folder.layout.clone(), folder.files.clone(), None);
+        for (missing, cure) in [
+            ("ca.crt", "Copy it from another control plane"),
+            ("healthcheck-client.crt", "`kubeadm init phase certs etcd-healthcheck-client --cert-dir="),
+            ("healthcheck-client.key", "`kubeadm init phase certs etcd-healthcheck-client --cert-dir="),
+        ] {
+            let error = etcd.tls().await.unwrap_err().to_string();
+            assert!(error.contains(&format!("/{missing} is missing. ")) && error.contains(cure), "{error}");
+            folder.put(&format!("etc/kubernetes/pki/etcd/{missing}"), "", 0o600);
+        }
+        assert!(etcd.tls().await.is_ok());
+    }
+}

@@ -1,0 +1,339 @@
+//! The fields of API objects that the agent reads. They are the same in every Kubernetes version
+//! from 1.19 on.
+
+use std::collections::BTreeMap;
+
+use liftlock_agent_host::{CORDONED_BY, CRI_SOCKET, MirrorPod, NodeState, PodState};
+use liftlock_proto::blocked::ON_BLOCKED;
+use serde::Deserialize;
+
+use super::quantity::Quantity;
+
+/// A list of API objects, or one page of such a list.
+#[derive(Debug, Deserialize)]
+pub(super) struct List<T> {
+    #[serde(default)]
+    pub(super) metadata: ListMeta,
+    pub(super) items: Vec<T>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct ListMeta {
+    pub(super) resource_version: String,
+    #[serde(rename = "continue")]
+    pub(super) next: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct ObjectMeta {
+    pub(super) name: String,
+    pub(super) namespace: String,
+    pub(super) uid: String,
+    pub(super) generation: i64,
+    pub(super) resource_version: String,
+    pub(super) labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
+    owner_references: Vec<OwnerReference>,
+    pub(super) deletion_timestamp: Option<String>,
+}
+
+impl ObjectMeta {
+    /// Whether the object has the label that kubeadm gives the cluster's DNS.
+    pub(super) fn is_cluster_dns(&self) -> bool {
+        self.labels.get("k8s-app").is_some_and(|app| app == "kube-dns")
+    }
+
+    pub(super) fn is_mirror(&self) -> bool {
+        self.annotations.contains_key(MIRROR_ANNOTATION)
+    }
+
+    /// The owner reference of the object's controller, such as the `ReplicaSet` of a pod.
+    pub(super) fn controller(&self) -> Option<&OwnerReference> {
+        self.owner_references.iter().find(|owner| owner.controller)
+    }
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct OwnerReference {
+    pub(super) kind: String,
+    #[serde(default)]
+    pub(super) name: String,
+    #[serde(default)]
+    controller: bool,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Node {
+    pub(super) metadata: ObjectMeta,
+    #[serde(default)]
+    pub(super) spec: NodeSpec,
+    #[serde(default)]
+    pub(super) status: NodeStatus,
+}
+
+impl Node {
+    /// Whether the Node is fully uncordoned: `spec.unschedulable` is false, and the taint that
+    /// Kubernetes adds during a cordon is gone.
+    pub(super) fn is_uncordoned(&self) -> bool {
+        !self.spec.unschedulable && self.spec.taints.iter().all(|taint| taint.key != CORDON_TAINT)
+    }
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeSpec {
+    pub(super) unschedulable: bool,
+    pub(super) taints: Vec<Taint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(super) struct Taint {
+    pub(super) key: String,
+    #[serde(default)]
+    pub(super) value: String,
+    pub(super) effect: String,
+}
+
+impl Taint {
+    /// Whether pods need a toleration for this taint. Returns false for the taint that Kubernetes
+    /// adds to a cordoned Node, because the agent detects a cordon from `spec.unschedulable`
+    /// instead.
+    pub(super) fn needs_toleration(&self) -> bool {
+        self.key != CORDON_TAINT && matches!(self.effect.as_str(), "NoSchedule" | "NoExecute")
+    }
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct NodeStatus {
+    pub(super) conditions: Vec<Condition>,
+    pub(super) allocatable: BTreeMap<String, Quantity>,
+    node_info: NodeInfo,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Condition {
+    #[serde(rename = "type")]
+    kind: String,
+    status: String,
+}
+
+impl Condition {
+    pub(super) fn is_ready(&self) -> bool {
+        self.kind == "Ready" && self.status == "True"
+    }
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct NodeInfo {
+    kubelet_version: String,
+    container_runtime_version: String,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Pod {
+    pub(super) metadata: ObjectMeta,
+    #[serde(default)]
+    spec: PodSpec,
+    #[serde(default)]
+    status: PodStatus,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct PodSpec {
+    containers: Vec<Container>,
+    volumes: Vec<Volume>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct Container {
+    name: String,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Volume {
+    empty_dir: Option<serde::de::IgnoredAny>,
+    persistent_volume_claim: Option<Claim>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Claim {
+    claim_name: String,
+}
+
+impl Volume {
+    pub(super) fn claim(&self) -> Option<&str> {
+        self.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.as_str())
+    }
+
+    /// Whether the volume is an `emptyDir`, whose data are deleted with the pod.
+    pub(super) fn is_empty_dir(&self) -> bool {
+        self.empty_dir.is_some()
+    }
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct PodStatus {
+    pub(super) phase: String,
+    pub(super) conditions: Vec<Condition>,
+}
+
+impl PodStatus {
+    /// Whether all containers of the pod have ended permanently.
+    pub(super) fn is_finished(&self) -> bool {
+        matches!(self.phase.as_str(), "Succeeded" | "Failed")
+    }
+}
+
+/// The answer to `/version`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Version {
+    pub(super) git_version: String,
+}
+
+/// The labels that mark a Node as a control plane. kubeadm introduced the `control-plane` label in
+/// 1.20, and dropped the `master` label in 1.24.
+const CONTROL_PLANE_LABELS: [&str; 2] =
+    ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
+/// The node controller sets this taint while `spec.unschedulable` is true.
+const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
+/// The label that contains the zone of a Node.
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+/// The kubelet sets this annotation on the mirror pod of a static pod. Its value is the uid of the
+/// static pod.
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+
+impl From<Node> for NodeState {
+    fn from(Node { metadata, spec, status }: Node) -> Self {
+        Self {
+            kubelet_version: status.node_info.kubelet_version,
+            ready: status.conditions.iter().any(Condition::is_ready),
+            unschedulable: spec.unschedulable,
+            cordoned_by: metadata.annotations.get(CORDONED_BY).filter(|_| spec.unschedulable).cloned(),
+            tainted: spec.taints.iter().any(Taint::needs_toleration),
+            dedicated: spec
+                .taints
+                .iter()
+                .any(|taint| taint.needs_toleration() && !CONTROL_PLANE_LABELS.contains(&taint.key.as_str())),
+            control_plane: CONTROL_PLANE_LABELS.iter().any(|label| metadata.labels.contains_key(*label)),
+            container_runtime: status.node_info.container_runtime_version,
+            zone: metadata.labels.get(ZONE_LABEL).cloned().unwrap_or_default(),
+            labels: metadata.labels,
+            on_blocked: metadata.annotations.get(ON_BLOCKED).cloned().unwrap_or_default(),
+            cri_socket: metadata.annotations.get(CRI_SOCKET).cloned(),
+            name: metadata.name,
+        }
+    }
+}
+
+impl Pod {
+    /// Converts this pod to a [`MirrorPod`]. Returns `None` if it is not a mirror pod.
+    pub(super) fn into_mirror(mut self) -> Option<MirrorPod> {
+        Some(MirrorPod {
+            static_uid: self.metadata.annotations.remove(MIRROR_ANNOTATION)?,
+            name: self.metadata.name,
+            resource_version: self.metadata.resource_version,
+            containers: self.spec.containers.into_iter().map(|container| container.name).collect(),
+            pending: self.status.phase == "Pending",
+            seen_by_kubelet: !self.status.conditions.is_empty(),
+        })
+    }
+}
+
+impl From<Pod> for PodState {
+    fn from(Pod { metadata, spec, status }: Pod) -> Self {
+        Self {
+            controller: metadata.controller().map(|owner| owner.kind.clone()),
+            mirror: metadata.is_mirror(),
+            empty_dir: spec.volumes.iter().any(Volume::is_empty_dir),
+            finished: status.is_finished(),
+            terminating: metadata.deletion_timestamp.is_some(),
+            namespace: metadata.namespace,
+            name: metadata.name,
+            uid: metadata.uid,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use liftlock_testing::recorded;
+
+    use super::*;
+
+    /// The body of a recorded `curl -i` answer.
+    fn body(recorded: &str) -> &str {
+        recorded.split_once("\r\n\r\n").map_or(recorded, |(_, body)| body)
+    }
+
+    fn node(recorded: &str) -> NodeState {
+        serde_json::from_str::<Node>(body(recorded)).unwrap().into()
+    }
+
+    #[test]
+    fn control_plane_node_of_kubernetes_1_19_is_parsed() {
+        let read = node(recorded!("api/node-control-plane"));
+        let expected = NodeState {
+            name: "cp1".to_owned(),
+            kubelet_version: "v1.19.7".to_owned(),
+            ready: true,
+            unschedulable: false,
+            cordoned_by: None,
+            tainted: true,
+            dedicated: false,
+            control_plane: true,
+            container_runtime: "containerd://1.6.20".to_owned(),
+            zone: String::new(),
+            labels: read.labels.clone(),
+            on_blocked: String::new(),
+            cri_socket: read.cri_socket.clone(),
+        };
+        assert_eq!(read, expected);
+        assert_eq!(read.labels.get("kubernetes.io/hostname").map(String::as_str), Some("cp1"));
+    }
+
+    #[test]
+    fn unschedulable_field_shows_whether_a_worker_is_cordoned() {
+        let read = node(recorded!("api/cordon-self"));
+        assert!(read.unschedulable && !read.tainted && !read.control_plane && read.ready);
+        let back = node(recorded!("api/uncordon-self"));
+        assert!(!back.unschedulable);
+    }
+
+    #[test]
+    fn parsed_pods_include_the_kind_of_their_controller() {
+        let list: List<Pod> = serde_json::from_str(body(recorded!("api/pods-kube-system"))).unwrap();
+        let pods: Vec<PodState> = list.items.into_iter().map(PodState::from).collect();
+        let of = |start: &str| pods.iter().find(|pod| pod.name.starts_with(start)).unwrap();
+        assert_eq!(of("coredns-").controller.as_deref(), Some("ReplicaSet"));
+        assert_eq!(of("kube-proxy-").controller.as_deref(), Some("DaemonSet"));
+        let static_pod = of("kube-apiserver-");
+        assert_eq!((static_pod.controller.as_deref(), static_pod.mirror), (Some("Node"), true));
+        let failed = of("upgrade-health-check-");
+        assert!(failed.finished && failed.terminating);
+        assert_eq!(pods.iter().filter(|pod| pod.finished || pod.terminating).count(), 1);
+    }
+
+    #[test]
+    fn empty_dir_volume_is_detected_with_any_storage_medium() {
+        let pod = |volumes: &str| -> PodState {
+            let text = format!(r#"{{"metadata": {{"name": "p"}}, "spec": {{"volumes": {volumes}}}}}"#);
+            serde_json::from_str::<Pod>(&text).unwrap().into()
+        };
+        assert!(pod(r#"[{"name": "x", "emptyDir": {}}]"#).empty_dir);
+        assert!(
+            pod(r#"[{"name": "y", "configMap": {}}, {"name": "x", "emptyDir": {"medium": "Memory"}}]"#)
+                .empty_dir
+        );
+        assert!(!pod(r#"[{"name": "y", "configMap": {"name": "z"}}]"#).empty_dir);
+    }
+}

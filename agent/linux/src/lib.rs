@@ -1,0 +1,20 @@
+//! Implements the traits of `liftlock-agent-host` for a real Linux machine. [`real_host::host`]
+//! puts the parts together.
+//!
+//! | module | job |
+//! |---|---|
+//! | `system` | files, commands, systemd units and the clock |
+//! | `kube`, `etcd`, `runtime` | the clients for the API server, etcd and the container runtime |
+//! | `packages` | apt, dnf, zypper, and plain executables |
+
+mod disk;
+pub mod etcd;
+pub mod kube;
+pub mod packages;
+pub mod real_host;
+pub mod runtime;
+pub mod system;
+#[cfg(test)]
+mod testing;
+
+pub use disk::LocalDisk;

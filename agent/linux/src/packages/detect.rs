@@ -1,0 +1,308 @@
+//! Chooses the package manager of a node: the one in the agent's configuration, or else the one
+//! that installed the current packages.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_agent_host::clean;
+use liftlock_agent_host::lease::Permit;
+use liftlock_agent_host::{Commands, Files, HostError, HostResult, Kube, Layout, Lines, Packages, Trees};
+use liftlock_proto::argv::{self, Argv};
+use liftlock_proto::packages::{PackageFormat, PackageManager, PackageSource};
+use liftlock_proto::version::KubernetesVersion;
+use serde::Deserialize;
+
+use super::apt::Apt;
+use super::directory::Directory;
+use super::dnf::DNF;
+use super::image_configuration::image_configuration;
+use super::manager::{Change, Machine, Manager};
+use super::output;
+use super::plain::PlainFiles;
+use super::rpm::{Installer, Rpm};
+use super::zypper::ZYPPER;
+use crate::system::scratch::Scratch;
+
+/// `[packages]` in the agent's configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+pub struct PackageSettings {
+    /// The package manager for kubeadm, kubelet and kubectl. The default is the package manager
+    /// that installed these programs.
+    pub manager: Option<PackageManager>,
+    /// The absolute path of a folder on the node. The folder contains packages and images. If this
+    /// is set, nothing is downloaded from a network.
+    #[serde(deserialize_with = "absolute")]
+    pub directory: Option<Utf8PathBuf>,
+}
+
+fn absolute<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Utf8PathBuf>, D::Error> {
+    let path = String::deserialize(from)?;
+    clean(&path).map(Some).map_err(serde::de::Error::custom)
+}
+
+/// Manages the packages of this node with the configured or detected package manager.
+pub struct NodePackages {
+    machine: Arc<Machine>,
+    /// The Kubernetes client. It is needed to read the image repository from the cluster's
+    /// configuration.
+    kube: Arc<dyn Kube>,
+    apt: Apt,
+    dnf: Rpm,
+    zypper: Rpm,
+    plain: PlainFiles,
+    /// The node's package manager, as set in the configuration. If the configuration names no
+    /// package manager, this field stays empty until the agent has detected one.
+    manager: OnceLock<PackageManager>,
+}
+
+impl NodePackages {
+    /// Creates a client for each supported package manager, but does not yet detect which one the
+    /// node uses. `path` lists the folders that are searched for programs.
+    pub fn new(
+        settings: &PackageSettings,
+        layout: &Layout,
+        files: &Arc<dyn Files>,
+        commands: Arc<dyn Commands>,
+        trees: &Arc<dyn Trees>,
+        kube: Arc<dyn Kube>,
+        path: Vec<Utf8PathBuf>,
+    ) -> Self {
+        let directory = |format| {
+            let folder = settings.directory.as_ref()?;
+            Some(Directory::new(layout.clone(), Arc::clone(files), Arc::clone(trees), folder, format))
+        };
+        let machine = Arc::new(Machine::new(layout.clone(), Arc::clone(files), commands));
+        let rpm = |installer| Rpm::new(installer, Arc::clone(&machine), directory(PackageFormat::Rpm));
+        Self {
+            kube,
+            apt: Apt::new(Arc::clone(&machine), directory(PackageFormat::Deb)),
+            dnf: rpm(&DNF),
+            zypper: rpm(&ZYPPER),
+            plain: PlainFiles::new(Arc::clone(&machine), path, directory(PackageFormat::Program)),
+            manager: settings.manager.map(OnceLock::from).unwrap_or_default(),
+            machine,
+        }
+    }
+
+    async fn chosen(&self) -> HostResult<&dyn Manager> {
+        let manager = match self.manager.get() {
+            Some(manager) => *manager,
+            None => match self.detected().await? {
+                Some(manager) => *self.manager.get_or_init(|| manager),
+                // The package manager could not be detected, because at least one Kubernetes
+                // program is not installed. Use the default package manager, which will report the
+                // details.
+                None => PackageManager::default(),
+            },
+        };
+        let chosen: &dyn Manager = match manager {
+            PackageManager::Apt => &self.apt,
+            PackageManager::Dnf => &self.dnf,
+            PackageManager::Zypper => &self.zypper,
+            PackageManager::Files => &self.plain,
+        };
+        Ok(chosen)
+    }
+
+    /// Detects which package manager installed kubeadm or the kubelet. If no package manager
+    /// installed either program but the kubelet exists, returns `PackageManager::Files`.
+    async fn detected(&self) -> HostResult<Option<PackageManager>> {
+        if self.lists_ours(&argv::dpkg_query("kube*")).await {
+            return Ok(Some(PackageManager::Apt));
+        }
+        if self.lists_ours(&argv::rpm_query("kube*")).await {
+            let installer = rpm_installer(self.machine.files.as_ref(), &self.machine.layout).await?;
+            return Ok(Some(installer.manager));
+        }
+        Ok(self.plain.place("kubelet").await?.map(|_| PackageManager::Files))
+    }
+
+    /// Runs a package manager query, and returns whether its output lists kubeadm or kubelet, in
+    /// any state. Returns false if the query fails, for example because this package manager is not
+    /// installed.
+    async fn lists_ours(&self, query: &Argv) -> bool {
+        let answer = self.machine.ask(query).await.unwrap_or_default();
+        answer.lines().any(|line| line.starts_with("kubeadm\t") || line.starts_with("kubelet\t"))
+    }
+}
+
+/// Chooses the package manager for a machine with rpm packages. Returns zypper if it is installed
+/// and has repositories, and dnf otherwise. On some Red Hat machines, zypper is installed but has
+/// no repositories.
+pub(super) async fn rpm_installer(files: &dyn Files, layout: &Layout) -> HostResult<&'static Installer> {
+    let by_zypper = files.exists(&layout.at("/usr/bin/zypper")).await?
+        && !files.list(&layout.at(ZYPPER.repositories)).await?.is_empty();
+    Ok(if by_zypper { &ZYPPER } else { &DNF })
+}
+
+/// Returns the path of a package file. The file comes from the node's package folder if one is
+/// configured. Otherwise it is the file that was downloaded from a repository.
+async fn file_of(manager: &dyn Manager, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+    match manager.directory() {
+        Some(directory) => directory.package(name, version).await,
+        None => manager.downloaded(name, version).await,
+    }
+}
+
+#[async_trait]
+impl Packages for NodePackages {
+    async fn installed(&self) -> HostResult<BTreeMap<String, String>> {
+        self.chosen().await?.installed().await
+    }
+
+    async fn offered(&self) -> HostResult<Vec<KubernetesVersion>> {
+        let manager = self.chosen().await?;
+        if let Some(directory) = manager.directory() {
+            return directory.offered().await;
+        }
+        let mut offered = manager.known().await?;
+        offered.extend(manager.known_ahead().await?);
+        offered.sort();
+        offered.dedup();
+        Ok(offered)
+    }
+
+    async fn installable(&self, version: KubernetesVersion) -> HostResult<bool> {
+        let manager = self.chosen().await?;
+        let offered = match manager.directory() {
+            Some(directory) => directory.offered().await?,
+            None => manager.known().await?,
+        };
+        Ok(offered.contains(&version))
+    }
+
+    async fn source(&self) -> HostResult<PackageSource> {
+        let chosen = self.chosen().await?;
+        let (manager, directory) = (chosen.name(), chosen.directory().map(Directory::folder));
+        let split_by_minor = directory.is_none()
+            && manager != PackageManager::Files
+            && !self.machine.per_minor_sources().await?.is_empty();
+        Ok(PackageSource { manager, directory, split_by_minor })
+    }
+
+    async fn refresh_from(
+        &self,
+        permit: &Permit,
+        files: &[Utf8PathBuf],
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
+        self.chosen().await?.refresh_from(permit, files, lines).await
+    }
+
+    async fn held(&self) -> HostResult<Vec<String>> {
+        self.chosen().await?.held().await
+    }
+
+    async fn refresh(&self, lines: &dyn Lines) -> HostResult<()> {
+        let manager = self.chosen().await?;
+        manager.admit().await?;
+        match manager.directory() {
+            Some(directory) => directory.offered().await.map(drop),
+            None => manager.refresh(lines).await,
+        }
+    }
+
+    async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()> {
+        self.chosen().await?.download(version, lines).await
+    }
+
+    async fn images_of(&self, version: KubernetesVersion) -> HostResult<Vec<String>> {
+        let manager = self.chosen().await?;
+        let _only_one = self.machine.scratch.lock().await;
+        let package = file_of(manager, "kubeadm", version).await?;
+        let scratch = Scratch::for_kubeadm(&self.machine.layout)?;
+        let kubeadm = manager.unpack(&package, &scratch).await?;
+        let map = self.kube.config_map("kubeadm-config").await?.ok_or_else(|| HostError::Malformed {
+            what: "cannot find out which images the upgrade needs".to_owned(),
+            why: "the ConfigMap kubeadm-config is missing. Hint: Restore the ConfigMap from a backup"
+                .to_owned(),
+        })?;
+        let configuration =
+            scratch.write("cluster-configuration.yaml", &image_configuration(&map, version)?)?;
+        let argv = argv::kubeadm_images(kubeadm.as_str(), configuration.as_str());
+        Ok(output::lines(&self.machine.ask(&argv).await?))
+    }
+
+    async fn image_archives(&self, version: KubernetesVersion) -> HostResult<Option<Vec<Utf8PathBuf>>> {
+        match self.chosen().await?.directory() {
+            Some(directory) => directory.image_archives(version).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    async fn take_archive(&self, archive: &Utf8Path) -> HostResult<Utf8PathBuf> {
+        match self.chosen().await?.directory() {
+            Some(directory) => directory.take_file(archive).await,
+            None => Err(HostError::Malformed {
+                what: format!("cannot use the image archive {archive}"),
+                why: "this node gets its images from registries and not from archives".to_owned(),
+            }),
+        }
+    }
+
+    async fn repair(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
+        self.chosen().await?.repair(permit, lines).await
+    }
+
+    async fn install(
+        &self,
+        permit: &Permit,
+        packages: &[&str],
+        version: KubernetesVersion,
+        held: &[String],
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
+        self.chosen().await?.install(&Change { permit, held, lines }, packages, version).await
+    }
+
+    async fn downloaded(&self, package: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+        let _only_one = self.machine.scratch.lock().await;
+        file_of(self.chosen().await?, package, version).await
+    }
+
+    async fn install_downloaded(
+        &self,
+        permit: &Permit,
+        packages: &[&str],
+        version: KubernetesVersion,
+        held: &[String],
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
+        self.chosen().await?.install_downloaded(&Change { permit, held, lines }, packages, version).await
+    }
+
+    async fn reinstall(
+        &self,
+        permit: &Permit,
+        packages: &[(String, String)],
+        held: &[String],
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
+        self.chosen().await?.reinstall(&Change { permit, held, lines }, packages).await
+    }
+
+    async fn binary_version(&self, program: &str) -> HostResult<KubernetesVersion> {
+        self.machine.version(program).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::NodeFolder;
+
+    #[tokio::test]
+    async fn zypper_is_chosen_only_if_it_is_installed_and_has_repositories() {
+        let node = NodeFolder::new();
+        let chosen = async || rpm_installer(&*node.files, &node.layout).await.unwrap().manager;
+        node.put("etc/zypp/repos.d/kubernetes.repo", "", 0o644);
+        assert_eq!(chosen().await, PackageManager::Dnf, "zypper is not installed");
+        node.put("usr/bin/zypper", "", 0o755);
+        assert_eq!(chosen().await, PackageManager::Zypper);
+        std::fs::remove_file(node.at("etc/zypp/repos.d/kubernetes.repo")).unwrap();
+        assert_eq!(chosen().await, PackageManager::Dnf, "zypper has no repositories");
+    }
+}

@@ -1,0 +1,5 @@
+//! How etcd is set up on this node.
+
+pub mod description;
+pub mod etcdctl;
+pub mod manifest;

@@ -1,0 +1,119 @@
+//! Parses YAML written by people or by kubeadm. Every error message names the file and the position
+//! in it. The message is a single line, so that it can appear in plans, events and the log.
+
+use liftlock_agent_host::{HostError, HostResult};
+use serde::de::DeserializeOwned;
+use serde_saphyr::{DuplicateKeyPolicy, Error};
+
+/// Parses YAML from a file or from a Kubernetes object. `what` names the source in error messages,
+/// for example an absolute path or `the ConfigMap kubelet-config`.
+///
+/// # Errors
+///
+/// If the content is not UTF-8 text, is not valid YAML, or cannot be deserialized as `T`.
+pub fn parse<T: DeserializeOwned>(what: &str, content: &[u8]) -> HostResult<T> {
+    let malformed = |why: String| HostError::Malformed { what: format!("cannot parse {what}"), why };
+    read(text(content).map_err(malformed)?).map_err(malformed)
+}
+
+/// Parses text as the kubelet does: if a key is repeated, its last value counts.
+///
+/// # Errors
+/// If the text is not valid YAML, or does not have the form of `T`. The error is one line and does
+/// not name the file.
+pub fn read<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| error_text(&error))
+}
+
+/// The content as text, without a byte order mark. Refuses UTF-16, which some editors on Windows
+/// write.
+fn text(content: &[u8]) -> Result<&str, String> {
+    let is_utf_16 =
+        matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=u8::MAX, ..] | [1..=u8::MAX, 0, ..]);
+    if is_utf_16 {
+        return Err("the file is UTF-16 text. Hint: Save it as UTF-8".to_owned());
+    }
+    match std::str::from_utf8(content) {
+        Ok(text) => Ok(text.strip_prefix('\u{feff}').unwrap_or(text)),
+        Err(error) => {
+            let before = content.get(..error.valid_up_to()).unwrap_or_default();
+            let line = before.split(|byte| *byte == b'\n').count();
+            Err(format!("line {line} is not UTF-8 text. Hint: Save the file as UTF-8"))
+        }
+    }
+}
+
+/// Formats a YAML error as one line. The line starts with the error's position in the YAML, if the
+/// position is known.
+pub fn error_text(error: &Error) -> String {
+    let error = error.without_snippet();
+    let message = error.to_string();
+    let message = message.split(" at line ").next().unwrap_or_default();
+    match error.location() {
+        Some(place) => format!("line {}, column {}: {message}", place.line(), place.column()),
+        None => message.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const PATH: &str = "/var/lib/kubelet/config.yaml";
+
+    fn why(content: &[u8]) -> String {
+        parse::<Value>(PATH, content).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn yaml_error_gives_the_file_and_the_position_on_a_single_line() {
+        let error = why(b"kind: KubeletConfiguration\nmaxPods: [250\n");
+        assert!(error.starts_with("cannot parse /var/lib/kubelet/config.yaml. Cause: line "), "{error}");
+        assert!(error.contains(", column ") && error.lines().count() == 1, "{error}");
+    }
+
+    #[test]
+    fn error_names_the_encoding_of_a_file_that_is_not_utf_8() {
+        let utf_16 = |first: &[u8], bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            first.iter().copied().chain("maxPods: 250\n".encode_utf16().flat_map(bytes)).collect()
+        };
+        for content in [
+            utf_16(&[0xff, 0xfe], u16::to_le_bytes),
+            utf_16(&[0xfe, 0xff], u16::to_be_bytes),
+            utf_16(&[], u16::to_le_bytes),
+            utf_16(&[], u16::to_be_bytes),
+        ] {
+            assert_eq!(
+                why(&content),
+                format!("cannot parse {PATH}. Cause: the file is UTF-16 text. Hint: Save it as UTF-8")
+            );
+        }
+        assert_eq!(
+            why(b"a: 1\nb: \xe4\n"),
+            format!("cannot parse {PATH}. Cause: line 2 is not UTF-8 text. Hint: Save the file as UTF-8")
+        );
+    }
+
+    #[test]
+    fn last_value_is_used_if_a_yaml_key_appears_twice() {
+        #[derive(serde::Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Settings {
+            max_pods: u32,
+        }
+        let content = b"maxPods: 110\nport: 10250\nmaxPods: 250\n";
+        let settings: Value = parse(PATH, content).unwrap();
+        assert_eq!(settings, json!({"maxPods": 250, "port": 10250}));
+        let settings: Settings = parse(PATH, content).unwrap();
+        assert_eq!(settings.max_pods, 250);
+    }
+
+    #[test]
+    fn byte_order_mark_and_windows_line_ends_are_ignored() {
+        let read: Value = parse(PATH, b"\xef\xbb\xbfmaxPods: 250\r\nport: 10250\r\n").unwrap();
+        assert_eq!(read, json!({"maxPods": 250, "port": 10250}));
+    }
+}

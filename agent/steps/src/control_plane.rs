@@ -1,0 +1,148 @@
+//! The common part of `kubeadm upgrade apply` and `kubeadm upgrade node` on a control plane.
+//!
+//! kubeadm does not sync the files that it writes, so the agent syncs them. Otherwise a power cut
+//! could empty a manifest or bring back its old content, even half a minute after kubeadm wrote it.
+
+use std::time::Duration;
+
+use liftlock_agent_engine::context::{Context, TimeSpent};
+use liftlock_agent_engine::step::{Observed, PreState, StepFailure};
+use liftlock_agent_host::{HostError, HostResult};
+use liftlock_agent_node::backup::{Backup, KUBELET_FILES};
+use liftlock_proto::version::KubernetesVersion;
+
+use super::api::{RETRY_INTERVAL, retry_transient};
+use super::kubeadm::{self, Command};
+use super::mark::Mark;
+use super::static_pods::OldContainers;
+use super::{
+    etcd_folders, etcd_witness, kubeadm_addons, kubelet, late_edits, missing_manifests, missing_mirror_pods,
+    shortcuts, static_pods,
+};
+
+/// How long a control plane may take to become Ready after a power cut.
+const READY_WITHIN: Duration = Duration::from_mins(5);
+
+/// Checks the progress of the control plane's upgrade. The upgrade is complete if kubeadm succeeded
+/// in this plan and the control plane's containers run `version`.
+pub(super) async fn observe(cx: &Context, version: KubernetesVersion) -> Result<Observed, StepFailure> {
+    let backup = Backup::find(cx).await?;
+    let expected = static_pods::expected(cx, backup.as_ref()).await?;
+    let unlike =
+        static_pods::unlike_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;
+    let ended_well = Mark::read(cx).await?.is_some_and(|mark| mark.version == version);
+    if ended_well && unlike.is_empty() {
+        return Ok(Observed::Done);
+    }
+    for component in expected {
+        let manifest = static_pods::Manifest::read(cx, component).await?;
+        if manifest.is_none_or(|manifest| manifest.version() == Some(version)) {
+            return Ok(Observed::Partial);
+        }
+    }
+    Ok(Observed::Absent)
+}
+
+/// Prepares the node, runs kubeadm, and waits until the control plane's containers run `version`.
+pub(super) async fn upgrade(
+    cx: &Context,
+    version: KubernetesVersion,
+    command: &Command,
+    pre: &PreState,
+) -> Result<(), StepFailure> {
+    let backup = Backup::require(cx).await?;
+    let mut command = command.clone();
+    if !command.is_there(cx).await? {
+        missing_manifests::restore(cx, Some(&backup)).await?;
+        static_pods::settle(cx, Some(&backup)).await?;
+        kubeadm::require_space(cx, &backup).await?;
+        wait_until_kubeadm_can_run(cx, &backup).await?;
+        let patches = late_edits::patches(cx, &backup).await?;
+        command = kubeadm_addons::skip_absent(cx, version, command.patched(patches.as_deref())).await?;
+        etcd_folders::require_kept_by_kubeadm(cx, &backup).await?;
+        etcd_witness::write(cx).await?;
+    }
+    let ended = shortcuts::taken_during(cx, pre, &backup, command.run(cx)).await;
+    etcd_witness::explain(cx, ended).await?;
+    let expected = static_pods::expected(cx, Some(&backup)).await?;
+    static_pods::wait_until_like_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;
+    static_pods::wait_for_own_api_server(cx).await?;
+    etcd_witness::verify(cx).await?;
+    Ok(Mark { version, seen: [].into() }.write(cx).await?)
+}
+
+/// Waits until `kubeadm upgrade` can run: all control planes must be Ready, and the mirror pods of
+/// this node must exist.
+pub(super) async fn wait_until_kubeadm_can_run(cx: &Context, backup: &Backup) -> HostResult<()> {
+    kubelet::wait_until_ready(cx, None).await?;
+    wait_until_all_are_ready(cx).await?;
+    missing_mirror_pods::wait_until_created(cx, &static_pods::expected(cx, Some(backup)).await?).await
+}
+
+/// Waits until every control plane is Ready. There are two reasons. First, kubeadm refuses to run
+/// while a control plane is not Ready, for example after a power cut. Second, this node's control
+/// plane must not be stopped while another control plane is still starting.
+async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
+    let clock = &cx.host.clock;
+    let deadline = clock.monotonic() + READY_WITHIN;
+    let mut last_logged = Vec::new();
+    cx.timed(TimeSpent::Wait, async {
+        loop {
+            let nodes = retry_transient(cx, || cx.host.kube.nodes()).await?;
+            let unready = nodes.into_iter().filter(|node| node.control_plane && !node.ready);
+            let unready: Vec<String> = unready.map(|node| node.name).collect();
+            if unready.is_empty() {
+                return Ok(());
+            }
+            let verb = if unready.len() == 1 { "is" } else { "are" };
+            let seen = format!("{} {verb} not Ready", unready.join(", "));
+            if clock.monotonic() >= deadline {
+                let what = "every control plane to be Ready".to_owned();
+                return Err(HostError::Timeout { what, limit: READY_WITHIN, seen });
+            }
+            if unready != last_logged {
+                cx.reporter.line(
+                    cx.step,
+                    &format!("waiting for these control planes to be Ready: {}", unready.join(", ")),
+                );
+                last_logged = unready;
+            }
+            clock.sleep(RETRY_INTERVAL).await;
+        }
+    })
+    .await
+}
+
+/// Restores the node's control plane from the backup, and waits until the control plane runs. Then
+/// undoes kubeadm's changes to the Node object and to the add-ons.
+pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+    static_pods::refuse_etcd_downgrade(cx, backup).await?;
+    etcd_folders::require_kept_by_rollback(cx, backup).await?;
+    etcd_witness::write_for_rollback(cx).await?;
+    restore_files(cx, backup).await?;
+    let expected = static_pods::expected(cx, Some(backup)).await?;
+    static_pods::wait_until_like_manifests(cx, &expected, None, OldContainers::Gone).await?;
+    static_pods::wait_for_own_api_server(cx).await?;
+    etcd_witness::verify_after_rollback(cx).await?;
+    kubelet::restore_node(cx, backup).await?;
+    kubeadm_addons::restore(cx, backup).await
+}
+
+/// Restores the files of the control plane and of the kubelet from the backup. Certificates and
+/// kubeconfigs are restored before the manifests, because the manifests start the programs that
+/// read these files. The manifest of etcd is restored before the manifest of the API server.
+pub(super) async fn restore_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+    // Take all files in the backup, not only those in /etc/kubernetes, because certificates may be
+    // in another folder.
+    let (manifests, rest): (Vec<_>, Vec<_>) = backup
+        .files("/")
+        .filter(|(path, _)| !KUBELET_FILES.contains(&path.as_str()))
+        .partition(|(path, _)| path.starts_with("/etc/kubernetes/manifests/"));
+    missing_manifests::wait_until_stopped(cx, &missing_manifests::find(cx, Some(backup)).await?).await?;
+    for (path, entry) in rest.into_iter().chain(manifests) {
+        if backup.restore_file(cx, &path, entry).await? {
+            cx.reporter.line(cx.step, &format!("restored {path} from the backup"));
+        }
+    }
+    kubelet::restore_files(cx, backup).await
+}

@@ -1,0 +1,183 @@
+//! The steps of a plan, one file per step.
+//!
+//! A step accesses the machine only through [`Host`](liftlock_agent_host::Host). A step's `check`
+//! method reads the machine's state, never the journal. Some commands leave no visible sign of
+//! their success. After such a command, the step writes a marker file ([`mark`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use liftlock_agent_engine::step::{Preparation, StepRunner};
+use liftlock_agent_node::resources::Resources;
+use liftlock_proto::step::Step;
+
+mod api;
+mod apply_addons;
+mod back_up_node;
+mod control_plane;
+mod controllers;
+mod delete_node;
+mod drain;
+mod etcd_folders;
+mod etcd_quorum_gate;
+mod etcd_snapshot;
+mod etcd_witness;
+mod fetch_packages;
+mod install_kubelet;
+mod install_packages;
+mod kubeadm;
+mod kubeadm_addons;
+mod kubeadm_join;
+mod kubeadm_reset;
+mod kubeadm_upgrade_apply;
+mod kubeadm_upgrade_node;
+mod kubelet;
+mod late_edits;
+mod mark;
+mod measure_space;
+mod missing_manifests;
+mod missing_mirror_pods;
+mod outdated_mirror_pods;
+mod pending_mirror_pods;
+mod pull_etcd_image;
+mod pull_images;
+mod redeploy;
+mod refresh_packages;
+mod remove_etcd_member;
+mod restart_kubelet;
+mod restore_schedulability;
+mod run_hooks;
+mod seal_protected_paths;
+mod service_forwarder;
+mod shortcuts;
+pub mod signed_packages;
+mod static_pods;
+mod switch_repository;
+mod upgrade_etcd;
+mod useless_api_server;
+mod verify_control_plane;
+mod verify_node;
+mod verify_protected_paths;
+
+use etcd_quorum_gate::EtcdQuorumGate;
+use install_packages::InstallPackages;
+pub use measure_space::missing_space;
+
+#[cfg(test)]
+mod tests;
+
+/// Returns the [`StepRunner`] that implements a step. Returns `None` for a step that needs no
+/// lease, such as a download.
+#[deny(clippy::wildcard_enum_match_arm, reason = "a new step needs a decision here")]
+pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>> {
+    let runner: Box<dyn StepRunner> = match step.clone() {
+        Step::RefreshPackages {}
+        | Step::FetchPackages { .. }
+        | Step::PullImages { .. }
+        | Step::PullEtcdImage { .. }
+        | Step::MeasureSpace { .. } => return None,
+        Step::EtcdQuorumGate { allow_api_outage } => Box::new(EtcdQuorumGate { allow_api_outage }),
+        Step::EtcdSnapshot {} => Box::new(etcd_snapshot::EtcdSnapshot),
+        Step::BackUpNode { role } => Box::new(back_up_node::BackUpNode { role }),
+        Step::SealProtectedPaths {} => Box::new(seal_protected_paths::SealProtectedPaths),
+        Step::SwitchRepository { version } => Box::new(switch_repository::SwitchRepository { version }),
+        Step::InstallKubeadm { version } => {
+            let digests = resources.package_digests.clone();
+            Box::new(InstallPackages { names: &["kubeadm"], program: "kubeadm", version, digests })
+        }
+        Step::KubeadmUpgradeApply { version, ignore_preflight_errors } => {
+            Box::new(kubeadm_upgrade_apply::KubeadmUpgradeApply { version, ignore_preflight_errors })
+        }
+        Step::KubeadmUpgradeNode { version, ignore_preflight_errors, role } => {
+            kubeadm_upgrade_node::runner(role, version, &ignore_preflight_errors)
+        }
+        Step::UpgradeEtcd { version, release } => Box::new(upgrade_etcd::UpgradeEtcd { version, release }),
+        Step::VerifyControlPlane { version } => {
+            Box::new(verify_control_plane::VerifyControlPlane { version })
+        }
+        Step::Drain {
+            timeout_seconds,
+            delete_unmanaged_pods,
+            delete_empty_dir_data,
+            allow_only_schedulable_node,
+            on_blocked,
+        } => Box::new(drain::Drain {
+            timeout: Duration::from_secs(timeout_seconds.into()),
+            delete_unmanaged_pods,
+            delete_empty_dir_data,
+            allow_only_schedulable_node,
+            on_blocked,
+        }),
+        Step::InstallKubelet { version } => {
+            let (names, digests) = (&["kubelet", "kubectl"], resources.package_digests.clone());
+            let packages = InstallPackages { names, program: "kubelet", version, digests };
+            Box::new(install_kubelet::InstallKubelet(packages))
+        }
+        Step::Redeploy { version, command, allow_api_outage } => Box::new(redeploy::Redeploy {
+            version,
+            command,
+            gate: EtcdQuorumGate { allow_api_outage },
+            replacement: resources.redeploy.clone(),
+        }),
+        Step::KubeadmJoin { version, role, ignore_preflight_errors } => {
+            let invitations = Arc::clone(&resources.invitations);
+            Box::new(kubeadm_join::KubeadmJoin { version, role, ignore_preflight_errors, invitations })
+        }
+        Step::KubeadmReset { role } => Box::new(kubeadm_reset::KubeadmReset { role }),
+        Step::RemoveEtcdMember { node } => Box::new(remove_etcd_member::RemoveEtcdMember { member: node }),
+        Step::DeleteNode { node, also } => {
+            Box::new(delete_node::DeleteNode { leavers: [vec![node], also].concat() })
+        }
+        Step::RestartKubelet { version } => Box::new(restart_kubelet::RestartKubelet { version }),
+        Step::VerifyNode { version } => Box::new(verify_node::VerifyNode { version }),
+        Step::RestoreSchedulability {} => Box::new(restore_schedulability::RestoreSchedulability),
+        Step::VerifyProtectedPaths {} => Box::new(verify_protected_paths::VerifyProtectedPaths),
+        Step::ApplyAddons { version, digest } => {
+            Box::new(apply_addons::ApplyAddons { version, digest, addons: Arc::clone(&resources.addons) })
+        }
+        Step::RunHooks { moment, hooks, from_version, version } => {
+            let commands = Arc::clone(&resources.hooks);
+            Box::new(run_hooks::RunHooks { moment, hooks, from_version, version, commands })
+        }
+    };
+    Some(runner)
+}
+
+/// Returns the implementation of `step` if the step is a preparation. A preparation is a step that
+/// needs no lease, such as a download. Returns `None` for all other steps.
+#[deny(clippy::wildcard_enum_match_arm, reason = "a new step needs a decision here")]
+pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
+    let preparation: Box<dyn Preparation> = match *step {
+        Step::RefreshPackages {} => Box::new(refresh_packages::RefreshPackages),
+        Step::FetchPackages { version } => Box::new(fetch_packages::FetchPackages { version }),
+        Step::PullImages { version, role } => Box::new(pull_images::PullImages { version, role }),
+        Step::PullEtcdImage { version, release } => {
+            Box::new(pull_etcd_image::PullEtcdImage { version, release })
+        }
+        Step::MeasureSpace { role } => Box::new(measure_space::MeasureSpace { role }),
+        Step::EtcdQuorumGate { .. }
+        | Step::EtcdSnapshot {}
+        | Step::BackUpNode { .. }
+        | Step::SealProtectedPaths {}
+        | Step::SwitchRepository { .. }
+        | Step::InstallKubeadm { .. }
+        | Step::KubeadmUpgradeApply { .. }
+        | Step::KubeadmUpgradeNode { .. }
+        | Step::UpgradeEtcd { .. }
+        | Step::VerifyControlPlane { .. }
+        | Step::Drain { .. }
+        | Step::InstallKubelet { .. }
+        | Step::Redeploy { .. }
+        | Step::KubeadmJoin { .. }
+        | Step::KubeadmReset { .. }
+        | Step::RemoveEtcdMember { .. }
+        | Step::DeleteNode { .. }
+        | Step::RestartKubelet { .. }
+        | Step::VerifyNode { .. }
+        | Step::RestoreSchedulability {}
+        | Step::VerifyProtectedPaths {}
+        | Step::ApplyAddons { .. }
+        | Step::RunHooks { .. } => return None,
+    };
+    Some(preparation)
+}

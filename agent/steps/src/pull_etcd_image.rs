@@ -1,0 +1,24 @@
+//! Pulls etcd's image before the node gets its lease. This step is used in plans that upgrade only
+//! etcd.
+
+use async_trait::async_trait;
+use liftlock_agent_engine::context::PrepareContext;
+use liftlock_agent_engine::step::{Preparation, StepFailure};
+use liftlock_proto::etcd_release::EtcdRelease;
+use liftlock_proto::version::KubernetesVersion;
+
+use super::pull_images;
+
+pub(super) struct PullEtcdImage {
+    pub(super) version: KubernetesVersion,
+    pub(super) release: EtcdRelease,
+}
+
+#[async_trait]
+impl Preparation for PullEtcdImage {
+    async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
+        let registry = cx.host.kube.etcd_pin().await?.registry;
+        let image = format!("{registry}/etcd:{}", self.release.image_tag());
+        pull_images::fetch_missing(cx, self.version, &[image]).await
+    }
+}

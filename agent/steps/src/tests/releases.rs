@@ -1,0 +1,200 @@
+//! Tests upgrades and rollbacks with different releases of kubeadm and the kubelet.
+
+use std::time::Duration;
+
+use liftlock_agent_node::backup::{Backup, workloads};
+use liftlock_agent_node::edits::diff;
+use liftlock_model::{Fault, Meanwhile, Shape, Twin};
+use liftlock_proto::plan::Role;
+use liftlock_proto::version::KubernetesVersion;
+use serde_json::json;
+
+use super::every_step::{retry_after_faults, same, sample, struck_everywhere};
+use super::harness::{End, Leased, shape, steps_of};
+
+const fn minor(minor: u16) -> KubernetesVersion {
+    KubernetesVersion::new(1, minor, 2)
+}
+
+fn cluster(version: KubernetesVersion, offered: KubernetesVersion) -> Twin {
+    Twin::new(Shape { control_planes: 1, workers: 1, version, offered })
+}
+
+fn leased(twin: &Twin, node: &'static str, role: Role, version: KubernetesVersion) -> Leased {
+    Leased { steps: steps_of(role, version), ..Leased::new(twin, node, role) }
+}
+
+/// The name and creation time of each static pod's container.
+type Containers = Vec<(String, i64)>;
+
+fn containers(leased: &Leased) -> Containers {
+    let host = leased.twin.host(leased.node);
+    let running = leased.twin.drive(host.runtime.running()).done().unwrap().unwrap();
+    running.into_iter().map(|container| (container.name, container.created_at_ns)).collect()
+}
+
+/// Runs the steps of the lease up to and including `verify-node`. Returns two lists of running
+/// containers: one from before `verify-node` and one from after it. Asserts that no container
+/// restarts in the following minute.
+fn verified(mut leased: Leased) -> (Containers, Containers) {
+    leased.carry_until("verify-node");
+    let before = containers(&leased);
+    let step = leased.step("verify-node");
+    assert_eq!(leased.carry(&step), End::Done);
+    let verified = containers(&leased);
+    leased.twin.settle(Duration::from_mins(1));
+    assert_eq!(containers(&leased), verified, "verified containers must keep running");
+    (before, verified)
+}
+
+// Invariant: NODE-2
+#[test]
+fn node_passes_verification_only_after_its_static_pods_have_restarted() {
+    for control_planes in [1, 3] {
+        let twin = Twin::new(shape(control_planes, 0));
+        let (before, after) = verified(Leased::new(&twin, "cp1", Role::FirstControlPlane));
+        assert_eq!((before.len(), after.len()), (4, 4));
+        assert!(before.iter().all(|container| !after.contains(container)), "{before:?}, {after:?}");
+    }
+}
+
+#[test]
+fn upgrading_the_kubelet_to_a_patch_release_does_not_restart_static_pods() {
+    let (from, to) = (KubernetesVersion::new(1, 31, 1), minor(31));
+    let (before, after) = verified(leased(&cluster(from, to), "cp1", Role::FirstControlPlane, to));
+    assert_eq!(before, after);
+}
+
+/// The rollback runs the older kubeadm, which cannot downgrade `CoreDNS`. The rollback must still
+/// succeed.
+#[test]
+fn rollback_succeeds_after_coredns_was_upgraded() {
+    for (from, to, skips) in [(30, 31, false), (35, 36, true)] {
+        let mut leased = leased(&cluster(minor(from), minor(to)), "cp1", Role::FirstControlPlane, minor(to));
+        let before = leased.picture();
+        leased.carry_all();
+        assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
+        same(&leased, &before, &format!("back to 1.{from}"));
+        let back = format!("kubeadm upgrade apply v1.{from}.2 --force");
+        let changes = leased.changes();
+        let back = changes.iter().find(|change| change.contains(&back)).unwrap();
+        assert_eq!(back.contains("--skip-phases=addon/coredns"), skips, "{back}");
+    }
+}
+
+#[test]
+fn rollback_keeps_coredns_settings_that_an_operator_has_changed() {
+    const PATH: &str = "/apis/apps/v1/namespaces/kube-system/deployments/coredns";
+    let twin = Twin::new(shape(3, 0));
+    Leased::new(&twin, "cp1", Role::FirstControlPlane).carry_all();
+    let mut second = Leased::new(&twin, "cp2", Role::ControlPlane);
+    second.carry_all();
+    let mut dns = twin.world().cluster.stored.get(PATH).unwrap().clone();
+    dns["spec"]["replicas"] = json!(5);
+    twin.world().cluster.stored.put(PATH, Some("kubectl"), dns);
+    assert!(!lacked_kube_proxy(&second));
+    assert_eq!(second.unwind_from(second.steps.len() - 1), Ok(()));
+    assert_eq!(twin.world().cluster.stored.get(PATH).unwrap()["spec"]["replicas"], 5);
+}
+
+/// Whether the node's backup records that the cluster had no kube-proxy.
+fn lacked_kube_proxy(leased: &Leased) -> bool {
+    let cx = leased.context(&leased.steps[0]);
+    let look = async {
+        let backup = Backup::find(&cx).await?.unwrap();
+        workloads::lack_kube_proxy(&cx.host, &backup.folder).await
+    };
+    leased.twin.drive(look).done().unwrap().unwrap()
+}
+
+#[test]
+fn upgrade_does_not_add_kube_proxy_to_a_cluster_without_it() {
+    const PATHS: [&str; 2] = [
+        "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy",
+        "/api/v1/namespaces/kube-system/configmaps/kube-proxy",
+    ];
+    for (from, to) in [(30, 31), (31, 32), (35, 36)] {
+        let twin = cluster(minor(from), minor(to));
+        for path in PATHS {
+            assert!(twin.world().cluster.stored.remove(path));
+        }
+        let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(to));
+        let before = leased.picture();
+        leased.carry_all();
+        let found = PATHS.map(|path| twin.world().cluster.stored.get(path).is_some());
+        assert_eq!(found, [false, false], "1.{to}");
+        assert!(lacked_kube_proxy(&leased), "1.{to}");
+        assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
+        same(&leased, &before, &format!("back to 1.{from}"));
+    }
+}
+
+#[test]
+fn retry_and_rollback_work_after_an_agent_crash_in_a_cluster_without_kube_proxy() {
+    let twin = cluster(minor(32), minor(33));
+    assert!(twin.world().cluster.stored.remove("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy"));
+    let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(33));
+    leased.carry_until("kubeadm-upgrade-apply");
+    leased.steps = vec![leased.step("kubeadm-upgrade-apply")];
+    let crash = [(Fault::AgentDies, Meanwhile::StillRunning)];
+    retry_after_faults("no kube-proxy", &leased, &crash);
+    struck_everywhere(&leased, &crash, sample(), |struck, index, fault| {
+        assert_eq!(struck.unwind_from(index), Ok(()), "rollback after {fault}");
+    });
+}
+
+// Invariant: NODE-6
+#[test]
+fn rollback_keeps_custom_etcd_and_kube_proxy_settings() {
+    const PATH: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy";
+    for (from, to) in [(31, 32), (35, 36)] {
+        let twin = cluster(minor(from), minor(to));
+        let mut proxy = twin.world().cluster.stored.get(PATH).unwrap().clone();
+        let variables = &mut proxy["spec"]["template"]["spec"]["containers"][0]["env"];
+        let variable = json!({"name": "HTTPS_PROXY", "value": "http://proxy:3128"});
+        variables.as_array_mut().unwrap().push(variable);
+        twin.world().cluster.stored.put(PATH, Some("kubectl"), proxy);
+        let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(to));
+        let name = "    - --name=cp1\n";
+        leased.edit_manifest("etcd", name, &format!("{name}    - --quota-backend-bytes=8589934592\n"));
+        let clock = leased.context(&leased.steps[0]).host.clock;
+        leased.twin.drive(clock.sleep(Duration::from_mins(1))).done().expect("etcd restarts");
+        let before = leased.picture();
+        leased.carry_all();
+        assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
+        same(&leased, &before, &format!("back to 1.{from}"));
+        let back = format!("kubeadm upgrade apply v1.{from}.2 --force");
+        let changes = leased.changes();
+        let back = changes.iter().find(|change| change.contains(&back)).unwrap();
+        assert!(back.contains("--patches="), "etcd would run with its default quota: {back}");
+    }
+}
+
+#[test]
+fn node_without_a_cri_socket_annotation_is_upgraded() {
+    for (from, to) in [(32, 33), (33, 34)] {
+        let twin = cluster(minor(from), minor(to));
+        for node in ["cp1", "w1"] {
+            twin.world().cluster.nodes.get_mut(node).unwrap().cri_socket = None;
+        }
+        let host = twin.host("cp1");
+        let why = twin.drive(diff::find(&host, minor(from))).done().unwrap().unwrap_err().to_string();
+        let expected = "`kubectl annotate node cp1 kubeadm.alpha.kubernetes.io/cri-socket=unix:///run/containerd/containerd.sock`";
+        assert!(why.contains(expected), "{why}");
+        leased(&twin, "cp1", Role::FirstControlPlane, minor(to)).carry_all();
+        leased(&twin, "w1", Role::Worker, minor(to)).carry_all();
+    }
+}
+
+#[test]
+fn worker_can_be_upgraded_to_1_34_again_after_a_rollback_to_1_33() {
+    let twin = cluster(minor(33), minor(34));
+    leased(&twin, "cp1", Role::FirstControlPlane, minor(34)).carry_all();
+    let mut worker = leased(&twin, "w1", Role::Worker, minor(34));
+    let before = worker.picture();
+    worker.carry_all();
+    assert_eq!(twin.world().cluster.nodes["w1"].cri_socket, None);
+    assert_eq!(worker.unwind_from(worker.steps.len() - 1), Ok(()));
+    same(&worker, &before, "back to 1.33");
+    leased(&twin, "w1", Role::Worker, minor(34)).carry_all();
+}

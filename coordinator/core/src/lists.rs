@@ -1,0 +1,107 @@
+//! Formats lists (`w1, w2`) and counts (`3 nodes`) for use in messages.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use liftlock_proto::message::with_note;
+use liftlock_proto::name::NodeName;
+
+/// A number with its noun: `1 node`, `3 nodes`.
+pub fn counted(count: impl Display, what: &str) -> String {
+    let count = count.to_string();
+    let ending = if count == "1" { "" } else { "s" };
+    format!("{count} {what}{ending}")
+}
+
+/// The items, separated by commas.
+pub(super) fn listed(items: impl IntoIterator<Item = impl Display>) -> String {
+    listed_if_any(items).unwrap_or_default()
+}
+
+/// The items, separated by commas, or `none`.
+pub(super) fn listed_or_none(items: impl IntoIterator<Item = impl Display>) -> String {
+    listed_if_any(items).unwrap_or_else(|| "none".to_owned())
+}
+
+/// The items, separated by commas; `None` if there are no items.
+pub fn listed_if_any(items: impl IntoIterator<Item = impl Display>) -> Option<String> {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    (!items.is_empty()).then(|| items.join(", "))
+}
+
+/// A message that applies to one or several nodes. The text in the field `message` mentions only
+/// the first of these nodes.
+#[derive(Debug)]
+pub(super) struct Joined<T> {
+    /// The nodes to which this message applies, in order. Empty if the message is not about a
+    /// particular node.
+    pub(super) nodes: Vec<NodeName>,
+    /// The text of the message, as worded for the first node in `nodes`.
+    pub(super) message: String,
+    /// The kind of the message.
+    pub(super) kind: T,
+}
+
+impl<T> Joined<T> {
+    /// Adds a note that names the other affected nodes, if there are any. `message` is about the
+    /// first node.
+    pub(super) fn with_others(&self, message: &str) -> String {
+        match listed_if_any(self.nodes.iter().skip(1)) {
+            Some(others) => with_note(message, &format!("The same applies to {others}")),
+            None => message.to_owned(),
+        }
+    }
+}
+
+/// Merges messages of the same kind if they differ only in the node name.
+pub(super) fn joined<T: Ord + Clone>(
+    messages: impl IntoIterator<Item = (Option<NodeName>, String, T)>,
+) -> Vec<Joined<T>> {
+    let mut joined: Vec<Joined<T>> = Vec::new();
+    let mut places: BTreeMap<(String, T), usize> = BTreeMap::new();
+    for (node, message, kind) in messages {
+        if let Some(node) = &node {
+            let alike = (message.replace(node.as_str(), "\0"), kind.clone());
+            let place = *places.entry(alike).or_insert(joined.len());
+            if let Some(earlier) = joined.get_mut(place) {
+                earlier.nodes.push(node.clone());
+                continue;
+            }
+        }
+        joined.push(Joined { nodes: node.into_iter().collect(), message, kind });
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::name;
+
+    #[test]
+    fn counted_noun_is_plural_unless_the_count_is_1() {
+        assert_eq!([0, 1, 2].map(|count| counted(count, "step")), ["0 steps", "1 step", "2 steps"]);
+    }
+
+    #[test]
+    fn messages_that_differ_only_in_the_node_name_are_merged_into_one() {
+        let about =
+            |node: &str, why: &str| (Some(name(node)), format!("{node} is ill, see {node}: {why}"), 0);
+        let cluster = || (None, "etcd is ill".to_owned(), 0);
+        let merged = joined([
+            about("w1", "no disk"),
+            cluster(),
+            about("w10", "no disk"),
+            about("w2", "fire"),
+            cluster(),
+        ]);
+        let messages: Vec<String> = merged.iter().map(|one| one.with_others(&one.message)).collect();
+        let expected = [
+            "w1 is ill, see w1: no disk. Note: The same applies to w10",
+            "etcd is ill",
+            "w2 is ill, see w2: fire",
+            "etcd is ill",
+        ];
+        assert_eq!(messages, expected);
+    }
+}

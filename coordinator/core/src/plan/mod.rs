@@ -1,0 +1,28 @@
+//! Everything that happens before an upgrade starts:
+//!
+//! - [`gates`] checks whether the upgrade can start.
+//! - [`planning`] makes plans that upgrade nodes in place.
+//! - [`replace`] makes plans that replace nodes with other machines.
+//! - [`path`] combines several plans.
+//! - [`forecast`] predicts what happens during the drains.
+
+pub mod addons;
+pub mod batches;
+pub mod blocked;
+pub mod catalogue;
+pub mod etcd_minors;
+pub mod forecast;
+pub mod gates;
+pub mod hook_steps;
+pub mod membership;
+pub mod minors;
+pub mod path;
+pub mod planning;
+pub mod pools;
+pub mod replace;
+pub mod selector;
+pub mod sequence;
+pub mod situation;
+mod strategy;
+
+pub use gates::refusal;

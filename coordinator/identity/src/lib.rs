@@ -1,0 +1,10 @@
+//! Authentication: the coordinator's own CA, the certificates that it signs, and join tokens.
+
+pub mod authority;
+pub mod clock;
+pub mod files;
+pub mod revocation;
+pub mod rotation;
+pub mod scope;
+pub mod subject;
+pub mod token;

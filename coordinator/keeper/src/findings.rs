@@ -1,0 +1,185 @@
+//! Converts the results of agents' checks from gRPC messages to the types in `core`. A result
+//! counts as unknown if part of its message is missing.
+
+use std::collections::BTreeMap;
+
+use liftlock_core::cluster::edits::{Edit, RewrittenFile, RewrittenFiles};
+use liftlock_core::cluster::{
+    Addons, Admission, ApiServer, ClusterFindings, Etcd, EtcdMember, EtcdPin, ExpiringCertificate,
+    ExtraArgument, Fact, Kubelet, LoneWebhook, NodeFindings, Replicas, RequestedApi, Setting, StoredKind,
+    Workload, not_reported,
+};
+use liftlock_proto::frozen;
+use liftlock_proto::v1;
+
+/// Converts a fact from an agent's gRPC message to the type that the core uses. If the agent could
+/// not collect the fact, the field `unread` says why, and the macro returns this reason as an
+/// error.
+macro_rules! fact {
+    ($message:expr, $found:ident => $read:expr) => {
+        $message.as_ref().map_or_else(not_reported, |$found| fact_unless_unread(&$found.unread, $read))
+    };
+}
+
+/// Converts the result of an agent's check to a [`Fact`]. `unread` says why the agent could not
+/// make the check. Returns `Ok(found)` if `unread` is empty, and `Err(unread)` otherwise.
+pub(super) fn fact_unless_unread<T>(unread: &str, found: T) -> Fact<T> {
+    if unread.is_empty() { Ok(found) } else { Err(unread.to_owned()) }
+}
+
+pub(super) fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
+    NodeFindings {
+        kubelet: fact!(facts.kubelet, found => kubelet(found)),
+        cgroup_v2: fact!(facts.cgroup, found => found.v2),
+        swap: fact!(facts.swap, found => found.areas.clone()),
+        kubelet_api_server: fact!(facts.kubelet_kubeconfig, found => found.server.clone()),
+        expiring: fact!(facts.certificates, found => found.expiring.iter().map(expiring).collect()),
+        api_server: fact!(facts.api_server, found => api_server(found)),
+        // Treat a missing report as "no add-ons". Most nodes have no add-ons, and older agents do
+        // not report any.
+        addons: facts
+            .addons
+            .as_ref()
+            .map_or(Ok(BTreeMap::new()), |found| fact_unless_unread(&found.unread, addons(found))),
+        edits: facts.edits.as_ref().map(|found| fact_unless_unread(&found.unread, edits(found))),
+        rewritten: facts.rewritten.iter().map(rewritten).collect(),
+        etcd_folder_refusal: Some(facts.etcd_folder_refusal.clone()).filter(|why| !why.is_empty()),
+    }
+}
+
+/// Converts the gRPC message `v1::RewrittenFile`, which describes a file that kubeadm overwrites.
+/// Returns the file's path and its description.
+pub(super) fn rewritten(message: &v1::RewrittenFile) -> (String, RewrittenFile) {
+    let v1::RewrittenFile { path, sha256, lost } = message.clone();
+    (path, RewrittenFile { sha256, lost: lost.into_iter().collect() })
+}
+
+/// Converts the list of files that kubeadm overwrites to gRPC messages for a node's agent.
+pub(super) fn rewritten_files(known: &RewrittenFiles) -> Vec<v1::RewrittenFile> {
+    let message = |(path, file): (&String, &RewrittenFile)| {
+        let RewrittenFile { sha256, lost } = file.clone();
+        v1::RewrittenFile { path: path.clone(), sha256, lost: lost.into_iter().collect() }
+    };
+    known.iter().map(message).collect()
+}
+
+fn edits(message: &v1::EditFacts) -> Vec<Edit> {
+    let in_file = |file: &v1::EditedFile| {
+        let path = file.path.clone();
+        file.edits.clone().into_iter().map(move |edit| Edit::read(path.clone(), edit))
+    };
+    message.files.iter().flat_map(in_file).collect()
+}
+
+fn addons(message: &v1::AddonFacts) -> BTreeMap<String, Addons> {
+    let read = |set: &v1::AddonSet| {
+        let is_digest = set.digest.len() == 64 && set.digest.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let addons = match &set.refusal {
+            why if !why.is_empty() => Addons::Refused { why: why.clone() },
+            _ if is_digest => Addons::Whole { digest: set.digest.clone() },
+            _ => Addons::Refused {
+                why: format!(
+                    "the agent sent {:?} instead of the SHA-256 checksum of the add-ons. Hint: Install the \
+                     same version of Liftlock on this node and on the coordinator",
+                    set.digest
+                ),
+            },
+        };
+        (set.name.clone(), addons)
+    };
+    message.sets.iter().map(read).collect()
+}
+
+/// Builds [`ClusterFindings`] from a control plane's `facts`. The etcd facts come from
+/// `seeing_etcd`, the report of a control plane that can reach etcd. `certificates` is the
+/// certificate folder on the control planes.
+pub(super) fn of_cluster(
+    facts: &v1::ClusterFacts,
+    seeing_etcd: &v1::ClusterFacts,
+    certificates: &str,
+) -> ClusterFindings {
+    ClusterFindings {
+        etcd: fact!(seeing_etcd.etcd, found => etcd(found, certificates)),
+        unready_workloads: fact!(facts.workloads, found => found.unready.iter().map(workload).collect()),
+        extra_arguments: fact!(facts.arguments, found => found.arguments.iter().map(argument).collect()),
+        etcd_pin: fact!(facts.etcd_pin, found => etcd_pin(found)),
+        stored: fact!(facts.stored, found => found.kinds.iter().map(stored).collect()),
+        admission: facts.admission.as_ref().map(|found| fact_unless_unread(&found.unread, admission(found))),
+    }
+}
+
+fn admission(message: &v1::AdmissionFacts) -> Admission {
+    let lone = |one: &v1::LoneWebhook| LoneWebhook {
+        name: one.name.clone(),
+        service: one.service.clone(),
+        node: one.node.clone(),
+    };
+    Admission {
+        job_refused: message.job_refused.clone(),
+        job_without_node: message.job_without_node,
+        lone_webhooks: message.lone_webhooks.iter().map(lone).collect(),
+    }
+}
+
+fn etcd_pin(message: &v1::EtcdPinFacts) -> EtcdPin {
+    EtcdPin { image_tag: message.image_tag.clone(), replaced_by: message.replaced_by.parse().ok() }
+}
+
+pub(super) fn replicas(v1::Replicas { wanted, ready }: v1::Replicas) -> Replicas {
+    Replicas { wanted, ready }
+}
+
+fn kubelet(message: &v1::KubeletFacts) -> Kubelet {
+    let setting = |one: &v1::FileSetting| Setting { name: one.name.clone(), file: one.file.clone() };
+    Kubelet {
+        flags: message.flags.iter().map(setting).collect(),
+        feature_gates: message.feature_gates.iter().map(setting).collect(),
+        fails_on_swap: message.fails_on_swap,
+        starts_on_cgroup_v1: message.starts_on_cgroup_v1,
+    }
+}
+
+fn expiring(message: &v1::ExpiringCertificate) -> ExpiringCertificate {
+    let v1::ExpiringCertificate { path, ends, why } = message.clone();
+    ExpiringCertificate { path, ends: frozen::expiry(&ends).to_owned(), why }
+}
+
+fn api_server(message: &v1::ApiServerFacts) -> ApiServer {
+    let requested = |one: &v1::RequestedApi| RequestedApi {
+        api: one.api.clone(),
+        removed_in: one.removed_in.try_into().unwrap_or(u16::MAX),
+    };
+    ApiServer {
+        address: message.address.clone(),
+        unready: message.unready.clone(),
+        deprecated: message.deprecated.iter().map(requested).collect(),
+    }
+}
+
+fn etcd(message: &v1::EtcdFacts, certificates: &str) -> Etcd {
+    let member = |one: &v1::EtcdMemberFacts| EtcdMember {
+        name: one.name.clone(),
+        version: one.version.clone(),
+        db_bytes: one.db_bytes,
+        learner: one.learner,
+    };
+    Etcd {
+        members: message.members.iter().map(member).collect(),
+        alarms: message.alarms.clone(),
+        quota_bytes: message.quota_bytes,
+        certificates: certificates.to_owned(),
+    }
+}
+
+fn workload(message: &v1::Workload) -> Workload {
+    Workload { name: message.name.clone(), pods: replicas(message.pods.unwrap_or_default()) }
+}
+
+fn argument(message: &v1::ExtraArgument) -> ExtraArgument {
+    let v1::ExtraArgument { component, flag, value } = message.clone();
+    ExtraArgument { component, flag, value }
+}
+
+fn stored(message: &v1::StoredKind) -> StoredKind {
+    StoredKind { kind: message.kind.clone(), objects: message.objects }
+}

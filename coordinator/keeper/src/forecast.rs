@@ -1,0 +1,162 @@
+//! Provides the data for a forecast: the cluster's pods, as reported by a control plane, and the
+//! durations of earlier leases.
+//!
+//! The agents' facts do not include the pods, because the list of pods is long and facts are
+//! collected very often.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use liftlock_core::messages;
+use liftlock_core::plan::forecast::{Budget, Machine, PodGroup, Requests, Room, Workloads, forecast};
+use liftlock_core::plan::path::Path;
+use liftlock_core::rollout::conduct::Conduct;
+use liftlock_core::rollout::duration::durations;
+use liftlock_proto::name::NodeName;
+use liftlock_proto::v1;
+use liftlock_proto::v1::asked::Kind as Asked;
+use liftlock_proto::v1::reply::Kind;
+
+use super::{Keeper, KeeperError, Result, State};
+
+/// The time limit for one control plane to read the cluster's pods.
+const LIMIT: Duration = Duration::from_secs(30);
+
+impl Keeper {
+    /// Returns the current workloads of the cluster, or the reason why they are unknown. Asks the
+    /// control planes in turn until one of them answers. Changes nothing.
+    pub async fn workloads(&self) -> Result<Workloads, String> {
+        let mut why = "no control plane has a connected agent".to_owned();
+        let asked = self.lock().connected_control_planes();
+        for node in asked {
+            match self.workloads_by(&node).await {
+                Ok(workloads) => return Ok(Workloads { machines: self.lock().machines(), ..workloads }),
+                Err(error) => why = error.to_string(),
+            }
+        }
+        Err(why)
+    }
+
+    /// Predicts how the rollout of an upgrade path will go. `workloads` is the result of
+    /// [`Keeper::workloads`].
+    pub fn forecast(
+        &self,
+        path: &Path,
+        conduct: &Conduct,
+        workloads: Result<Workloads, String>,
+    ) -> v1::Forecast {
+        let met = workloads.map(|workloads| forecast(path, &workloads));
+        let windows = self.fit_into_windows(path, conduct).unwrap_or_default();
+        let durations = durations(path, self.lock().saved.rollouts.values());
+        let graceful_api_servers = self.lock().graceful_api_servers(path);
+        v1::Forecast { windows, graceful_api_servers, ..messages::forecast(met, durations) }
+    }
+
+    async fn workloads_by(&self, node: &NodeName) -> Result<Workloads> {
+        let asked = v1::Asked { kind: Some(Asked::DescribeWorkloads(v1::DescribeWorkloads {})) };
+        match self.ask(node, asked, LIMIT).await?.kind {
+            Some(Kind::Workloads(description)) => Ok(workloads(description)),
+            _ => Err(KeeperError::Agent(format!(
+                "the agent on {node} sent an unexpected answer when asked for the cluster's workloads. \
+                 Hint: Install the same version of Liftlock on {node} and on the coordinator"
+            ))),
+        }
+    }
+}
+
+impl State {
+    /// The API servers that the agents will not stop early on this path, with the reasons.
+    fn graceful_api_servers(&self, path: &Path) -> Vec<v1::GracefulApiServer> {
+        let of = |node: &NodeName| {
+            let reasons =
+                self.facts.get(node).into_iter().flat_map(|reported| &reported.facts.graceful_shutdown);
+            let entry = |shutdown| v1::GracefulApiServer { node: node.to_string(), shutdown: Some(shutdown) };
+            reasons.cloned().map(entry).collect::<Vec<_>>()
+        };
+        path.upgraded_control_planes().into_iter().flat_map(of).collect()
+    }
+
+    /// The connected control planes. Those that can reach their API server come first.
+    pub(super) fn connected_control_planes(&self) -> Vec<NodeName> {
+        let connected = self
+            .facts
+            .iter()
+            .filter(|(name, reported)| reported.facts.control_plane && self.sessions.contains_key(*name));
+        let mut names: Vec<(bool, &NodeName)> =
+            connected.map(|(name, reported)| (reported.facts.cluster.is_none(), name)).collect();
+        names.sort();
+        names.into_iter().map(|(_, name)| name.clone()).collect()
+    }
+
+    /// The CPUs and the memory of each machine. Machines whose agents did not report them are left
+    /// out.
+    pub(super) fn machines(&self) -> BTreeMap<NodeName, Machine> {
+        let reports =
+            self.facts.iter().filter_map(|(name, reported)| Some((name, reported.facts.room.as_ref()?)));
+        let known = reports.filter(|(_, room)| room.unread.is_empty());
+        let machine = |room: &v1::RoomFacts| Machine {
+            cpus: room.cpus,
+            memory_bytes: room.memory_bytes,
+            architecture: room.architecture.clone(),
+        };
+        known.map(|(name, room)| (name.clone(), machine(room))).collect()
+    }
+}
+
+/// Converts a report about the cluster's pods to the types of the module `core`. Leaves out nodes
+/// with invalid names.
+fn workloads(description: v1::WorkloadDescription) -> Workloads {
+    let names: Vec<Option<NodeName>> =
+        description.nodes.iter().map(|node| node.name.parse::<NodeName>().ok()).collect();
+    let pods = description.pods.into_iter().map(|group| pod_group(group, &names)).collect();
+    let rooms = names.iter().cloned().zip(description.nodes);
+    let nodes: BTreeMap<NodeName, Room> =
+        rooms.filter_map(|(name, node)| Some((name?, room(node)))).collect();
+    let budgets = description.budgets.into_iter().map(budget).collect();
+    Workloads { nodes, budgets, pods, machines: BTreeMap::new() }
+}
+
+fn room(node: v1::NodeRoom) -> Room {
+    let v1::Resources { cpu_m, memory_bytes, pods } = node.free.unwrap_or_default();
+    let unmoved = node.unmoved.unwrap_or_default();
+    Room {
+        cpu_m,
+        memory_bytes,
+        pods,
+        schedulable: node.schedulable,
+        labels: node.labels.into_iter().collect(),
+        taints: node.taints.into_iter().collect(),
+        unmoved: Requests { cpu_m: unmoved.cpu_m, memory_bytes: unmoved.memory_bytes, pods: unmoved.pods },
+    }
+}
+
+fn budget(budget: v1::DisruptionBudget) -> Budget {
+    Budget {
+        name: format!("{}/{}", budget.namespace, budget.name),
+        rule: budget.rule,
+        allowed: budget.disruptions_allowed,
+        healthy: budget.current_healthy,
+        needed: budget.desired_healthy,
+        unhealthy_may_go: budget.unhealthy_may_go,
+    }
+}
+
+fn pod_group(group: v1::PodGroup, names: &[Option<NodeName>]) -> PodGroup {
+    let at = |number: &u32| names.get(usize::try_from(*number).ok()?)?.clone();
+    let (kind, name) = group.workload.split_once(' ').unwrap_or(("Pod", &group.pod));
+    PodGroup {
+        on: group.nodes.iter().filter_map(at).collect(),
+        workload: format!("{kind} {}/{name}", group.namespace),
+        controlled: !group.workload.is_empty(),
+        ready: group.ready,
+        cpu_m: group.cpu_m,
+        memory_bytes: group.memory_bytes,
+        empty_dir: group.empty_dir,
+        node_labels: group.node_labels,
+        only_on: group.bound_to_nodes.then(|| group.only_on.iter().filter_map(at).collect()),
+        tolerates: group.tolerates.into_iter().collect(),
+        budgets: group.budgets.into_iter().filter_map(|number| usize::try_from(number).ok()).collect(),
+        apart: group.apart,
+        bound_otherwise: group.bound_otherwise,
+    }
+}

@@ -1,0 +1,331 @@
+//! Starts rollouts, and carries out operators' commands such as pause, abort and rollback.
+
+use std::collections::BTreeSet;
+
+use liftlock_core::cluster::MAX_RECONNECT_S;
+use liftlock_core::counted;
+use liftlock_core::history::{HistoryKind, HistoryRecord};
+use liftlock_core::plan::etcd_minors;
+use liftlock_core::plan::gates::ROLLOUT_ACTIVE;
+use liftlock_core::plan::membership::Membership;
+use liftlock_core::plan::path::{Path, make_path};
+use liftlock_core::plan::refusal::Refusal;
+use liftlock_core::rollout::conduct::Conduct;
+use liftlock_core::rollout::path_progress::{PathProgress, Stop};
+use liftlock_core::rollout::{Event, NodeState, Rollout};
+use liftlock_document::ObjectName;
+use liftlock_identity::scope::Right;
+use liftlock_proto::name::NodeName;
+use liftlock_proto::plan::{Plan, Policy, Purpose};
+use liftlock_proto::v1;
+use liftlock_proto::version::KubernetesVersion;
+use liftlock_store::records::Change;
+
+use super::{Followed, Keeper, KeeperError, Result, State, reasons};
+
+/// An operator's command for the current rollout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Order {
+    /// Do not start the upgrade of another node. Nodes that hold a lease finish their work.
+    Pause,
+    /// Continue the rollout.
+    Resume,
+    /// End the rollout. Nodes that hold a lease finish their work.
+    Abort,
+    /// Grant a failed node another lease.
+    Retry(NodeName),
+    /// Undo the changes on this node. `None` means all nodes.
+    Rollback(Option<NodeName>),
+}
+
+impl Order {
+    /// Returns the rollout event for this command. Also returns the kind and the text of its
+    /// history record.
+    fn event(&self, at_ms: u64) -> (Event, HistoryKind, String) {
+        match self {
+            Self::Pause => (Event::Paused, HistoryKind::Paused, "the rollout is paused".to_owned()),
+            Self::Resume => (Event::Resumed, HistoryKind::Resumed, "the rollout is resumed".to_owned()),
+            Self::Abort => {
+                (Event::Aborted { at_ms }, HistoryKind::Aborted, "the rollout is aborted".to_owned())
+            }
+            Self::Retry(node) => {
+                (Event::Retried { node: node.clone() }, HistoryKind::Retried, format!("{node} is retried"))
+            }
+            Self::Rollback(node) => {
+                let text = match node {
+                    Some(node) => format!("{node} will be rolled back"),
+                    None => "every changed node will be rolled back".to_owned(),
+                };
+                (Event::RollbackOrdered { node: node.clone() }, HistoryKind::RollbackOrdered, text)
+            }
+        }
+    }
+}
+
+/// Returns the right that an operator needs to apply a plan. `membership` lists the nodes that join
+/// or leave the cluster under this plan.
+pub fn right_for(membership: Option<&Membership>) -> Right {
+    if membership.is_some() { Right::Membership } else { Right::Rollouts }
+}
+
+impl Keeper {
+    /// Plans an upgrade path from the current facts, or returns all refusals. Changes nothing.
+    ///
+    /// During a rollout, the gate `rollout-active` refuses every plan. The other gates are then
+    /// skipped, because they could mistake the rollout's unfinished changes for problems.
+    pub fn plan(&self, target: KubernetesVersion, policy: &Policy) -> Result<Path, Vec<Refusal>> {
+        let under_way = self.lock().active_rollout_message();
+        if let Some(message) = under_way {
+            return Err(vec![Refusal::of(&ROLLOUT_ACTIVE, message)]);
+        }
+        let catalogue = self.catalogue().map_err(|unread| vec![unread.into()])?;
+        make_path(&self.lock().report(), target, policy, &catalogue)
+    }
+
+    /// Starts the rollout of the first plan in `path`. First recomputes the plans from the current
+    /// facts. If the result differs from `path`, this method fails.
+    ///
+    /// `conduct` holds the maintenance windows, alerts and hooks. `name` is the name of the
+    /// `UpgradePlan` document.
+    pub fn apply_with_conduct(
+        &self,
+        path: &Path,
+        conduct: &Conduct,
+        name: Option<&ObjectName>,
+        operator: &str,
+    ) -> Result<()> {
+        self.start(path, conduct, name, operator, None)
+    }
+
+    /// Starts the rollout for a watched `UpgradePlan`. `document` is the hash of the `UpgradePlan`.
+    /// Makes the same checks as [`Keeper::apply_with_conduct`].
+    ///
+    /// An `UpgradePlan` that was already applied starts a new rollout only if its hash has changed.
+    /// An `UpgradePlan` cannot start a rollout while another rollout is active, or while an upgrade
+    /// path is between two stops.
+    pub fn apply_document(
+        &self,
+        path: &Path,
+        conduct: &Conduct,
+        name: Option<&ObjectName>,
+        followed: &Followed,
+        document: String,
+    ) -> Result<()> {
+        self.start(path, conduct, name, &followed.to_string(), Some((followed, document)))
+    }
+
+    fn start(
+        &self,
+        path: &Path,
+        conduct: &Conduct,
+        name: Option<&ObjectName>,
+        operator: &str,
+        document: Option<(&Followed, String)>,
+    ) -> Result<()> {
+        if let Some(plan) = path.unsealed() {
+            return Err(KeeperError::Invalid(format!(
+                "plan {} was changed after it was made, so it cannot be applied. Hint: Make a new plan with \
+                 `liftlock plan`",
+                plan.id
+            )));
+        }
+        let mut state = self.lock();
+        let last = state.saved.newest();
+        let number = last.map_or(1, |(number, _)| number + 1);
+        let followed = document.is_some();
+        let mut change = match document {
+            Some((followed, document)) if state.acted_on(followed) == Some(&document) => {
+                return Err(KeeperError::NotNow("this UpgradePlan was already applied".to_owned()));
+            }
+            Some((followed, document)) => followed.remember(document, Some(number)),
+            None => Change::default(),
+        };
+        let at_ms = self.clock.unix_ms();
+        if let Some((number, present)) = last
+            && !present.is_final()
+        {
+            if !present.is_raised() || followed {
+                return Err(KeeperError::NotNow(format!(
+                    "the rollout of plan {} has not ended, and only one rollout can be active at a time. \
+                     Hint: See `liftlock status`",
+                    present.plan.id
+                )));
+            }
+            if let Some(emptied) = present.nodes_that_wait_emptied() {
+                return Err(KeeperError::NotNow(format!(
+                    "cannot apply another plan now, because the active rollout has drained {emptied}. \
+                     Note: Another plan would leave the drained nodes cordoned. Hint: First undo the drain \
+                     with `liftlock rollback --cluster`, or end the rollout with `liftlock abort`. Then \
+                     apply the other plan"
+                )));
+            }
+            // The current upgrade is waiting between two stops, so an operator may apply a new
+            // upgrade. Abort the current upgrade first.
+            let ended = present.after(&Event::Aborted { at_ms })?;
+            change.history.push(self.ended(&ended));
+            change.rollouts.insert(number, ended);
+        }
+        if let Some((_, present)) = last
+            && let Some(call) = present.hook_after()
+        {
+            let hook = match call.failure() {
+                None => format!("Note: The coordinator is waiting for {call}"),
+                Some(why) => format!("Note: Every minute, the coordinator retries {call}. Cause: {why}"),
+            };
+            return Err(KeeperError::NotNow(format!(
+                "cannot start a new rollout until the hooks of the previous rollout (plan {}) have \
+                 finished. {hook}. Hint: To stop waiting for the hook, remove it from `spec.hooks` in the \
+                 UpgradePlan and run `liftlock edit`",
+                present.plan.id
+            )));
+        }
+        let (plan, target) = (&path.first, path.last().to_version);
+        let catalogue = self.catalogue()?;
+        let refused = |refusals: Vec<Refusal>| {
+            KeeperError::NotNow(format!(
+                "plan {} cannot be started now. Cause: {}",
+                plan.id,
+                reasons(&refusals)
+            ))
+        };
+        let now = make_path(&state.report(), target, &plan.policy, &catalogue).map_err(refused)?;
+        let refusals = state.conduct_refusals(path, conduct, self.clock.as_ref());
+        if !refusals.is_empty() {
+            return Err(refused(refusals));
+        }
+        if !now.is(path) {
+            return Err(KeeperError::NotNow(format!(
+                "plan {} is outdated, because the cluster has changed. Hint: Check the new plan {} with \
+                 `liftlock plan {target}`, then apply it",
+                plan.id, now.first.id
+            )));
+        }
+        let way = |plan: &Plan| match (Membership::of(plan), etcd_minors::upgraded_by(plan)) {
+            (Some(membership), _) => membership.to_string(),
+            (None, Some(etcd)) => format!("to etcd {etcd}"),
+            (None, None) => format!("to {}", plan.to_version),
+        };
+        let way: Vec<String> = path.plans().map(way).collect();
+        let named = name.map(|name| format!(", UpgradePlan {name}")).unwrap_or_default();
+        let nodes = counted(plan.nodes.len(), "node");
+        change.history.push(HistoryRecord {
+            plan: Some(plan.id.clone()),
+            operator: Some(operator.to_owned()),
+            ..self.record(
+                HistoryKind::PlanApplied,
+                format!("{} {} on {nodes}{named}", plan.from_version, way.join(", then ")),
+            )
+        });
+        change.approved = state.propose(number, &now, at_ms);
+        let path = PathProgress::first(&now.onward);
+        let rollout = Rollout::start(now.first, operator.to_owned(), at_ms);
+        let rollout = rollout.with_file_baseline(&state.report(), None);
+        let rollout = rollout.with_document(name.map(ToString::to_string));
+        change.rollouts.insert(number, rollout.with_path(path).with_conduct(conduct.clone()));
+        state.last_output.clear();
+        state.ahead.clear();
+        state.reset_gate_recheck();
+        state.forget_alerts();
+        self.commit(&mut state, change)?;
+        self.advance(&mut state);
+        Ok(())
+    }
+
+    /// The rights that an operator needs to control the current rollout.
+    pub fn rights_for_rollout(&self) -> BTreeSet<Right> {
+        let state = self.lock();
+        let Some(rollout) = state.rollout() else { return BTreeSet::new() };
+        let later = rollout.path.onward.iter().map(Stop::membership);
+        later
+            .chain([Membership::of(&rollout.plan)])
+            .map(|membership| right_for(membership.as_ref()))
+            .collect()
+    }
+
+    /// Returns the current rollout as it would be right after the operator's command `order`.
+    /// Changes nothing.
+    pub fn preview(&self, order: &Order) -> Result<v1::Rollout> {
+        let state = self.lock();
+        let (number, rollout) = state.require_rollout()?;
+        let (event, _, text) = state.event_of(order, self.clock.unix_ms());
+        let after = rollout.after(&event)?;
+        let warnings = if matches!(event, Event::LossAccepted { .. }) { vec![text] } else { Vec::new() };
+        let message = state.rollout_message(number, &after, state.soak_time_ms(self.clock.as_ref()));
+        Ok(v1::Rollout { warnings, ..message })
+    }
+
+    /// Carries out an operator's command for the current rollout.
+    pub fn order(&self, order: &Order, operator: &str) -> Result<()> {
+        let mut state = self.lock();
+        let (event, kind, text) = state.event_of(order, self.clock.unix_ms());
+        // A repeated pause is not recorded, so that `status` keeps showing when the pause began.
+        let changes_nothing = |rollout: &Rollout| rollout.after(&event).is_ok_and(|after| after == *rollout);
+        if *order == Order::Pause && state.rollout().is_some_and(changes_nothing) {
+            return Ok(());
+        }
+        let node = match order {
+            Order::Retry(node) | Order::Rollback(Some(node)) => Some(node.clone()),
+            _ => None,
+        };
+        let operator = Some(operator.to_owned());
+        let record = HistoryRecord { node: node.clone(), operator, ..self.record(kind, text) };
+        self.apply_event(&mut state, &event, vec![record])?;
+        if let Some(node) = node {
+            state.forget_prepared(&node);
+            state.ahead.remove(&node);
+        }
+        state.reset_gate_recheck();
+        self.advance(&mut state);
+        Ok(())
+    }
+}
+
+impl State {
+    /// Converts an operator's command to an event. Also returns the kind and the text of the
+    /// history entry.
+    ///
+    /// There are two special cases:
+    /// - A node may be waiting because its upgrade would discard an operator's settings. Then
+    ///   `retry` accepts the loss of these settings.
+    /// - If a rollback is stuck, `abort` ends it.
+    fn event_of(&self, order: &Order, at_ms: u64) -> (Event, HistoryKind, String) {
+        if *order == Order::Abort && self.rollback_is_stuck(at_ms) {
+            let text = "the rollout is aborted, although some nodes are not rolled back";
+            return (Event::RollbackGivenUp { at_ms }, HistoryKind::Aborted, text.to_owned());
+        }
+        if let Order::Retry(node) = order {
+            let lost = self.late_edits(node);
+            if !lost.is_empty() {
+                let text =
+                    format!("{node} will be upgraded, and these settings will be lost: {}", lost.join(", "));
+                return (Event::LossAccepted { node: node.clone() }, HistoryKind::Retried, text);
+            }
+        }
+        order.event(at_ms)
+    }
+
+    /// Returns whether the current rollback is waiting for a signature or for a lost node. A node
+    /// is lost in two cases:
+    ///
+    /// - Its agent has been disconnected for more than [`MAX_RECONNECT_S`] seconds.
+    /// - Its agent is disconnected and its certificate was revoked.
+    ///
+    /// `now_ms` is in milliseconds since the Unix epoch.
+    pub(super) fn rollback_is_stuck(&self, now_ms: u64) -> bool {
+        let is_lost = |node: &NodeName| {
+            let absent_ms = now_ms.saturating_sub(self.absent_since_ms(node));
+            !self.sessions.contains_key(node) && (self.dismissed(node) || absent_ms > MAX_RECONNECT_S * 1000)
+        };
+        let is_stuck = |node: &NodeName| {
+            is_lost(node) || self.missing_signatures(node, Purpose::RollBack, now_ms).is_some()
+        };
+        self.rollout().is_some_and(|rollout| rollout.rollback_is_stuck(is_stuck))
+    }
+
+    /// Lists the settings that were changed after the rollout started and that the node's upgrade
+    /// would overwrite. The list is empty once the node's upgrade has started.
+    fn late_edits(&self, node: &NodeName) -> Vec<String> {
+        let Some((planned, NodeState::Prepared)) = self.planned(node) else { return Vec::new() };
+        self.rollout().map_or_else(Vec::new, |rollout| rollout.late_edits(planned, &self.report()))
+    }
+}

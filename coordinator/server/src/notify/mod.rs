@@ -1,0 +1,238 @@
+//! Notifications about rollouts: by webhook, Slack or e-mail (`[[notify]]` in the coordinator's
+//! configuration).
+//!
+//! No part of a rollout depends on notifications. The notifier only reads the newest rollout. It
+//! keeps the pending notifications outside of the store, in one file for each destination.
+//!
+//! A notification is removed from its file when the destination has accepted it. If the coordinator
+//! stops after the destination has answered but before the file is updated, the notification is
+//! sent again with the same id.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::future::join_all;
+use liftlock_core::notice::Topic;
+use liftlock_identity::clock::{Clock, SystemClock};
+use liftlock_identity::files::{self, FileError};
+use liftlock_keeper::Keeper;
+use liftlock_proto::v1;
+use tokio::time::{sleep, timeout};
+
+use crate::blocking::blocking;
+
+mod delivery;
+mod mail;
+mod notice;
+mod outbox;
+pub(crate) mod settings;
+mod webhook;
+
+#[cfg(test)]
+mod tests;
+
+use notice::{Notice, RolloutSnapshot};
+use outbox::Outbox;
+use settings::Destination;
+
+/// The longest time that the notifier waits for a change of the rollout. After this time, the
+/// notifier checks the rollout even if nothing has changed. The check finds a rollout that has been
+/// blocked for too long, and failed notifications that need a retry.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The pause after each check of the rollout. During an upgrade the rollout changes many times a
+/// second, and this pause limits how often it is checked.
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// Sends notifications to the destinations in the coordinator's configuration.
+#[derive(Default)]
+pub struct Notifier {
+    /// The name of the coordinator's machine.
+    coordinator: String,
+    posts: Vec<DestinationQueue>,
+}
+
+/// A destination of notifications, and the state that the coordinator stores for it.
+struct DestinationQueue {
+    to: Destination,
+    file: PathBuf,
+    outbox: Mutex<Outbox>,
+}
+
+impl Notifier {
+    /// Loads each destination's state from a file in `folder`. A read error is only logged, because
+    /// the coordinator must start even if notifications do not work.
+    pub(crate) fn open(to: Vec<Destination>, coordinator: String, folder: &Path) -> Self {
+        if !to.is_empty()
+            && let Err(error) = files::make_folder(folder)
+        {
+            tracing::warn!(
+                "cannot record which notifications were sent. Cause: {error}. Note: If the coordinator \
+                 restarts, some notifications may be repeated or lost"
+            );
+        }
+        Self { coordinator, posts: to.into_iter().map(|to| DestinationQueue::open(to, folder)).collect() }
+    }
+
+    /// Sends notifications until the coordinator stops. A destination that does not answer does not
+    /// delay the others.
+    pub(crate) async fn run(self: Arc<Self>, keeper: Arc<Keeper>) {
+        join_all(self.posts.iter().map(|post| post.run(&keeper, &self.coordinator))).await;
+    }
+
+    /// Describes each destination. If `test` is true, also sends a test message to each
+    /// destination, and reports whether sending succeeded.
+    pub async fn destinations(&self, test: bool) -> Vec<v1::NotifyDestination> {
+        let notice = test.then(|| Notice::test(&self.coordinator, SystemClock.now()));
+        join_all(self.posts.iter().map(|post| post.describe(notice.as_ref()))).await
+    }
+
+    /// Returns the name of each notification destination, together with the number of notifications
+    /// that still have to be delivered to it.
+    pub fn waiting(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.posts.iter().map(|post| (post.to.name.as_str(), post.outbox().len()))
+    }
+}
+
+impl DestinationQueue {
+    fn open(to: Destination, folder: &Path) -> Self {
+        let file = folder.join(format!("{}.json", to.name));
+        let outbox = load(&file).unwrap_or_else(|why| {
+            tracing::warn!(
+                "cannot read {}, so all pending notifications for the destination {} are lost. Cause: {why}",
+                file.display(),
+                to.name
+            );
+            Outbox::default()
+        });
+        Self { to, file, outbox: Mutex::new(outbox) }
+    }
+
+    fn outbox(&self) -> MutexGuard<'_, Outbox> {
+        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn run(&self, keeper: &Arc<Keeper>, coordinator: &str) {
+        let mut changes = keeper.changes();
+        loop {
+            let seen = rollout_snapshot(keeper).await;
+            self.serve(seen.as_ref(), coordinator).await;
+            let _ = timeout(RECHECK_INTERVAL, changes.changed()).await;
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Adds a notification for each new event of the rollout, and sends all notifications that are
+    /// due.
+    async fn serve(&self, seen: Option<&RolloutSnapshot>, coordinator: &str) {
+        self.change(|outbox| outbox.enqueue_new_events(seen, &self.to, coordinator, now_ms())).await;
+        let due = self.outbox().due(now_ms());
+        for notice in due {
+            self.send(&notice).await;
+        }
+    }
+
+    async fn send(&self, notice: &Notice) {
+        let (name, Notice { id, title, .. }) = (&self.to.name, notice);
+        match self.to.via.deliver(notice, now_ms()).await {
+            Ok(()) => {
+                tracing::info!("sent the notification \"{title}\" to {name}");
+                self.change(|outbox| outbox.accepted(id, now_ms())).await;
+            }
+            Err(error) => {
+                let why = error.to_string();
+                let again = self.change(|outbox| outbox.failed(id, &why, now_ms())).await;
+                let next = if again {
+                    "The coordinator will try again"
+                } else {
+                    "The coordinator will not try again"
+                };
+                tracing::warn!(
+                    "could not send the notification \"{title}\" to {name}. Cause: {why}. Note: {next}"
+                );
+            }
+        }
+    }
+
+    /// Applies `change` to the destination's outbox, which holds the unsent notifications. Then
+    /// writes the outbox to its file. If the write fails, a restart of the coordinator may repeat
+    /// or lose notifications.
+    async fn change<T>(&self, change: impl FnOnce(&mut Outbox) -> T) -> T {
+        let (result, changed) = {
+            let mut outbox = self.outbox();
+            let before = outbox.clone();
+            let result = change(&mut outbox);
+            (result, (*outbox != before).then(|| outbox.clone()))
+        };
+        if let Some(outbox) = changed {
+            let file = self.file.clone();
+            let stored = blocking(move || store(&file, &outbox)).await;
+            if let Err(error) = stored {
+                tracing::warn!(
+                    "cannot record which notifications the destination {} has accepted. Cause: {error}. \
+                     Note: If the coordinator restarts, some notifications may be repeated or lost",
+                    self.to.name
+                );
+            }
+        }
+        result
+    }
+
+    async fn describe(&self, test: Option<&Notice>) -> v1::NotifyDestination {
+        let tested = match test {
+            Some(notice) => Some(self.test(notice).await),
+            None => None,
+        };
+        let outbox = self.outbox();
+        let failure = match tested {
+            Some(result) => result.err(),
+            None => outbox.failure.clone().or_else(|| Some(self.to.via.check().err()?.to_string())),
+        };
+        v1::NotifyDestination {
+            name: self.to.name.clone(),
+            kind: self.to.kind().name().to_owned(),
+            events: self.to.topics.iter().copied().map(Topic::name).map(str::to_owned).collect(),
+            waiting: u32::try_from(outbox.len()).unwrap_or(u32::MAX),
+            failure: failure.unwrap_or_default(),
+            accepted_at_ms: Some(outbox.accepted_at_ms.unwrap_or(0)),
+        }
+    }
+
+    /// Sends a test message and remembers its result.
+    async fn test(&self, notice: &Notice) -> Result<(), String> {
+        let result = self.to.via.deliver(notice, now_ms()).await.map_err(|error| error.to_string());
+        let failure = result.clone().err();
+        self.change(|outbox| match failure {
+            None => outbox.accepted(&notice.id, now_ms()),
+            failure => outbox.failure = failure,
+        })
+        .await;
+        result
+    }
+}
+
+/// Reads the stored state of a destination, including its unsent notifications. Returns an empty
+/// state if the file does not exist.
+fn load(file: &Path) -> Result<Outbox, String> {
+    match files::read(file).map_err(|error| error.source.to_string())? {
+        Some(text) => serde_json::from_str(&text).map_err(|error| error.to_string()),
+        None => Ok(Outbox::default()),
+    }
+}
+
+fn store(file: &Path, outbox: &Outbox) -> Result<(), FileError> {
+    // `unwrap_or_default` hides no error here, because every outbox can be serialized as JSON.
+    files::write(file, &serde_json::to_string(outbox).unwrap_or_default())
+}
+
+/// The newest rollout; `None` if there was none yet.
+async fn rollout_snapshot(keeper: &Arc<Keeper>) -> Option<RolloutSnapshot> {
+    let keeper = Arc::clone(keeper);
+    let rollout = blocking(move || keeper.rollout(None).ok()).await?;
+    Some(RolloutSnapshot::new(rollout, SystemClock.now()))
+}
+
+fn now_ms() -> u64 {
+    SystemClock.unix_ms()
+}

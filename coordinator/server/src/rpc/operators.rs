@@ -1,0 +1,692 @@
+//! The service for operators.
+
+use std::pin::Pin;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::Stream;
+use liftlock_core::messages;
+use liftlock_core::plan::membership::Membership;
+use liftlock_core::plan::path::Path;
+use liftlock_core::rollout::conduct::Conduct;
+use liftlock_document::{ObjectName, UpgradePlan};
+use liftlock_identity::scope::{Right, Scope};
+use liftlock_identity::subject::{Role, Subject};
+use liftlock_identity::token::TokenRecord;
+use liftlock_keeper::addons::refused;
+use liftlock_keeper::{Keeper, KeeperError, Order, right_for};
+use liftlock_proto::message;
+use liftlock_proto::name::{NodeName, PlanId};
+use liftlock_proto::plan::{Plan, Policy};
+use liftlock_proto::v1;
+use liftlock_proto::v1::asked::Kind;
+use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
+use liftlock_proto::v1::operator_service_server::OperatorService;
+use liftlock_proto::v1::preview_request::Order as Previewed;
+use liftlock_trust::join_token::JoinToken;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use super::access::{caller, operator, recheck};
+use super::{status, store, with_keeper};
+use crate::notify::Notifier;
+use crate::page::Site;
+
+/// The maximum time that `list_nodes` waits for new facts after a lease has ended.
+const CHANGES_LIMIT: Duration = Duration::from_secs(5);
+
+/// How long an agent may take to answer a question. The limit is generous because the agent may
+/// have to read a backup of several gigabytes.
+const ANSWER_LIMIT: Duration = Duration::from_mins(5);
+
+/// The minimum time between two updates for a client that watches a rollout. A command can print a
+/// thousand lines a second, which would otherwise flood the client.
+const WATCH_PAUSE: Duration = Duration::from_millis(100);
+
+/// The maximum size of a message from an operator, in bytes. One message must hold all plans of an
+/// upgrade path. Each plan can list the steps of thousands of nodes.
+pub const MAX_MESSAGE: usize = 64 * 1024 * 1024;
+
+/// The maximum size of the history in one answer, in bytes. Most gRPC clients accept messages of up
+/// to 4 MiB.
+const HISTORY_BYTES: usize = 3 * 1024 * 1024;
+
+const READERS: &[Role] = &[Role::Operator, Role::Viewer];
+
+/// Answers the gRPC calls of operators.
+pub struct Operators {
+    keeper: Arc<Keeper>,
+    notifier: Arc<Notifier>,
+    page: Option<Arc<Site>>,
+}
+
+impl Operators {
+    /// Creates the service.
+    pub fn new(keeper: Arc<Keeper>) -> Self {
+        Self { keeper, notifier: Arc::default(), page: None }
+    }
+
+    /// Sets the destinations for notifications. Operators can list and test these destinations.
+    #[must_use]
+    pub fn notifying(self, notifier: Arc<Notifier>) -> Self {
+        Self { notifier, ..self }
+    }
+
+    /// Sets the web page to which operators can sign in.
+    #[must_use]
+    pub(crate) fn with_page(self, page: Option<Arc<Site>>) -> Self {
+        Self { page, ..self }
+    }
+
+    /// Returns the name of the caller. Fails unless the caller has the rights that are needed to
+    /// control the current rollout.
+    async fn operator_of_rollout<T: Sync>(&self, request: &Request<T>) -> Result<String, Status> {
+        operator(&self.keeper, request, [])?;
+        let rights = with_keeper(&self.keeper, |keeper| Ok(keeper.rights_for_rollout())).await?;
+        operator(&self.keeper, request, rights)
+    }
+
+    /// Returns whether the nodes should refresh their package lists for this request. They do so
+    /// only if the caller is allowed to start work on nodes. Fails if the caller has no read
+    /// access.
+    fn refreshes_packages<T>(&self, request: &Request<T>) -> Result<bool, Status> {
+        let rights = caller(&self.keeper, request, READERS)?.rights();
+        Ok(rights.contains(&Right::Rollouts) || rights.contains(&Right::Membership))
+    }
+
+    async fn order<T: Sync>(
+        &self,
+        request: Request<T>,
+        order: Order,
+    ) -> Result<Response<v1::Rollout>, Status> {
+        let operator = self.operator_of_rollout(&request).await?;
+        let rollout = with_keeper(&self.keeper, move |keeper| {
+            keeper.order(&order, &operator)?;
+            keeper.rollout(None)
+        });
+        Ok(Response::new(rollout.await?))
+    }
+}
+
+#[tonic::async_trait]
+impl OperatorService for Operators {
+    async fn make_plan(
+        &self,
+        request: Request<v1::MakePlanRequest>,
+    ) -> Result<Response<v1::MakePlanResponse>, Status> {
+        let refresh = self.refreshes_packages(&request)?;
+        let v1::MakePlanRequest { to_version, policy, conduct } = request.into_inner();
+        let policy = Policy::try_from(policy.unwrap_or_default()).map_err(invalid)?;
+        let conduct = read_conduct(conduct)?;
+        let mut refusals = self.keeper.require_facts(refresh).await;
+        // A request to replace a machine needs no target version. By default, the new machine joins
+        // with the version that the cluster already runs.
+        let target = match &policy.replacement {
+            Some(_) if to_version.is_empty() => with_keeper(&self.keeper, Keeper::cluster_version).await?,
+            _ => to_version.parse().map_err(invalid)?,
+        };
+        let wanted = conduct.clone();
+        let planned =
+            with_keeper(&self.keeper, move |keeper| Ok(keeper.plan_with_conduct(target, &policy, &wanted)));
+        let path = match planned.await? {
+            Ok(path) if refusals.is_empty() => Some(path),
+            Ok(_) => None,
+            Err(more) => {
+                refusals.extend(more);
+                None
+            }
+        };
+        let mut addons = Vec::new();
+        if let Some(planned) = &path {
+            addons = self.keeper.preview_addons(planned).await;
+            refusals.extend(refused(planned, &addons));
+        }
+        let path = path.filter(|_| refusals.is_empty());
+        let forecast = match &path {
+            Some(path) => {
+                let (path, workloads) = (path.clone(), self.keeper.workloads().await);
+                let forecast = move |keeper: &Keeper| Ok(keeper.forecast(&path, &conduct, workloads));
+                Some(with_keeper(&self.keeper, forecast).await?)
+            }
+            None => None,
+        };
+        let edits = path.as_ref().map(|path| self.keeper.edits_on(path)).unwrap_or_default();
+        let raised_by_hand = path.as_ref().map(|_| self.keeper.raised_by_hand()).unwrap_or_default();
+        let (terms, signer_keys) = path.as_ref().map(|path| self.keeper.terms_for(path)).unzip();
+        let names = |nodes: Vec<NodeName>| nodes.into_iter().map(Into::into).collect();
+        let edits = edits.into_iter().map(|(edit, nodes)| edit.on_nodes(names(nodes))).collect();
+        let (plan, onward) = path.map_or((None, Vec::new()), |Path { first, onward }| {
+            (Some(first.into()), onward.into_iter().map(Into::into).collect())
+        });
+        Ok(Response::new(v1::MakePlanResponse {
+            plan,
+            refusals: refusals
+                .into_iter()
+                .map(messages::refusal)
+                .map(|it| unless_refreshed(refresh, it))
+                .collect(),
+            onward,
+            forecast,
+            addons,
+            edits,
+            raised_by_hand,
+            terms: terms.map(Into::into),
+            signer_keys: signer_keys.unwrap_or_default(),
+        }))
+    }
+
+    async fn list_gates(
+        &self,
+        request: Request<v1::ListGatesRequest>,
+    ) -> Result<Response<v1::ListGatesResponse>, Status> {
+        let refresh = self.refreshes_packages(&request)?;
+        let v1::ListGatesRequest { to_version, accepted } = request.into_inner();
+        let target = optional(&to_version)?;
+        require_fresh_facts(&self.keeper, refresh).await?;
+        let policy = Policy { accepted, ..Policy::default() };
+        let gates = with_keeper(&self.keeper, move |keeper| keeper.gates(target, &policy));
+        Ok(Response::new(gates.await?))
+    }
+
+    async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::Rollout>, Status> {
+        let peer = caller(&self.keeper, &request, &[Role::Operator])?;
+        let v1::ApplyRequest { plan, onward, conduct, document } = request.into_inner();
+        let conduct = read_conduct(conduct)?;
+        let name = Some(document).filter(|name| !name.is_empty()).map(ObjectName::try_from);
+        let name = name.transpose().map_err(invalid)?;
+        let plan = plan.ok_or_else(|| {
+            Status::invalid_argument(
+                "the request has no plan. Hint: Send the plan that the gRPC method MakePlan returned",
+            )
+        })?;
+        let read = |plan| Plan::try_from(plan).map_err(invalid);
+        let path =
+            Path { first: read(plan)?, onward: onward.into_iter().map(read).collect::<Result<_, _>>()? };
+        let rights = path.plans().map(|plan| right_for(Membership::of(plan).as_ref()));
+        peer.require(rights).map_err(Status::permission_denied)?;
+        let operator = peer.subject.name;
+        require_fresh_facts(&self.keeper, false).await?;
+        let rollout = with_keeper(&self.keeper, move |keeper| {
+            keeper.apply_with_conduct(&path, &conduct, name.as_ref(), &operator)?;
+            keeper.rollout(None)
+        });
+        Ok(Response::new(rollout.await?))
+    }
+
+    async fn get_proposal(
+        &self,
+        request: Request<v1::GetProposalRequest>,
+    ) -> Result<Response<v1::GetProposalResponse>, Status> {
+        caller(&self.keeper, &request, READERS)?;
+        Ok(Response::new(with_keeper(&self.keeper, Keeper::proposal).await?))
+    }
+
+    async fn approve(&self, request: Request<v1::ApproveRequest>) -> Result<Response<v1::Rollout>, Status> {
+        let operator = self.operator_of_rollout(&request).await?;
+        let v1::ApproveRequest { terms, signature } = request.into_inner();
+        let terms = terms.unwrap_or_default().try_into().map_err(invalid)?;
+        let signature = signature.unwrap_or_default().try_into().map_err(invalid)?;
+        let rollout = with_keeper(&self.keeper, move |keeper| {
+            keeper.approve(terms, signature, &operator)?;
+            keeper.rollout(None)
+        });
+        Ok(Response::new(rollout.await?))
+    }
+
+    async fn edit(&self, request: Request<v1::EditRequest>) -> Result<Response<v1::Rollout>, Status> {
+        let operator = self.operator_of_rollout(&request).await?;
+        let v1::EditRequest { to_version, policy, conduct } = request.into_inner();
+        let target = to_version.parse().map_err(invalid)?;
+        let policy = Policy::try_from(policy.unwrap_or_default()).map_err(invalid)?;
+        let document = UpgradePlan::new(target, policy).with_conduct(read_conduct(conduct)?);
+        let rollout = with_keeper(&self.keeper, move |keeper| {
+            keeper.edit(&document, &operator)?;
+            keeper.rollout(None)
+        });
+        Ok(Response::new(rollout.await?))
+    }
+
+    async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Rollout>, Status> {
+        caller(&self.keeper, &request, READERS)?;
+        let id = optional(&request.into_inner().plan_id)?;
+        Ok(Response::new(with_keeper(&self.keeper, move |keeper| keeper.rollout(id.as_ref())).await?))
+    }
+
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::Rollout, Status>> + Send>>;
+
+    async fn watch(&self, request: Request<v1::GetRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        caller(&self.keeper, &request, READERS)?;
+        let id = optional(&request.into_inner().plan_id)?;
+        let mut changes = self.keeper.changes();
+        changes.mark_changed();
+        let keeper = Arc::clone(&self.keeper);
+        let (sender, rollouts) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let watch = async {
+                let mut watched = Watched { id, last: None };
+                while changes.changed().await.is_ok() {
+                    if watched.send_changes(&keeper, &sender).await.is_none() {
+                        return;
+                    }
+                    tokio::time::sleep(WATCH_PAUSE).await;
+                }
+            };
+            tokio::select! {
+                () = watch => {}
+                () = sender.closed() => {}
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(rollouts))))
+    }
+
+    async fn pause(&self, request: Request<v1::PauseRequest>) -> Result<Response<v1::Rollout>, Status> {
+        self.order(request, Order::Pause).await
+    }
+
+    async fn resume(&self, request: Request<v1::ResumeRequest>) -> Result<Response<v1::Rollout>, Status> {
+        self.order(request, Order::Resume).await
+    }
+
+    async fn abort(&self, request: Request<v1::AbortRequest>) -> Result<Response<v1::Rollout>, Status> {
+        self.order(request, Order::Abort).await
+    }
+
+    async fn retry(&self, request: Request<v1::RetryRequest>) -> Result<Response<v1::Rollout>, Status> {
+        let node: NodeName = request.get_ref().node.parse().map_err(invalid)?;
+        self.order(request, Order::Retry(node)).await
+    }
+
+    async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Result<Response<v1::Rollout>, Status> {
+        let node = optional(&request.get_ref().node)?;
+        self.order(request, Order::Rollback(node)).await
+    }
+
+    async fn preview(&self, request: Request<v1::PreviewRequest>) -> Result<Response<v1::Rollout>, Status> {
+        self.operator_of_rollout(&request).await?;
+        let order = match request.into_inner().order {
+            Some(Previewed::Resume(_)) => Order::Resume,
+            Some(Previewed::Abort(_)) => Order::Abort,
+            Some(Previewed::Retry(retry)) => Order::Retry(retry.node.parse().map_err(invalid)?),
+            Some(Previewed::Rollback(rollback)) => Order::Rollback(optional(&rollback.node)?),
+            None => {
+                return Err(Status::invalid_argument(
+                    "the coordinator does not know this command. Hint: Install the same version of Liftlock \
+                     on your machine and on the coordinator",
+                ));
+            }
+        };
+        Ok(Response::new(with_keeper(&self.keeper, move |keeper| keeper.preview(&order)).await?))
+    }
+
+    async fn list_nodes(
+        &self,
+        request: Request<v1::ListNodesRequest>,
+    ) -> Result<Response<v1::ListNodesResponse>, Status> {
+        caller(&self.keeper, &request, READERS)?;
+        if request.get_ref().ask_anew {
+            require_fresh_facts(&self.keeper, false).await?;
+        } else {
+            self.keeper.facts_after_leases(CHANGES_LIMIT).await;
+        }
+        let nodes = with_keeper(&self.keeper, |keeper| Ok(keeper.nodes())).await?;
+        Ok(Response::new(v1::ListNodesResponse { nodes }))
+    }
+
+    async fn list_versions(
+        &self,
+        request: Request<v1::ListVersionsRequest>,
+    ) -> Result<Response<v1::ListVersionsResponse>, Status> {
+        let silent = self.keeper.refresh_facts(self.refreshes_packages(&request)?).await;
+        let versions = with_keeper(&self.keeper, move |keeper| Ok(keeper.versions(silent))).await?;
+        Ok(Response::new(versions))
+    }
+
+    async fn create_token(
+        &self,
+        request: Request<v1::CreateTokenRequest>,
+    ) -> Result<Response<v1::CreateTokenResponse>, Status> {
+        let asked = request.get_ref();
+        let scope = Scope::parse(&asked.scope).map_err(Status::invalid_argument)?;
+        // To create a token for another operator, the caller must have every right that the token
+        // grants.
+        let passed_on = Some(scope.rights()).filter(|_| asked.subject() == v1::Subject::Operator);
+        let operator =
+            operator(&self.keeper, &request, passed_on.into_iter().flatten().chain([Right::Tokens]))?;
+        let subject = Subject::requested(asked.subject(), &asked.name).map_err(Status::invalid_argument)?;
+        let (ttl, scope_text) = (asked.ttl_seconds, scope.to_string());
+        let (token, expires_at_ms) =
+            with_keeper(&self.keeper, move |keeper| keeper.create_token(subject, &scope, ttl, &operator))
+                .await?;
+        recheck(&self.keeper, &request)?;
+        Ok(Response::new(v1::CreateTokenResponse {
+            token: token.to_string(),
+            id: token.id,
+            expires_at_ms,
+            coordinator: self.keeper.url().to_owned(),
+            scope: scope_text,
+        }))
+    }
+
+    async fn create_tokens(
+        &self,
+        request: Request<v1::CreateTokensRequest>,
+    ) -> Result<Response<v1::CreateTokensResponse>, Status> {
+        let operator = operator(&self.keeper, &request, [Right::Tokens])?;
+        let v1::CreateTokensRequest { nodes, ttl_seconds, scope } = request.get_ref().clone();
+        let scope = Scope::parse(&scope).map_err(Status::invalid_argument)?;
+        let scope_text = scope.to_string();
+        let nodes = nodes.iter().map(|node| node.parse()).collect::<Result<Vec<NodeName>, _>>();
+        let nodes = nodes.map_err(invalid)?;
+        let created = with_keeper(&self.keeper, move |keeper| {
+            keeper.create_tokens(&nodes, &scope, ttl_seconds, &operator)
+        });
+        let (tokens, expires_at_ms) = created.await?;
+        recheck(&self.keeper, &request)?;
+        let to_response = |token: JoinToken| v1::CreateTokenResponse {
+            token: token.to_string(),
+            id: token.id,
+            expires_at_ms,
+            coordinator: self.keeper.url().to_owned(),
+            scope: scope_text.clone(),
+        };
+        Ok(Response::new(v1::CreateTokensResponse { tokens: tokens.into_iter().map(to_response).collect() }))
+    }
+
+    async fn list_tokens(
+        &self,
+        request: Request<v1::ListTokensRequest>,
+    ) -> Result<Response<v1::ListTokensResponse>, Status> {
+        operator(&self.keeper, &request, [Right::Tokens])?;
+        let tokens = with_keeper(&self.keeper, |keeper| Ok(keeper.tokens())).await?;
+        let tokens = tokens.into_iter().map(|(id, token)| token_entry(id, token)).collect();
+        Ok(Response::new(v1::ListTokensResponse { tokens }))
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<v1::RevokeTokenRequest>,
+    ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
+        let operator = operator(&self.keeper, &request, [Right::Tokens])?;
+        let v1::RevokeTokenRequest { id, fenced, unused } = request.into_inner();
+        let ended = with_keeper(&self.keeper, move |keeper| {
+            if !unused.is_empty() {
+                keeper.revoke_unused_tokens(&unused, &operator)?;
+            }
+            keeper.revoke_token(&id, fenced, &operator)
+        });
+        let ended = ended.await?;
+        Ok(Response::new(v1::RevokeTokenResponse { ended: ended.unwrap_or_default() }))
+    }
+
+    async fn history(
+        &self,
+        request: Request<v1::HistoryRequest>,
+    ) -> Result<Response<v1::HistoryResponse>, Status> {
+        caller(&self.keeper, &request, READERS)?;
+        let v1::HistoryRequest { plan_id, node, newest } = request.into_inner();
+        let (id, node) = (optional(&plan_id)?, optional::<NodeName>(&node)?);
+        let mut history = with_keeper(&self.keeper, move |keeper| Ok(keeper.history(id.as_ref()))).await?;
+        history.retain(|(_, record)| node.is_none() || record.node == node);
+        let older = match usize::try_from(newest) {
+            Ok(newest @ 1..) => history.len().saturating_sub(newest),
+            _ => 0,
+        };
+        let history = history.into_iter().skip(older);
+        let events = history.map(|(sequence, record)| messages::history_event(sequence, record)).collect();
+        let events = newest_within(HISTORY_BYTES, events);
+        Ok(Response::new(v1::HistoryResponse { events }))
+    }
+
+    async fn ask(&self, request: Request<v1::AskRequest>) -> Result<Response<v1::AskResponse>, Status> {
+        let kind = request.get_ref().asked.as_ref().and_then(|asked| asked.kind.as_ref());
+        let kind = kind.ok_or_else(|| {
+            Status::unimplemented(
+                "the coordinator does not support this request. Hint: Install the same version of Liftlock \
+                 on your machine and on the coordinator",
+            )
+        })?;
+        let operator = match kind {
+            // `Invite` asks for the credentials with which a machine joins the cluster. Only the
+            // coordinator may request them, on behalf of a machine that holds a lease.
+            Kind::Invite(_) => {
+                return Err(Status::permission_denied(
+                    "only the coordinator itself may ask for the \
+                    credentials with which a node joins the cluster",
+                ));
+            }
+            kind if starts_work(kind) => operator(&self.keeper, &request, [Right::Rollouts])?,
+            _ => caller(&self.keeper, &request, READERS)?.subject.name,
+        };
+        let v1::AskRequest { node, asked } = request.into_inner();
+        let node: NodeName = node.parse().map_err(invalid)?;
+        let asked = asked.unwrap_or_default();
+        if let Some(Kind::UpgradeAgent(v1::UpgradeAgent { version })) = asked.kind.clone() {
+            let (node, operator) = (node.clone(), operator.clone());
+            let start = move |keeper: &Keeper| keeper.start_agent_upgrade(&node, &version, &operator);
+            with_keeper(&self.keeper, start).await?;
+        }
+        let answered = self.keeper.ask(&node, asked, ANSWER_LIMIT).await;
+        let reply = answered.map_err(|error| status(&error))?;
+        let done = reply.clone();
+        with_keeper(&self.keeper, move |keeper| keeper.record_answer(&node, &done, &operator)).await?;
+        Ok(Response::new(v1::AskResponse { reply: Some(reply) }))
+    }
+
+    async fn check_coordinator(
+        &self,
+        request: Request<v1::CheckCoordinatorRequest>,
+    ) -> Result<Response<v1::CheckCoordinatorResponse>, Status> {
+        caller(&self.keeper, &request, READERS)?;
+        Ok(Response::new(with_keeper(&self.keeper, |keeper| Ok(keeper.checkup())).await?))
+    }
+
+    async fn notify(
+        &self,
+        request: Request<v1::NotifyRequest>,
+    ) -> Result<Response<v1::NotifyResponse>, Status> {
+        let test = request.get_ref().test;
+        caller(&self.keeper, &request, if test { &[Role::Operator] } else { READERS })?;
+        let destinations = self.notifier.destinations(test).await;
+        Ok(Response::new(v1::NotifyResponse { destinations }))
+    }
+
+    type ReadStoreStream = store::Records;
+
+    async fn read_store(
+        &self,
+        request: Request<v1::ReadStoreRequest>,
+    ) -> Result<Response<Self::ReadStoreStream>, Status> {
+        let operator = operator(&self.keeper, &request, Right::ALL)?;
+        tracing::info!(operator, "sending a backup of the coordinator's state to an operator");
+        Ok(Response::new(store::records(&self.keeper).await?))
+    }
+
+    async fn open_page(
+        &self,
+        request: Request<v1::OpenPageRequest>,
+    ) -> Result<Response<v1::OpenPageResponse>, Status> {
+        let peer = caller(&self.keeper, &request, READERS)?;
+        let page = self.page.as_ref().ok_or_else(|| {
+            Status::failed_precondition(
+                "the coordinator's web page is not enabled. Hint: On the coordinator's machine, set \
+                 `page-listen` in /etc/liftlock/coordinator.toml and run `systemctl restart liftlock`",
+            )
+        })?;
+        let opened = page.open(peer, &request.get_ref().host);
+        let opened = opened.map_err(|error| status(&KeeperError::from(error)))?;
+        opened.map(Response::new).ok_or_else(|| {
+            Status::failed_precondition(
+                "the coordinator could not start its web page yet, and keeps trying. Hint: To see what is \
+                 wrong, run `journalctl -u liftlock` on the coordinator's machine",
+            )
+        })
+    }
+}
+
+/// Unless `refreshed` is true, adds a hint to a `version-not-offered` refusal: the nodes' package
+/// lists may be outdated.
+fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
+    if !refreshed && refusal.rule == "version-not-offered" {
+        refusal.message.push_str(
+            ". Note: The nodes' package lists may be outdated, and you do not have permission to update \
+             them. Hint: Ask an operator to run `liftlock versions`, which updates the lists",
+        );
+    }
+    refusal
+}
+
+/// Returns whether this question makes the agent change its node, or read whole backups or folders.
+fn starts_work(asked: &Kind) -> bool {
+    match asked {
+        Kind::ListBackups(_)
+        | Kind::DescribeEtcd(_)
+        | Kind::ShowProtectedPaths(_)
+        | Kind::DescribeWorkloads(_)
+        | Kind::ListCommands(_)
+        | Kind::ReadOutput(_)
+        | Kind::CheckMachine(_)
+        | Kind::DescribeAgent(_)
+        | Kind::PreviewAddons(_) => false,
+        Kind::PruneBackups(wanted) => !wanted.dry_run,
+        Kind::DescribeAgentPackage(wanted) => wanted.refresh,
+        Kind::VerifyBackups(_)
+        | Kind::CompareProtectedPaths(_)
+        | Kind::RehearseSnapshot(_)
+        | Kind::Invite(_)
+        | Kind::UpgradeAgent(_) => true,
+    }
+}
+
+/// The state of one client's watch on a rollout. It includes the last update sent to the client.
+struct Watched {
+    /// The id of the plan whose rollout the client watches. `None` until the newest rollout is
+    /// known. In an upgrade over several minor versions, the id changes whenever the next stop
+    /// begins.
+    id: Option<PlanId>,
+    last: Option<v1::Rollout>,
+}
+
+impl Watched {
+    /// Sends the rollout's state to the client if the state has changed. If the rollout is complete
+    /// and the upgrade path has another stop, also sends the state of that stop's rollout. Returns
+    /// `None` if the client will get no more updates.
+    async fn send_changes(
+        &mut self,
+        keeper: &Arc<Keeper>,
+        to: &mpsc::Sender<Result<v1::Rollout, Status>>,
+    ) -> Option<()> {
+        loop {
+            if keeper.stopping() {
+                let _ = to.send(Err(Status::unavailable("the coordinator is stopping"))).await;
+                return None;
+            }
+            let id = self.id.clone();
+            let rollout = match with_keeper(keeper, move |keeper| keeper.rollout(id.as_ref())).await {
+                Ok(rollout) => rollout,
+                Err(status) => {
+                    let _ = to.send(Err(status)).await;
+                    return None;
+                }
+            };
+            if self.last.as_ref() == Some(&rollout) {
+                return Some(());
+            }
+            self.id = rollout.plan.as_ref().and_then(|plan| plan.id.parse().ok());
+            self.last = Some(rollout.clone());
+            let (ended, next) = (rollout.ended_at_ms != 0, next_plan_id(&rollout));
+            to.send(Ok(rollout)).await.ok()?;
+            match next {
+                Some(next) => self.id = Some(next),
+                None => return (!ended).then_some(()),
+            }
+        }
+    }
+}
+
+/// The id of the next plan in the upgrade. `None` if there is no next plan, or if this rollout has
+/// not completed successfully.
+fn next_plan_id(rollout: &v1::Rollout) -> Option<PlanId> {
+    let reached = rollout.phase() == v1::RolloutPhase::Raised;
+    rollout.onward.first().filter(|_| reached)?.plan_id.parse().ok()
+}
+
+/// Asks every connected agent for new facts. Fails if an agent does not answer.
+async fn require_fresh_facts(keeper: &Arc<Keeper>, refresh_packages: bool) -> Result<(), Status> {
+    let silent = keeper.require_facts(refresh_packages).await;
+    if silent.is_empty() {
+        return Ok(());
+    }
+    let why: Vec<String> = silent.into_iter().map(|refusal| refusal.message).collect();
+    Err(Status::failed_precondition(message::joined(&why)))
+}
+
+/// Keeps as many of the newest events as fit into the size limit `bytes`. Returns them oldest
+/// first.
+fn newest_within(bytes: usize, mut events: Vec<v1::HistoryEvent>) -> Vec<v1::HistoryEvent> {
+    let mut total = 0;
+    let fits = |event: &&v1::HistoryEvent| {
+        // Add 8 bytes for the field tag and the length that protobuf writes before each event.
+        total += event.encoded_len() + 8;
+        total <= bytes
+    };
+    let kept = events.iter().rev().take_while(fits).count();
+    events.split_off(events.len() - kept)
+}
+
+/// Parses a string field of a gRPC message. An empty string becomes `None`.
+fn optional<T: FromStr<Err: std::error::Error>>(text: &str) -> Result<Option<T>, Status> {
+    if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(invalid) }
+}
+
+fn read_conduct(message: Option<v1::Conduct>) -> Result<Conduct, Status> {
+    // The error may say that a newer version of Liftlock is needed. Name the coordinator in the
+    // message, so that the operator knows which machine to update.
+    Conduct::try_from(message.unwrap_or_default()).map_err(|error| {
+        Status::invalid_argument(format!("the coordinator rejected the request. Cause: {error}"))
+    })
+}
+
+fn invalid(error: impl std::error::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// Converts a join token to an entry of the token list. A revoked token is shown as used, because
+/// revoked and used tokens are both invalid.
+fn token_entry(id: String, token: TokenRecord) -> v1::TokenEntry {
+    v1::TokenEntry {
+        id,
+        subject: token.subject.to_message().into(),
+        used: token.used_for.is_some() || token.revoked,
+        revoked: token.revoked,
+        expires_at_ms: token.expires_at_ms,
+        name: token.subject.name,
+        scope: token.scope.to_string(),
+    }
+}
+
+/// A client of this service. It does not limit the size of answers: they grow with the size of the
+/// cluster. The coordinator is trusted, because the user chose it.
+pub fn client(channel: Channel) -> OperatorServiceClient<Channel> {
+    OperatorServiceClient::new(channel).max_decoding_message_size(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_newest_events_are_returned_if_the_history_is_too_large() {
+        let event =
+            |sequence| v1::HistoryEvent { sequence, text: "x".repeat(1000), ..v1::HistoryEvent::default() };
+        let all: Vec<v1::HistoryEvent> = (1..=100).map(event).collect();
+        assert_eq!(newest_within(1024 * 1024, all.clone()), all);
+        let kept = newest_within(10_500, all);
+        assert_eq!((kept.len(), kept.last().map(|event| event.sequence)), (10, Some(100)));
+        assert!(v1::HistoryResponse { events: kept }.encoded_len() <= 10_500);
+        assert_eq!(newest_within(10, vec![event(1)]), []);
+    }
+}

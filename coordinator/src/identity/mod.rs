@@ -1,9 +1,0 @@
-//! Authentication: the coordinator's own CA, the certificates that it signs, and join tokens.
-
-pub mod authority;
-pub mod files;
-pub mod revocation;
-pub mod rotation;
-pub mod scope;
-pub mod subject;
-pub mod token;

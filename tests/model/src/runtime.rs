@@ -1,0 +1,94 @@
+//! Simulates the container runtime.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use liftlock_agent_host::lease::Permit;
+use liftlock_agent_host::{ContainerRuntime, HostResult, ImageStore, RunningContainer, RuntimeEndpoint};
+
+use super::kubeadm::SECOND_RUNTIME;
+use super::node::{NodeTwin, refusal};
+use super::world::World;
+use crate::rules::manifest::CRI_SOCKET;
+
+/// The folder in which the container runtime stores images.
+const IMAGES: &str = "/var/lib/containerd";
+
+/// The size of each image, in bytes.
+const IMAGE: u64 = 32 << 20;
+
+#[async_trait]
+impl ContainerRuntime for NodeTwin {
+    async fn endpoint(&self) -> HostResult<RuntimeEndpoint> {
+        let is_one_of_several = self.machine(|machine| machine.disk.exists(SECOND_RUNTIME.into()))?;
+        Ok(RuntimeEndpoint { url: CRI_SOCKET.to_owned(), is_one_of_several })
+    }
+
+    async fn running(&self) -> HostResult<Vec<RunningContainer>> {
+        let (now, boot_ms) = self.world(|world| (world.now(), world.unix_ms_at(&self.name, Duration::ZERO)));
+        // A container runtime reports Unix times, but the simulation stores monotonic times.
+        let unix_ns = |at: Duration| (Duration::from_millis(boot_ms) + at).as_nanos();
+        self.machine(|machine| {
+            let running = |name: &String, uid: String, image: &String, created: Duration| RunningContainer {
+                id: name.clone(),
+                name: name.clone(),
+                pod: format!("{name}-{}", machine.name),
+                namespace: "kube-system".to_owned(),
+                pod_uid: uid,
+                images: vec![image.clone()],
+                created_at_ns: i64::try_from(unix_ns(created)).unwrap_or(i64::MAX),
+            };
+            let lingering = machine.lingering.iter().filter(|(_, _, until)| *until > now);
+            let lingering =
+                lingering.map(|(name, image, _)| running(name, "ends".to_owned(), image, Duration::ZERO));
+            let containers = machine.containers.iter();
+            containers
+                .map(|(name, container)| {
+                    running(name, container.pod_uid(), &container.image, container.created)
+                })
+                .chain(lingering)
+                .collect()
+        })
+    }
+
+    async fn pods_with_sandboxes(&self) -> HostResult<BTreeSet<String>> {
+        Ok(self.world(|world| {
+            let bound = world.cluster.pods.values().filter(|pod| pod.node.as_deref() == Some(&self.name));
+            bound.map(|pod| pod.state.uid.clone()).collect()
+        }))
+    }
+
+    async fn stop(&self, _: &Permit, name: &str, _: Duration) -> HostResult<()> {
+        let refused = || refusal(&format!("cannot stop {name}"), CRI_SOCKET, "it does not answer", true);
+        let stop = |world: &mut World| world.end_container(&self.name, name);
+        self.change(&format!("stop the container {name}"), refused, stop).await
+    }
+
+    async fn stop_all(&self, permit: &Permit, grace: Duration) -> HostResult<()> {
+        let names: Vec<String> = self.machine(|machine| machine.containers.keys().cloned().collect())?;
+        for name in names {
+            self.stop(permit, &name, grace).await?;
+        }
+        self.machine(|machine| machine.lingering.clear())
+    }
+
+    async fn has_image(&self, image: &str) -> HostResult<bool> {
+        self.machine(|machine| machine.images.contains(image))
+    }
+
+    async fn pull(&self, image: &str) -> HostResult<()> {
+        let failure = || refusal(&format!("cannot pull {image}"), CRI_SOCKET, "not found", false);
+        if self.machine(|machine| machine.unpullable.contains(image))? {
+            return Err(failure());
+        }
+        self.change(&format!("pull {image}"), failure, |_| ()).await?;
+        self.machine(|machine| machine.images.insert(image.to_owned())).map(drop)
+    }
+
+    async fn image_store(&self) -> HostResult<ImageStore> {
+        let sizes =
+            self.machine(|machine| machine.images.iter().map(|image| (image.clone(), IMAGE)).collect())?;
+        Ok(ImageStore { folder: Some(IMAGES.into()), sizes })
+    }
+}

@@ -1,0 +1,38 @@
+//! Simulated rollouts with random faults. They run Liftlock's production code: `keeper` and `core`
+//! of the coordinator, and `session`, `engine` and `steps` of the agent. This code runs in virtual
+//! time, on a cluster that is simulated in memory ([`liftlock_model`]).
+//!
+//! Only Liftlock's environment is simulated: the machines, the agents' disk, the coordinator's
+//! store, the network, the clocks and the threads. Each run follows a schedule of faults, which is
+//! generated from a seed. A run takes a few milliseconds, so very many schedules can be tested. The
+//! same seed always gives the same run, message by message.
+
+#![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
+#![expect(clippy::indexing_slicing, reason = "the stand-ins index JSON that they made themselves")]
+
+mod disk;
+pub mod features;
+mod hooks_and_alerts;
+mod invariants;
+mod lease_invariants;
+mod network;
+mod points;
+pub mod powercut;
+mod process;
+pub mod random;
+pub mod run;
+pub mod sabotage;
+pub mod schedule;
+mod search;
+mod store;
+pub mod violation;
+pub mod workload;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use points::every_point;
+pub use search::{Report, authority, main, shortest, simulate};
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,1186 @@
+//! Simulates one upgrade with one schedule of faults. The simulation includes the agents, a
+//! coordinator, their network and an operator. All of them run in one thread and in virtual time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use liftlock_agent::identity::{Enrolled, IdentityStore};
+use liftlock_agent::session::AgentContext;
+use liftlock_agent_node::redeploy::import::import;
+use liftlock_agent_steps as steps;
+use liftlock_document::UpgradePlan;
+use liftlock_identity::authority::Authority;
+use liftlock_identity::clock::Clock as CoordinatorClock;
+use liftlock_keeper::{Keeper, LEASE_TTL_MS, Order};
+use liftlock_model::{Budget, Fault, Meanwhile, Picture, Shape, Twin, World};
+use liftlock_proto::name::NodeName;
+use liftlock_proto::retention::Retention;
+use liftlock_proto::v1;
+use liftlock_proto::v1::agent_message::Message as FromAgent;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
+use liftlock_trust::enrollment::Identity;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::disk::SimulatedDisk;
+use super::features::HOOK;
+use super::hooks_and_alerts::Outside;
+use super::invariants::Invariants;
+use super::network::{Arrived, Network, NodeTransport};
+use super::process::{Polled, Process, Started};
+use super::random::Random;
+use super::sabotage::{Sabotage, step_table};
+use super::schedule::{Commit, End, Moment, Outage, Schedule, ScheduledFault, Verb};
+use super::store::SimulatedStore;
+use super::violation::{Invariant, Violation};
+use super::workload::{FROM, NEW, TO, TOO_LONG, WINDOW, Wanted};
+
+/// How many messages can be queued for an agent. The coordinator's gRPC service has the same limit.
+const OUTBOX: usize = 64;
+
+/// The time limit of a simulated rollout. If a rollout takes longer, the simulation reports that it
+/// never ends.
+const PATIENCE: Duration = Duration::from_hours(6);
+
+/// How long the simulation continues after the end of a rollout. In this time the last messages
+/// arrive, and the kubelets finish their work.
+const AFTERMATH: Duration = Duration::from_secs(90);
+
+/// The time after which the kernel has written cached data to the disk, even if no program syncs
+/// the data.
+const WRITE_BACK: Duration = Duration::from_secs(35);
+
+/// How long the deliberate bug [`Sabotage::OldFirst`] is active.
+const OLD_FIRST: Duration = Duration::from_mins(3);
+
+/// The time after which systemd restarts a program that has ended (`RestartSec`).
+const RESTART: Duration = Duration::from_secs(1);
+
+/// The result of one simulation run.
+#[derive(Debug, Clone, Default)]
+pub struct Ended {
+    /// The state of the rollout when it ended or halted for the first time. The value stays the
+    /// same if an operator later continues the rollout.
+    pub end: Option<Outcome>,
+    /// Whether a plan was ever applied.
+    pub applied: bool,
+    /// The number of simulated events: one for each message that arrived at the coordinator, and
+    /// one for each simulated point in time.
+    pub events: u64,
+    /// How often each kind of fault occurred.
+    pub struck: BTreeMap<&'static str, u64>,
+    /// The first violation of an invariant.
+    pub violation: Option<Violation>,
+    /// The full log of the run. Empty unless the log was requested.
+    pub story: Vec<String>,
+}
+
+/// The state in which a rollout stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// Every node runs the target version.
+    Raised,
+    /// Every node is in the same state as before the rollout.
+    RolledBack,
+    /// An operator has aborted the rollout.
+    Aborted,
+    /// The rollout waits for an operator's decision.
+    Asks,
+}
+
+/// The whole simulated world.
+struct Simulation<'a> {
+    schedule: &'a Schedule,
+    sabotage: Option<Sabotage>,
+    authority: &'a Arc<Authority>,
+    invariants: Invariants,
+    random: Random,
+    twin: Twin,
+    network: Network,
+    nodes: BTreeMap<String, Node>,
+    store: SimulatedStore,
+    clock_ahead_ms: i64,
+    keeper: Option<Keeper>,
+    outside: Outside,
+    /// The time at which the stopped coordinator starts again.
+    coordinator_back: Option<Duration>,
+    /// The faults that are scheduled for a fixed time, earliest first.
+    timed: BTreeMap<(Duration, usize), ScheduledFault>,
+    began: Duration,
+    now: Duration,
+    operator: Operator,
+    events: u64,
+    /// The state of each node at the start.
+    pictures: BTreeMap<String, Picture>,
+    /// The state of the nodes at the start of each stop. The key is the number of the stop's
+    /// rollout. The first stop has no entry.
+    at_stops: BTreeMap<u64, AtStop>,
+    seen_commits: u64,
+}
+
+/// The state of the nodes before one stop of an upgrade path.
+#[derive(Default)]
+struct AtStop {
+    pictures: BTreeMap<String, Picture>,
+    /// True once the rollout for this stop has granted its first lease. From then on, the rollout
+    /// may modify the nodes.
+    started: bool,
+}
+
+struct Node {
+    disk: SimulatedDisk,
+    process: Option<Process>,
+    /// The time at which the stopped agent will start again, and the kind of fault that stopped it.
+    /// `None` while the agent runs.
+    back: Option<(Duration, End)>,
+    stopped_until: Option<Duration>,
+    disk_full_until: Option<Duration>,
+}
+
+/// The state of the simulated operator, such as which actions it has already taken.
+#[derive(Default)]
+struct Operator {
+    applied: bool,
+    /// Whether a plan was ever applied.
+    ever_applied: bool,
+    /// Why the last plan was refused.
+    refused: String,
+    /// The time at which the simulated operator checks the rollout again.
+    looks_at: Duration,
+    /// The outcome of the rollout, recorded the first time that it ends or halts.
+    rest: Option<Outcome>,
+    retries: u32,
+    rollbacks: u32,
+    ended_at: Option<Duration>,
+    /// The time at which a rollout with skipped nodes began to wait for a decision. The simulated
+    /// operator does not decide at once, so that the containers on the skipped nodes have time to
+    /// restart.
+    rests_since: Option<Duration>,
+}
+
+/// The coordinator's clock.
+struct WallClock {
+    twin: Twin,
+    ahead_ms: i64,
+}
+
+impl CoordinatorClock for WallClock {
+    fn unix_ms(&self) -> u64 {
+        self.twin.world().unix_ms("coordinator").saturating_add_signed(self.ahead_ms)
+    }
+
+    fn steady_ms(&self) -> u64 {
+        u64::try_from(self.twin.world().now().as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+/// Runs one simulation with the faults in `schedule`. If `keep_log` is true, the result contains a
+/// log of everything that happened.
+pub fn run(
+    schedule: &Schedule,
+    sabotage: Option<Sabotage>,
+    authority: &Arc<Authority>,
+    keep_log: bool,
+) -> Ended {
+    let mut simulation = Simulation::new(schedule, sabotage, authority, keep_log);
+    simulation.go_on();
+    let Simulation { invariants, operator, events, .. } = simulation;
+    let violation = invariants.first_violation();
+    let invariants = std::mem::take(&mut *invariants.lock());
+    Ended {
+        end: operator.rest,
+        applied: operator.ever_applied,
+        events,
+        struck: invariants.struck,
+        violation,
+        story: invariants.story.unwrap_or_default(),
+    }
+}
+
+impl<'a> Simulation<'a> {
+    fn new(
+        schedule: &'a Schedule,
+        sabotage: Option<Sabotage>,
+        authority: &'a Arc<Authority>,
+        keep_log: bool,
+    ) -> Self {
+        let Schedule { control_planes, workers, .. } = *schedule;
+        let twin = Twin::new(Shape { control_planes, workers, version: FROM, offered: TO });
+        let began = {
+            let mut world = twin.world();
+            if let Some(node) = schedule.cordoned.as_ref().and_then(|node| world.cluster.nodes.get_mut(node))
+            {
+                node.unschedulable = true;
+            }
+            if schedule.wanted.target() > TO {
+                world.offered.push(schedule.wanted.target());
+            }
+            if let Some(machine) = schedule.wanted.joins() {
+                world.add_machine(machine, FROM);
+            }
+            for node in schedule.nodes() {
+                if world.cluster.nodes.contains_key(&node) {
+                    world.cluster.add_pod("app", &node, |_| {});
+                }
+            }
+            set_up_pools(&mut world, schedule);
+            schedule.around.lay(&mut world);
+            // Give the pods random grace periods, so that some drains take long enough to need a
+            // renewal of the lease.
+            let mut random = Random::apart(schedule.seed, 4);
+            for pod in world.cluster.pods.values_mut() {
+                pod.grace = random.time(500..40_000);
+            }
+            if let Some(dead) = schedule.wanted.dead() {
+                world.strike(dead, Fault::PowerFails);
+            }
+            world.now()
+        };
+        let mut names = schedule.nodes();
+        names.retain(|node| schedule.wanted.dead() != Some(node));
+        let invariants = Invariants::new(schedule, keep_log, began);
+        twin.world().watch(Arc::new(invariants.clone()));
+        let node = |name: &String| {
+            let disk = SimulatedDisk::new(name, &invariants, sabotage);
+            let disk = if schedule.around.redeploy { disk.in_machine(&twin) } else { disk };
+            let back = Some((began, End::Agent));
+            let node = Node { disk, process: None, back, stopped_until: None, disk_full_until: None };
+            (name.clone(), node)
+        };
+        let timed = schedule.faults.iter().enumerate();
+        let timed = timed.filter_map(|(index, one)| Some(((began + one.at()?, index), one.clone())));
+        Self {
+            schedule,
+            sabotage,
+            authority,
+            random: Random::apart(schedule.seed, 3),
+            network: Network::new(schedule.seed, &invariants, sabotage),
+            nodes: names.iter().map(node).collect(),
+            store: SimulatedStore::new(&invariants, &schedule.faults),
+            clock_ahead_ms: i64::try_from(schedule.around.clock_ahead.as_millis()).unwrap_or_default(),
+            keeper: None,
+            outside: Outside::new(&schedule.around, sabotage, &invariants, began),
+            coordinator_back: Some(began),
+            timed: timed.collect(),
+            began,
+            now: began,
+            operator: Operator { looks_at: began + Duration::from_secs(1), ..Operator::default() },
+            events: 0,
+            pictures: names
+                .iter()
+                .filter_map(|node| Some((node.clone(), twin.world().picture(node)?)))
+                .collect(),
+            at_stops: BTreeMap::new(),
+            seen_commits: 0,
+            invariants,
+            twin,
+        }
+    }
+
+    fn go_on(&mut self) {
+        self.invariants.tick(self.now);
+        self.network.tick(self.now);
+        loop {
+            let mut moved = self.come_back();
+            moved |= self.faults();
+            moved |= self.processes();
+            moved |= self.network.pump();
+            moved |= self.arrivals();
+            moved |= self.outside();
+            moved |= self.operator();
+            if self.invariants.first_violation().is_some() {
+                return;
+            }
+            if moved {
+                continue;
+            }
+            if let Some(at) = self.operator.ended_at {
+                if !self.all_is_well() || self.network.is_parted() {
+                    self.operator.ended_at = Some(self.now);
+                } else if self.now >= at + AFTERMATH {
+                    return self.look_at_the_end();
+                }
+            }
+            if self.now > self.began + PATIENCE {
+                // The rollout may never have started, for example if an early power cut broke the
+                // only control plane.
+                if self.keeper.is_some() && self.rollout().is_none() {
+                    if self.schedule.must_be_applied() {
+                        let seen = format!("no plan was applied in {PATIENCE:?}: {}", self.operator.refused);
+                        self.invariants.broken(Invariant::Applied, seen);
+                    }
+                    return;
+                }
+                let seen =
+                    format!("the rollout has not ended after {PATIENCE:?}: {}", self.describe_progress());
+                return self.invariants.broken(Invariant::Ends, seen);
+            }
+            self.time_passes();
+        }
+    }
+
+    /// The newest rollout. `None` if there is no rollout, or if the coordinator is not running.
+    fn rollout(&self) -> Option<v1::Rollout> {
+        self.keeper.as_ref()?.rollout(None).ok()
+    }
+
+    /// Advances the simulated time to the next moment at which anything happens.
+    fn time_passes(&mut self) {
+        let backs = self.nodes.values().flat_map(|node| {
+            let back = node.back.map(|(at, _)| at);
+            back.into_iter().chain(node.stopped_until).chain(node.disk_full_until)
+        });
+        let others = self.network.next().into_iter().chain(self.coordinator_back).chain(backs);
+        let others = others.chain(self.outside.next());
+        let others = others.chain(self.timed.keys().next().map(|(at, _)| *at));
+        let next = others.chain([self.operator.looks_at]).filter(|at| *at > self.now).min();
+        let mut world = self.twin.world();
+        if let Some(next) = next {
+            world.wake_at(next);
+        }
+        world.advance();
+        drop(world);
+        self.events += 1;
+        self.clock_follows();
+    }
+
+    /// Copies the current time from the simulated cluster, whose clock may have advanced.
+    fn clock_follows(&mut self) {
+        self.now = self.twin.world().now();
+        self.invariants.tick(self.now);
+        self.network.tick(self.now);
+    }
+
+    /// Polls each agent until it can make no more progress. Returns whether any agent made
+    /// progress.
+    fn processes(&mut self) -> bool {
+        let mut moved = false;
+        let names: Vec<String> = self.nodes.keys().cloned().collect();
+        for name in names {
+            while let Some(node) = self.nodes.get_mut(&name) {
+                if node.stopped_until.is_some() {
+                    break;
+                }
+                let Some(process) = &mut node.process else { break };
+                let polled = process.poll();
+                if polled == Polled::Nothing {
+                    break;
+                }
+                moved = true;
+                if polled == Polled::Ended {
+                    self.end_process(&name, End::Agent, RESTART);
+                } else {
+                    self.invariants.awaits(&name);
+                    self.carry_out_ends();
+                }
+            }
+        }
+        moved
+    }
+
+    /// Stops the agents and machines whose planned faults have just been triggered.
+    fn carry_out_ends(&mut self) {
+        let ended = std::mem::take(&mut self.invariants.lock().ended);
+        for (name, what, away) in ended {
+            self.end_process(&name, what, away);
+        }
+    }
+
+    fn end_process(&mut self, name: &str, what: End, away: Duration) {
+        let Some(node) = self.nodes.get_mut(name) else { return };
+        node.process = None;
+        node.stopped_until = None;
+        node.back = Some((self.now + away, what));
+        self.network.process_ended(name, what.cuts_power());
+        if what.cuts_power() {
+            self.twin.world().strike(name, Fault::PowerFails);
+            if let Some(path) = self.manifest_in_flight(name) {
+                let mut world = self.twin.world();
+                world.change(name, |machine| match what {
+                    End::PowerAndManifest => {
+                        machine.disk.remove(path.as_str().into());
+                    }
+                    End::PowerEmptiesManifest => machine.disk.put(path.as_str(), "", 0o600),
+                    _ => {}
+                });
+            }
+        }
+        self.invariants.log(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
+    }
+
+    /// Returns the static pod manifest that was last written or moved on the node `name`. Returns
+    /// `None` if a power cut can no longer undo that change, or if there was no change.
+    fn manifest_in_flight(&self, name: &str) -> Option<String> {
+        let world = self.twin.world();
+        let unsynced = world.machine(name)?.unsynced.iter();
+        let manifests = unsynced.filter(|(path, at)| {
+            path.starts_with("/etc/kubernetes/manifests/") && **at + WRITE_BACK > self.now
+        });
+        manifests.max_by_key(|(_, at)| **at).map(|(path, _)| path.clone())
+    }
+
+    /// Restarts the agents, machines and coordinators whose downtime is over.
+    fn come_back(&mut self) -> bool {
+        let now = self.now;
+        let mut moved = false;
+        let names: Vec<String> = self.nodes.keys().cloned().collect();
+        for name in names {
+            let Some(node) = self.nodes.get_mut(&name) else { continue };
+            if node.disk_full_until.is_some_and(|until| until <= now) {
+                node.disk_full_until = None;
+                node.disk.fill(false);
+            }
+            if node.stopped_until.is_some_and(|until| until <= now) {
+                node.stopped_until = None;
+                moved = true;
+            }
+            if let Some((_, what)) = node.back.take_if(|(at, _)| *at <= now) {
+                node.disk.agent_starts(what.cuts_power());
+                let meanwhile =
+                    if what == End::AgentOnly { Meanwhile::Ended } else { Meanwhile::StillRunning };
+                self.twin.restart(&name, meanwhile);
+                self.clock_follows();
+                self.start_agent(&name);
+                moved = true;
+            }
+        }
+        if self.coordinator_back.is_some_and(|at| at <= now) {
+            self.coordinator_back = None;
+            self.start_coordinator();
+            moved = true;
+        }
+        moved
+    }
+
+    fn start_agent(&mut self, name: &str) {
+        let Some(node) = self.nodes.get_mut(name) else { return };
+        let (Ok(node_name), Ok(coordinator)) = (name.parse::<NodeName>(), "https://coordinator:7443".parse())
+        else {
+            return;
+        };
+        self.invariants.log(|| format!("{name}: the agent starts"));
+        let (started, host) = (Started::default(), self.twin.host(name));
+        let resources = self.twin.resources(name);
+        let clock = Arc::clone(&host.clock);
+        let transport = NodeTransport { network: self.network.clone(), node: name.to_owned(), clock };
+        let place = AgentContext {
+            host: host.clone(),
+            resources: resources.clone(),
+            node: node_name.clone(),
+            disk: Arc::new(node.disk.clone()),
+            steps: step_table(self.sabotage),
+            preparations: Arc::new(steps::preparation),
+            tasks: Arc::new(started.clone()),
+            transport: Arc::new(transport),
+            // Keep only one backup, so that the agent removes as many backups as it is allowed to.
+            retention: Retention { keep: Some(1), ..Retention::default() },
+        };
+        let store = IdentityStore::new(Arc::new(node.disk.clone()), "/var/lib/liftlock/identity".into());
+        let identity =
+            Identity { key_pem: String::new(), certificate_pem: String::new(), ca_pem: String::new() };
+        // These values are never used. The simulated connection has no TLS, and the certificate
+        // does not expire.
+        let enrolled = Enrolled {
+            identity,
+            coordinator,
+            node: node_name.clone(),
+            renew_at_ms: u64::MAX,
+            ends_at_ms: u64::MAX,
+        };
+        // If the node's system was replaced, import the saved data before the agent starts, and
+        // retry until the import succeeds. On a real node, a systemd unit does this.
+        let (invariants, name) = (self.invariants.clone(), name.to_owned());
+        let before = async move {
+            let Some(replacement) = resources.redeploy else { return };
+            invariants.imports(&name, true);
+            while let Err(error) = import(&host, &node_name, &replacement.store, None).await {
+                invariants.log(|| format!("{name}: the import failed: {error}"));
+                host.clock.sleep(RESTART).await;
+            }
+            invariants.imports(&name, false);
+        };
+        node.process = Some(Process::start(place, started, store, enrolled, before));
+    }
+
+    fn start_coordinator(&mut self) {
+        self.invariants.log(|| "the coordinator starts".to_owned());
+        self.store.coordinator_starts();
+        let clock = WallClock { twin: self.twin.clone(), ahead_ms: self.clock_ahead_ms };
+        let keeper = Keeper::open(Box::new(self.store.clone()), Arc::clone(self.authority), Box::new(clock));
+        match keeper {
+            Ok(keeper) => {
+                let keeper = keeper.with_gate_recheck().with_taints(true);
+                let keeper = keeper.with_hooks([HOOK.to_owned()].into());
+                let asks = self.schedule.around.alarms.is_some();
+                self.keeper = Some(if asks { keeper.asking_for_alerts() } else { keeper });
+                self.network.listen(true);
+            }
+            Err(_) => self.coordinator_back = Some(self.now + RESTART),
+        }
+        self.coordinator_lives_on();
+    }
+
+    fn end_coordinator(&mut self, away: Duration) {
+        self.invariants.log(|| format!("the coordinator has ended, and starts again after {away:?}"));
+        self.keeper = None;
+        self.outside.end();
+        self.network.listen(false);
+        self.coordinator_back = Some(self.now + away);
+    }
+
+    /// Schedules a restart of the coordinator if it has crashed at a commit, or if its store is
+    /// full. Call this function after each action of the coordinator.
+    fn coordinator_lives_on(&mut self) {
+        if let Some(away) = self.store.ended() {
+            self.end_coordinator(away);
+        } else if let Some(lasts) = self.store.full()
+            && self.coordinator_back.is_none()
+        {
+            // The store is full. The coordinator keeps running, but cannot store anything until an
+            // operator frees disk space and restarts it.
+            self.coordinator_back = Some(self.now + lasts);
+        }
+    }
+
+    /// Runs the coordinator's hooks, and asks Prometheus for alerts. Returns whether there was
+    /// anything to do.
+    fn outside(&mut self) -> bool {
+        let Some(keeper) = &self.keeper else { return false };
+        let moved = self.outside.go_on(keeper, self.now);
+        // Check whether the coordinator needs a restart. The store may have become full when the
+        // coordinator tried to record a hook call.
+        self.coordinator_lives_on();
+        if moved {
+            self.watch_grants();
+        }
+        moved
+    }
+
+    /// Gives the coordinator the messages that have arrived. Returns whether there were any.
+    fn arrivals(&mut self) -> bool {
+        let mut moved = false;
+        while let Some(arrived) = self.network.arrive() {
+            moved = true;
+            self.events += 1;
+            self.hear(arrived);
+            self.coordinator_lives_on();
+            self.watch_grants();
+        }
+        moved
+    }
+
+    fn hear(&mut self, arrived: Arrived) {
+        let Some(keeper) = &self.keeper else { return };
+        let Arrived { connection, node, session, message } = arrived;
+        let Ok(name) = node.parse::<NodeName>() else { return };
+        if self.listens_to_no(&node, message.as_ref()) {
+            return;
+        }
+        match (message, session) {
+            (None, Some(session)) => keeper.close_session(&name, session),
+            (Some(FromAgent::Hello(hello)), None) => {
+                self.invariants.log(|| {
+                    let held = hello.held.as_ref().map(|held| (held.fencing_token, held.ended.is_some()));
+                    format!(
+                        "{node} connects; its newest fencing token is {}, its lease is {held:?}",
+                        hello.highest_token
+                    )
+                });
+                let (outbox, inbox) = mpsc::channel(OUTBOX);
+                match keeper.open_session(&name, None, hello, outbox) {
+                    Ok(session) => self.network.opened(connection, session, inbox),
+                    Err(error) => {
+                        self.network.refuse(connection, Status::failed_precondition(error.to_string()));
+                    }
+                }
+            }
+            // The session has already ended, so ignore a closed stream or a late message from the
+            // agent.
+            (_, None) => {}
+            (Some(message), Some(session)) => match keeper.handle_message(&name, session, message) {
+                Ok(true) => {}
+                Ok(false) => self.network.refuse(connection, Status::aborted("the session has ended")),
+                Err(error) => {
+                    keeper.close_session(&name, session);
+                    self.network.refuse(connection, Status::invalid_argument(error.to_string()));
+                }
+            },
+        }
+    }
+
+    /// Does two things if the store has new commits:
+    ///
+    /// - It records the state of the nodes at the start of each stop, except the first stop.
+    /// - It simulates the deliberate bug `Sabotage::TwoLeases`, if that bug is selected.
+    fn watch_grants(&mut self) {
+        let commits = self.store.commits();
+        if commits == self.seen_commits || self.keeper.is_none() {
+            return;
+        }
+        self.seen_commits = commits;
+        self.look_at_the_stop();
+        if self.sabotage == Some(Sabotage::TwoLeases) {
+            self.lease_another();
+        }
+    }
+
+    /// Records the state of the nodes at the start of each stop except the first. If a stop is
+    /// rolled back, the nodes must return to the state recorded for that stop.
+    fn look_at_the_stop(&mut self) {
+        let Some(stop) = self.store.newest().filter(|number| *number > 1) else { return };
+        let started = !self.store.leases().is_empty();
+        if self.at_stops.get(&stop).is_some_and(|at_stop| at_stop.started) {
+            return;
+        }
+        let pictures =
+            self.nodes.keys().filter_map(|node| Some((node.clone(), self.picture(node)?))).collect();
+        self.at_stops.insert(stop, AtStop { pictures, started });
+    }
+
+    /// Simulates the deliberate bug `Sabotage::TwoLeases`: while one node has a lease, the next
+    /// node of the plan gets a lease too.
+    fn lease_another(&mut self) {
+        let Some(rollout) = self.rollout() else { return };
+        let Some(plan) = &rollout.plan else { return };
+        let leased = rollout.nodes.iter().position(|node| node.phase() == v1::NodePhase::Leased);
+        let Some(leased) = leased.filter(|leased| rollout.nodes[*leased].step.is_empty()) else { return };
+        let Some(next) = plan.nodes.get(leased + 1) else { return };
+        self.forge_lease(plan, next, rollout.nodes[leased].fencing_token + 1);
+    }
+
+    /// Sends a forged lease to a node, as if the coordinator had granted it.
+    fn forge_lease(&self, plan: &v1::Plan, node: &v1::PlannedNode, token: u64) {
+        let grant = v1::Grant {
+            plan_id: plan.id.clone(),
+            plan_hash: plan.hash.clone(),
+            fencing_token: token,
+            ttl_ms: LEASE_TTL_MS,
+            role: node.role,
+            steps: node.steps.clone(),
+            purpose: v1::Purpose::Raise.into(),
+            known: Vec::new(),
+            approval: None,
+        };
+        self.network.forge(&node.name, &ToAgent::Grant(grant));
+    }
+
+    /// While the deliberate bug `Sabotage::OldFirst` is active, returns the name of the node that
+    /// is being replaced. Otherwise returns `None`.
+    fn old_first(&self) -> Option<&str> {
+        let lasts = self.sabotage == Some(Sabotage::OldFirst) && self.now <= self.began + OLD_FIRST;
+        match &self.schedule.wanted {
+            Wanted::Replacement { old, dead: false } if lasts => Some(old),
+            _ => None,
+        }
+    }
+
+    /// Simulates the deliberate bug `Sabotage::OldFirst`: while the rollout is paused, the node
+    /// that is being replaced gets a lease. Returns whether the bug is still active.
+    fn lets_the_old_leave_first(&mut self, rollout: &v1::Rollout) -> bool {
+        let Some(old) = self.old_first() else { return false };
+        let is_prepared =
+            |node: &v1::RolloutNode| node.name == old && node.phase() == v1::NodePhase::Prepared;
+        if rollout.nodes.iter().any(is_prepared)
+            && let Some(plan) = &rollout.plan
+            && let Some(node) = plan.nodes.iter().find(|node| node.name == old)
+        {
+            self.forge_lease(plan, node, 1);
+        }
+        true
+    }
+
+    /// Returns true if an agent's message must be hidden from the coordinator.
+    ///
+    /// The deliberate bug `Sabotage::OldFirst` forges a lease. The coordinator must not see any
+    /// message about that lease: neither renewal requests, nor step reports, nor the report that
+    /// the lease has ended. If the agent asks to renew the lease, this function answers in place of
+    /// the coordinator.
+    fn listens_to_no(&self, node: &str, message: Option<&FromAgent>) -> bool {
+        if self.old_first() != Some(node) {
+            return false;
+        }
+        if let Some(FromAgent::RenewLease(renewal)) = message {
+            let renewed = v1::LeaseRenewed { fencing_token: renewal.fencing_token, ttl_ms: LEASE_TTL_MS };
+            self.network.forge(node, &ToAgent::LeaseRenewed(renewed));
+        }
+        matches!(message, Some(FromAgent::RenewLease(_) | FromAgent::StepReport(_) | FromAgent::LeaseEnd(_)))
+    }
+
+    /// Carries out the faults whose time has come.
+    fn faults(&mut self) -> bool {
+        let mut moved = false;
+        while let Some(entry) = self.timed.first_entry() {
+            if entry.key().0 > self.now {
+                break;
+            }
+            let fault = entry.remove();
+            moved = true;
+            self.invariants.strikes(&fault);
+            self.strike(fault);
+        }
+        moved
+    }
+
+    fn strike(&mut self, fault: ScheduledFault) {
+        let now = self.now;
+        match fault {
+            ScheduledFault::Ends { node, what, away, .. } => {
+                if self.nodes.get(&node).is_some_and(|node| node.process.is_some()) {
+                    self.end_process(&node, what, away);
+                }
+            }
+            ScheduledFault::Outage { of, lasts, .. } => self.interrupt(&of, now + lasts),
+            ScheduledFault::Reset { node, .. } => self.network.reset(&node),
+            ScheduledFault::CoordinatorEnds { away, .. } => self.end_coordinator(away),
+            ScheduledFault::CoordinatorRestored { copy, away, .. } => {
+                if self.store.put_back(copy) {
+                    self.end_coordinator(away);
+                }
+            }
+            ScheduledFault::ClockSet { node, by_ms, .. } => {
+                let machine = node.unwrap_or_else(|| "coordinator".to_owned());
+                self.twin.world().wall_clock_off_by.insert(machine, by_ms);
+            }
+            ScheduledFault::Order { verb, .. } => {
+                self.order(&verb);
+            }
+            // These faults have no fixed time. They are triggered elsewhere, by a change on a node
+            // or by a commit to the store.
+            ScheduledFault::ChangeFails { .. }
+            | ScheduledFault::ChildDies { .. }
+            | ScheduledFault::StoreFull { .. } => {}
+        }
+    }
+
+    /// Starts an outage of a disk, an agent, a network or the API. The outage lasts until the time
+    /// `until`.
+    fn interrupt(&mut self, of: &Outage, until: Duration) {
+        match of {
+            Outage::Disk(node) => {
+                if let Some(node) = self.nodes.get_mut(node) {
+                    node.disk.fill(true);
+                    node.disk_full_until = Some(until);
+                }
+            }
+            Outage::Agent(node) => {
+                if let Some(node) = self.nodes.get_mut(node).filter(|node| node.process.is_some()) {
+                    node.stopped_until = Some(until);
+                }
+            }
+            Outage::Network(node, way) => self.network.part(node, *way, until),
+            Outage::Api => {
+                let mut world = self.twin.world();
+                world.api_is_away_until = until;
+                world.wake_at(until);
+            }
+        }
+    }
+
+    fn order(&mut self, verb: &Verb) -> bool {
+        let Some(keeper) = &self.keeper else { return false };
+        let named = |name: &String| name.parse::<NodeName>().ok();
+        let order = match verb {
+            Verb::Pause => Order::Pause,
+            Verb::Resume => Order::Resume,
+            Verb::Abort => Order::Abort,
+            Verb::Retry(node) => match named(node) {
+                Some(node) => Order::Retry(node),
+                None => return false,
+            },
+            Verb::RollBackNode(node) => Order::Rollback(named(node)),
+            Verb::RollBackCluster => Order::Rollback(None),
+            Verb::Edit => return self.edit(),
+        };
+        let result = keeper.order(&order, "simulated");
+        self.invariants.log(|| format!("an operator orders {verb:?}: {result:?}"));
+        let taken = result.is_ok();
+        self.coordinator_lives_on();
+        self.watch_grants();
+        taken
+    }
+
+    /// Simulates an operator who adds maintenance windows to the rollout with `liftlock edit`.
+    /// Checks that the edit changes nothing else.
+    fn edit(&mut self) -> bool {
+        let Some(keeper) = &self.keeper else { return false };
+        let before = keeper.rollout(None);
+        let conduct = self.schedule.conduct_inside(WINDOW);
+        let document = UpgradePlan::new(self.schedule.wanted.target(), self.schedule.policy());
+        let result = match self.sabotage {
+            Some(Sabotage::EditsAreLost) => before.as_ref().map(drop).map_err(ToString::to_string),
+            Some(Sabotage::EditsAbort) => {
+                keeper.order(&Order::Abort, "simulated").map_err(|error| error.to_string())
+            }
+            _ => keeper.edit(&document.with_conduct(conduct), "simulated").map_err(|error| error.to_string()),
+        };
+        self.invariants.log(|| format!("an operator edits: {result:?}"));
+        if let (Ok(()), Ok(before), Ok(after)) = (&result, before, keeper.rollout(None)) {
+            let sealed = |rollout: &v1::Rollout| rollout.plan.as_ref().map(|plan| plan.hash.clone());
+            let ended = |rollout: &v1::Rollout| {
+                let phase = rollout.phase();
+                [v1::RolloutPhase::Aborted, v1::RolloutPhase::RolledBack].contains(&phase)
+            };
+            if sealed(&before) != sealed(&after) || ended(&before) != ended(&after) {
+                let seen = format!("it was {:?} and is {:?}", before.phase(), after.phase());
+                self.invariants.broken(Invariant::EditsConduct, seen);
+            }
+            self.invariants.lock().leases.edited = true;
+        }
+        self.coordinator_lives_on();
+        self.watch_grants();
+        result.is_ok()
+    }
+
+    /// Lets the simulated operator act. The operator either applies a plan, or decides how a
+    /// waiting rollout continues.
+    fn operator(&mut self) -> bool {
+        if self.now < self.operator.looks_at || self.operator.ended_at.is_some() {
+            return false;
+        }
+        self.operator.looks_at = self.now + Duration::from_secs(3);
+        let Some(keeper) = &self.keeper else { return false };
+        // Let the keeper check whether a waiting rollout can continue. In the real coordinator, a
+        // timer makes this call at about the same interval.
+        keeper.recheck_rollout();
+        // If a rollout exists, the plan was applied. The operator may not know this, because the
+        // coordinator can crash after it has stored the rollout and before it answers.
+        self.operator.applied |= keeper.rollout(None).is_ok();
+        self.operator.ever_applied |= self.operator.applied;
+        if !self.operator.applied && self.sabotage == Some(Sabotage::PlansAreLost) {
+            return false;
+        }
+        if !self.operator.applied {
+            let (policy, mut conduct) = (self.schedule.policy(), self.schedule.conduct());
+            if self.sabotage == Some(Sabotage::LongWindows) && !conduct.windows.is_empty() {
+                conduct = self.schedule.conduct_inside(WINDOW + TOO_LONG);
+            }
+            let path = match keeper.plan_with_conduct(self.schedule.wanted.target(), &policy, &conduct) {
+                Ok(path) => path,
+                Err(refusals) => {
+                    let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
+                    self.operator.refused = why.join("; ");
+                    self.invariants.log(|| format!("no plan is made: {}", self.operator.refused));
+                    // The agents sent their facts at startup. If an outage affected those facts,
+                    // every plan is refused. So if there is still no plan after 30 minutes, request
+                    // new facts. (The real `liftlock plan` always requests new facts.)
+                    if self.now > self.began + Duration::from_mins(30) {
+                        keeper.request_facts();
+                    }
+                    return false;
+                }
+            };
+            let applied = keeper.apply_with_conduct(&path, &conduct, None, "simulated");
+            self.invariants.log(|| format!("an operator applies the plan: {applied:?}"));
+            self.operator.applied = applied.is_ok();
+            self.operator.ever_applied |= applied.is_ok();
+            if self.sabotage == Some(Sabotage::OldFirst) && self.schedule.wanted.joins().is_some() {
+                self.order(&Verb::Pause);
+            }
+            self.coordinator_lives_on();
+            self.watch_grants();
+            return true;
+        }
+        let Ok(rollout) = keeper.rollout(None) else {
+            // There is no rollout, because the store was restored from a backup that predates the
+            // rollout.
+            self.operator.applied = false;
+            return false;
+        };
+        let leased = rollout.nodes.iter().any(|node| node.phase() == v1::NodePhase::Leased);
+        match rollout.phase() {
+            v1::RolloutPhase::Raised => self.ends(Outcome::Raised),
+            v1::RolloutPhase::RolledBack => self.ends(Outcome::RolledBack),
+            v1::RolloutPhase::Aborted => self.ends(Outcome::Aborted),
+            v1::RolloutPhase::Paused if self.lets_the_old_leave_first(&rollout) => false,
+            v1::RolloutPhase::Paused if !leased && self.all_is_well() => self.order(&Verb::Resume),
+            v1::RolloutPhase::Halted if !leased && self.all_is_well() => {
+                self.has_settled() && self.decide(&rollout)
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether the containers of the skipped nodes have had enough time to restart. Also
+    /// returns true if no node was skipped.
+    fn has_settled(&mut self) -> bool {
+        if self.invariants.passed_over().is_empty() {
+            return true;
+        }
+        let since = *self.operator.rests_since.get_or_insert(self.now);
+        self.now >= since + AFTERMATH
+    }
+
+    /// Whether all agents and the coordinator are running, no disk is full, and no more faults are
+    /// planned.
+    fn all_is_well(&self) -> bool {
+        let nodes = self.nodes.values().all(|node| {
+            node.process.is_some() && node.stopped_until.is_none() && node.disk_full_until.is_none()
+        });
+        nodes && self.timed.is_empty() && self.coordinator_back.is_none() && self.store.full().is_none()
+    }
+
+    fn ends(&mut self, outcome: Outcome) -> bool {
+        self.invariants.log(|| format!("the rollout has ended: {outcome:?}"));
+        self.operator.rest.get_or_insert(outcome);
+        self.operator.ended_at = Some(self.now);
+        // The rollout has ended, so cancel the faults that have not occurred yet.
+        self.timed.clear();
+        self.invariants.lock().faults.clear();
+        true
+    }
+
+    /// Makes the simulated operator's decision for a halted rollout: retry a node, roll the cluster
+    /// back, or abort.
+    fn decide(&mut self, rollout: &v1::Rollout) -> bool {
+        if self.operator.rest.is_none() {
+            self.operator.rest = Some(Outcome::Asks);
+            if self.schedule.needs_nobody() {
+                let seen =
+                    format!("the rollout waits for a decision, but no fault requires it: {}", rollout.reason);
+                self.invariants.broken(Invariant::AsksNobody, seen);
+            }
+        }
+        self.look_at_the_passed_over(rollout);
+        self.operator.rests_since = None;
+        if self.schedule.wanted.asks() && self.random.percent(50) {
+            self.invariants
+                .log(|| "an operator removes the disruption budget that blocks the drain".to_owned());
+            self.twin.world().cluster.budgets.clear();
+        }
+        let stuck = rollout.nodes.iter().find(|node| {
+            use v1::NodePhase::{Failed, Quarantined, RolledBack};
+            matches!(node.phase(), Failed | RolledBack | Quarantined)
+        });
+        let verb = match stuck {
+            // Every node has been upgraded to this stop's version. The rollout has halted because
+            // the new plan for the next stop differs from the plan that the operator applied.
+            None if rollout.nodes.iter().all(|node| node.phase() == v1::NodePhase::Raised) => Verb::Abort,
+            Some(node) if self.operator.retries < 3 && self.random.percent(60) => {
+                self.operator.retries += 1;
+                Verb::Retry(node.name.clone())
+            }
+            _ if self.operator.rollbacks < 6 => {
+                self.operator.rollbacks += 1;
+                Verb::RollBackCluster
+            }
+            Some(node) if self.operator.retries < 9 => {
+                self.operator.retries += 1;
+                Verb::Retry(node.name.clone())
+            }
+            // The agent has refused the rollback, because its node may have changes that no journal
+            // records. The agent's error message recommends an abort, and the simulated operator
+            // follows this advice.
+            _ if rollout.reason.contains("`liftlock abort`") => Verb::Abort,
+            _ => {
+                let seen = format!("neither a retry nor a rollback ends the rollout: {}", rollout.reason);
+                self.invariants.broken(Invariant::Ends, seen);
+                return true;
+            }
+        };
+        self.order(&verb)
+    }
+
+    /// Describes the state of the rollout and its nodes. The simulation reports this text if the
+    /// rollout never ends.
+    fn describe_progress(&self) -> String {
+        let Some(rollout) = self.rollout() else { return "there is no rollout".to_owned() };
+        let nodes = rollout.nodes.iter().map(|node| {
+            let connected = if node.connected { "" } else { " (not connected)" };
+            format!("{} {:?} at {}{connected}", node.name, node.phase(), node.step)
+        });
+        let nodes: Vec<String> = nodes.collect();
+        format!("{:?} {} {}", rollout.phase(), rollout.reason, nodes.join(", "))
+    }
+
+    /// Checks that each node's real state matches its state in the rollout.
+    fn look_at_the_end(&mut self) {
+        let Some(rollout) = self.rollout() else { return };
+        let aborted = rollout.phase() == v1::RolloutPhase::Aborted;
+        for node in &rollout.nodes {
+            let seen = match node.phase() {
+                v1::NodePhase::Raised => match &self.schedule.wanted {
+                    Wanted::Replacement { old, .. } => self.why_not_replaced(&node.name, old),
+                    _ => self.why_not_raised(&node.name, rollout.plan.as_ref()),
+                },
+                v1::NodePhase::RolledBack | v1::NodePhase::Pending | v1::NodePhase::Prepared if !aborted => {
+                    self.why_not_as_it_was(&node.name)
+                }
+                _ => Vec::new(),
+            };
+            if !seen.is_empty() {
+                let seen = format!("{} is {:?}, but: {}", node.name, node.phase(), seen.join("; "));
+                self.invariants.broken(Invariant::EndIsTrue, seen);
+            }
+        }
+        // Check that Liftlock's taint is gone from every node. This check is skipped during an API
+        // outage, because the agents can remove the taint only after the outage.
+        let marked = self.still_marked();
+        if !marked.is_empty() {
+            let seen =
+                format!("the rollout has ended, but these nodes still have Liftlock's taint: {marked:?}");
+            self.invariants.broken(Invariant::EndIsTrue, seen);
+        }
+        let leases = self.store.leases();
+        if !leases.is_empty() {
+            self.invariants.broken(Invariant::EndIsTrue, format!("leases are left: {leases:?}"));
+        }
+        for (name, node) in &self.nodes {
+            let open = node.disk.open_journals();
+            if !open.is_empty() && node.process.is_some() {
+                let seen = format!("{name} keeps journals open: {}", open.join(", "));
+                self.invariants.broken(Invariant::EndIsTrue, seen);
+            }
+        }
+    }
+
+    /// Checks that every skipped node is back in its original state, and that the rollout reports
+    /// the node as skipped.
+    fn look_at_the_passed_over(&self, rollout: &v1::Rollout) {
+        for name in self.invariants.passed_over() {
+            let entry = rollout.nodes.iter().find(|node| node.name == name);
+            let is_reported = entry
+                .is_some_and(|node| node.phase() == v1::NodePhase::Quarantined && !node.failure.is_empty());
+            if !is_reported {
+                self.invariants.broken(Invariant::PassedOver, format!("{name} was skipped without a report"));
+            }
+            let mut why =
+                if self.twin.world().api_is_up() { self.why_not_as_it_was(&name) } else { Vec::new() };
+            // Ignore differences in cluster-wide objects. These objects changed when the control
+            // planes were upgraded. Rolling back a skipped worker does not restore them.
+            why.retain(|why| {
+                !["coredns:", "kube-proxy:", "kubeadm-config:"].iter().any(|of_all| why.starts_with(of_all))
+            });
+            if !why.is_empty() {
+                let seen = format!("{name} was skipped, but: {}", why.join("; "));
+                self.invariants.broken(Invariant::PassedOver, seen);
+            }
+        }
+    }
+
+    fn still_marked(&self) -> Vec<String> {
+        let world = self.twin.world();
+        let marked = world.cluster.nodes.iter().filter(|(_, node)| node.not_raised && world.api_is_up());
+        marked.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Checks the final state of the node `name` in a rollout that replaces the node `old`. Returns
+    /// a description of each problem.
+    fn why_not_replaced(&self, name: &str, old: &str) -> Vec<String> {
+        let world = self.twin.world();
+        let mut why = Vec::new();
+        let (there, member) = (world.cluster.nodes.get(name), |name: &str| {
+            world.cluster.etcd_members.iter().any(|member| member == name)
+        });
+        if name == NEW {
+            let control_plane = old.starts_with("cp");
+            if !there.is_some_and(|node| node.ready && !node.unschedulable && node.kubelet_version == FROM) {
+                why.push(format!("its Node is {there:?}"));
+            }
+            if member(NEW) != control_plane {
+                why.push(format!("the members of etcd are {:?}", world.cluster.etcd_members));
+            }
+        } else if name == old {
+            // The old node has left the cluster if its kubelet.conf is gone. The kubelet may keep
+            // restarting, but it cannot connect to the cluster without this file.
+            let kubeconfig = "/etc/kubernetes/kubelet.conf";
+            if world.machine(name).is_some_and(|machine| machine.disk.exists(kubeconfig.into())) {
+                why.push("its machine is still in the cluster".to_owned());
+            }
+        } else if world.cluster.nodes.contains_key(old) || member(old) {
+            why.push(format!("{old} is still a member of the cluster"));
+        }
+        why
+    }
+
+    fn why_not_raised(&self, name: &str, plan: Option<&v1::Plan>) -> Vec<String> {
+        let target = plan.and_then(|plan| plan.to_version.parse().ok()).unwrap_or(TO);
+        let world = self.twin.world();
+        let mut why = Vec::new();
+        let (Some(machine), Some(node)) = (world.machine(name), world.cluster.nodes.get(name)) else {
+            return vec!["there is no such node".to_owned()];
+        };
+        let cordoned = self.schedule.cordoned.as_deref() == Some(name);
+        if node.unschedulable != cordoned || node.cordoned_by.is_some() {
+            why.push(format!("cordoned before: {cordoned}, after: {}", node.unschedulable));
+        }
+        if !node.ready || node.kubelet_version != target {
+            why.push(format!("its Node has Ready={} and the kubelet {}", node.ready, node.kubelet_version));
+        }
+        for (package, state) in &machine.packages {
+            if !state.held || !state.configured || state.version != format!("{}-1.1", target.bare()) {
+                why.push(format!("{package} is {state:?}"));
+            }
+        }
+        for (component, container) in &machine.containers {
+            if component != "etcd" && !container.image.ends_with(&target.to_string()) {
+                why.push(format!("{component} runs {}", container.image));
+            }
+        }
+        why.extend(self.schedule.around.why_not_added(&world).filter(|_| node.control_plane));
+        if node.control_plane && machine.containers.len() < 4 {
+            let running: Vec<&String> = machine.containers.keys().collect();
+            why.push(format!("it runs only {running:?}"));
+        }
+        why
+    }
+
+    fn why_not_as_it_was(&self, name: &str) -> Vec<String> {
+        let at_stop = self.store.newest().and_then(|number| self.at_stops.get(&number));
+        let before = at_stop.map_or(&self.pictures, |at_stop| &at_stop.pictures).get(name);
+        match (self.picture(name), before) {
+            (Some(now), Some(before)) => now.differences(before),
+            _ => vec!["there is no such node".to_owned()],
+        }
+    }
+
+    /// The state of a node, except for Liftlock's taint, which is checked separately.
+    fn picture(&self, name: &str) -> Option<Picture> {
+        let mut world = self.twin.world();
+        let mark = |world: &mut World, mark| {
+            let node = world.cluster.nodes.get_mut(name);
+            node.is_some_and(|node| std::mem::replace(&mut node.not_raised, mark))
+        };
+        let marked = mark(&mut world, false);
+        let picture = world.picture(name);
+        mark(&mut world, marked);
+        picture
+    }
+}
+
+/// Gives the workers their labels and zones from the schedule. If the schedule says that a worker's
+/// drain is blocked, adds a disruption budget that blocks the drain. Also adds the annotation that
+/// says how to handle the blocked drain, if the schedule has one for this worker.
+fn set_up_pools(world: &mut World, schedule: &Schedule) {
+    let Some(pools) = schedule.wanted.pools() else { return };
+    for (position, standing) in pools.workers.iter().enumerate() {
+        let labels = pools.labels(position);
+        if let Some(node) = world.cluster.nodes.get_mut(&format!("w{}", position + 1)) {
+            node.labels = labels;
+            standing.zone.unwrap_or_default().clone_into(&mut node.zone);
+        }
+    }
+    let Some(blocked) = &pools.blocked else { return };
+    if let Some(node) = world.cluster.nodes.get_mut(&blocked.node) {
+        node.on_blocked = blocked.annotation.map(|setting| setting.name().to_owned()).unwrap_or_default();
+    }
+    world.cluster.add_pod("guarded", &blocked.node, |_| {});
+    let budget = Budget { name: "guard".to_owned(), min_available: 1 };
+    world.cluster.budgets.insert("guarded".to_owned(), budget);
+}
+
+impl ScheduledFault {
+    /// The time of the fault, if it has a fixed one.
+    fn at(&self) -> Option<Duration> {
+        match self {
+            Self::Ends { at: Moment::At(at), .. }
+            | Self::CoordinatorEnds { at: Commit::At(at), .. }
+            | Self::Outage { at, .. }
+            | Self::Reset { at, .. }
+            | Self::CoordinatorRestored { at, .. }
+            | Self::ClockSet { at, .. }
+            | Self::Order { at, .. } => Some(*at),
+            _ => None,
+        }
+    }
+}
