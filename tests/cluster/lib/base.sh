@@ -36,7 +36,8 @@ within() {
   shift 2
   until "$@" >/dev/null 2>&1; do
     ((SECONDS < end)) || die "timed out after ${limit} s while waiting for ${what}"
-    sleep 0.2
+    # Each try starts several programs, so a long wait would take CPU time from the cluster.
+    if ((SECONDS < end - limit + 5)); then sleep 0.2; else sleep 1; fi
   done
 }
 

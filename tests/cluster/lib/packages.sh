@@ -38,7 +38,7 @@ packages_build() { # INTO VERSION
         echo /etc/systemd/system/kubelet.service.d/10-kubeadm.conf > "$tree/DEBIAN/conffiles"
         ;;
     esac
-    dpkg-deb --build --root-owner-group -Zgzip -z1 "$tree" "$into/${name}_$(package_version "$version")_amd64.deb"
+    dpkg-deb --build --root-owner-group -Zzstd -z1 "$tree" "$into/${name}_$(package_version "$version")_amd64.deb"
     rm -r "$tree"
   done
 }

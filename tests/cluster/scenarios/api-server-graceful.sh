@@ -18,9 +18,12 @@ POLICY
   flags=$(printf '\\n    - --%s' "shutdown-delay-duration=${DELAY}s" shutdown-watch-termination-grace-period=2s \
     "audit-policy-file=$AUDIT/policy.yaml" "audit-log-path=$AUDIT/audit.log" audit-log-mode=batch \
     audit-log-batch-max-size=1000 audit-log-batch-max-wait=10s)
+  # The liveness probe fails while etcd restarts. If that takes 80 s, the kubelet stops the server
+  # before kubeadm replaces it, and the delay cannot be measured. So the probe gets more time.
   # sed's temporary file must not be in the folder that the kubelet watches.
   on cp1 sh -c 'sed "$1" "$0" > /etc/kubernetes/edited && chmod 600 /etc/kubernetes/edited && mv /etc/kubernetes/edited "$0"' \
     /etc/kubernetes/manifests/kube-apiserver.yaml "s|^    - kube-apiserver\$|&$flags|
+    s|failureThreshold: 8|failureThreshold: 30|
     s|^    volumeMounts:|&\n    - {name: audit, mountPath: $AUDIT}|
     s|^  volumes:|&\n  - {name: audit, hostPath: {path: $AUDIT}}|"
   within 180 "the edited API server to start" on cp1 pgrep --full '^kube-apiserver .*--audit-log-mode=batch'

@@ -3,7 +3,7 @@
 # does not repair it. kubeadm mistakes the node for a worker, exits with 0 and leaves the node
 # without an API server.
 ABOUT="kubeadm upgrade node is killed on the second of three control planes, after it has moved the API server's manifest away and before the new one is there"
-CONTROL_PLANES=3
+CONTROL_PLANES=3 SIGNED=yes
 # Requests to the app may fail, because the drain runs while kube-proxy is replaced on one node
 # after another. While kube-proxy is not running on a node, that node still routes requests to
 # deleted pods.
