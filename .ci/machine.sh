@@ -1,0 +1,59 @@
+# shellcheck shell=bash
+# Prepares this machine for .ci/run and .ci/release.
+
+if [ "$(id -u)" != 0 ]; then
+    echo "$0: run this as root, because the cluster test installs packages and starts containers; nothing was run" >&2
+    exit 1
+fi
+
+# A test that lacks a program or the Git history fails instead of being skipped.
+export CI=true
+export CARGO_TERM_COLOR=never
+# Everything is compiled once, so the files for incremental builds would only fill the disk.
+export CARGO_INCREMENTAL=0
+# The built libraries are outside the clone, so that the next clone finds them.
+cache=${XDG_CACHE_HOME:-$HOME/.cache}
+export CARGO_TARGET_DIR=$cache/liftlock-ci
+
+say() { printf '\n== %s (%s s)\n' "$1" "$SECONDS"; }
+
+# Two runs would overwrite each other's programs and clusters. `flock --close` keeps the lock from
+# the Docker engine, which can outlive a killed run.
+mkdir -p "$CARGO_TARGET_DIR" target
+if [ -z "${LIFTLOCK_CI_LOCKED:-}" ]; then
+    flock --nonblock "$CARGO_TARGET_DIR.lock" true || echo "$0: waiting for another run on this machine" >&2
+    LIFTLOCK_CI_LOCKED=yes exec flock --close "$CARGO_TARGET_DIR.lock" bash ".ci/${0##*/}" "$@"
+fi
+
+# install_for PROGRAM PACKAGE...: installs Debian's packages, unless this machine has the program
+install_for() {
+    command -v "$1" >/dev/null && return
+    apt-get -qq -o DPkg::Lock::Timeout=300 update
+    DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300 install --yes --no-install-recommends "${@:2}" >/dev/null
+}
+
+install_tools() {
+    install_for shellcheck shellcheck
+    install_for systemd-analyze systemd
+    install_for ssh-agent openssh-client
+    install_for chromedriver chromium chromium-driver
+    if ! command -v prometheus >/dev/null; then
+        install_for prometheus prometheus
+        # Stop the service that the package has started, because the tests start their own Prometheus.
+        service prometheus stop || true
+    fi
+    command -v cargo-deny >/dev/null || cargo install --quiet --debug --locked cargo-deny@0.20.2
+}
+
+# forget_own_crates PROFILE: cargo tells an edited file by its time. So without this, it could take
+# the crates of another clone for those of this one.
+forget_own_crates() { cargo clean --quiet --workspace --profile "$1"; }
+
+# use_kubernetes VERSION...: makes the cluster tests use the newest releases in this machine's cache.
+# Downloads these versions if the cache has fewer releases.
+use_kubernetes() {
+    local releases=${LIFTLOCK_CLUSTER_PROGRAMS:-${LIFTLOCK_CLUSTER_CACHE:-$cache/liftlock-cluster}/programs}
+    [ "$(find "$releases/" -path '*/v1.*/kubeadm' 2>/dev/null | wc -l)" -ge $# ] ||
+        tests/cluster/programs "$releases" "$@" || return
+    export LIFTLOCK_CLUSTER_PROGRAMS=$releases
+}
