@@ -355,6 +355,8 @@ spec:
                       - drift
                       - alerts-firing
                       - drain-only-node
+                      - drain-will-halt
+                      - workloads-worse
                       type: string
                     type: array
                   deleteEmptyDirData:
@@ -383,6 +385,21 @@ spec:
                       pattern: ^[A-Za-z0-9._-]+$
                       type: string
                     type: array
+                  jobTimeoutSeconds:
+                    description: |-
+                      How long a drain waits for Jobs to finish. After that, it evicts their pods.
+                      Without this option, the limit is one hour.
+                    maximum: 4294967295
+                    minimum: 1
+                    nullable: true
+                    type: integer
+                  noDrain:
+                    description: |-
+                      Upgrade these control planes without a drain, for example the only node of a
+                      cluster. Their pods stay, and the new kubelet may restart them.
+                    items:
+                      type: string
+                    type: array
                   onBlocked:
                     description: |-
                       What to do when disruption budgets block the drain of a worker. Pools and single
@@ -402,12 +419,26 @@ spec:
                     - roll-back-node
                     - roll-back-cluster
                     type: string
+                  plainDrain:
+                    description: |-
+                      Evict all pods of a node at once, like `kubectl drain`. Without this option,
+                      the pods of a workload leave in turn, and a node is done only when its
+                      workloads have recovered.
+                    type: boolean
                   redeploy:
                     description: |-
                       Replace the whole operating system of each node. The command that does this is
                       set in the section `redeploy` of the node's /etc/liftlock/agent.toml. Protected
                       paths are kept; `liftlock protect show` lists them.
                     type: boolean
+                  waitForJobs:
+                    description: |-
+                      Let the pods of Jobs finish before they are evicted, if they have these labels,
+                      such as `app=backup`. Repeat the option to give several selectors.
+                    items:
+                      description: A label selector, as `kubectl -l` takes it.
+                      type: string
+                    type: array
                   workersSkipStops:
                     description: |-
                       In an upgrade over several minor versions, let workers skip the intermediate

@@ -39,6 +39,7 @@ pub mod text_file;
 pub mod unknown_question;
 pub mod version;
 pub mod workers;
+pub mod workload;
 
 /// The version of this build. When `deploy/package` builds a package, it sets this constant to the
 /// package's version.

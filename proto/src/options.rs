@@ -13,12 +13,12 @@
 /// | setting | content | where it is used |
 /// |---|---|---|
 /// | `stored` | serde's attributes | `proto/src/plan.rs` |
-/// | `document` | the type that validates the value | `coordinator/document/src/spec.rs` |
+/// | `document` | the type that validates the value, then serde's attributes | `coordinator/document/src/spec.rs` |
 /// | `flag` | clap's attributes | `coordinator/src/cli/general_options.rs` |
 /// | `output` (optional) | serde's attributes for `-o json` | `coordinator/view/src/policy.rs` |
 ///
-/// A plan's hash covers the stored form. To keep the hashes of existing plans, do not reorder the
-/// entries, and give each new entry `stored(skip_serializing_if = "is_default")`.
+/// Hashes identify stored plans and watched documents. To keep these hashes, do not reorder the
+/// entries, and give each new entry `skip_serializing_if = "is_default"` in `stored` and `document`.
 #[macro_export]
 macro_rules! general_options {
     ($generate:ident) => {
@@ -55,6 +55,29 @@ macro_rules! general_options {
                     stored(),
                     document(Vec<PreflightCheck>: list),
                     flag(long, value_name = "CHECK,…", value_delimiter = ',');
+
+                /// Evict all pods of a node at once, like `kubectl drain`. Without this option,
+                /// the pods of a workload leave in turn, and a node is done only when its
+                /// workloads have recovered.
+                plain_drain: bool = false,
+                    stored(skip_serializing_if = "is_default"),
+                    document(Boolean, skip_serializing_if = "is_default"),
+                    flag(long);
+
+                /// Let the pods of Jobs finish before they are evicted, if they have these labels,
+                /// such as `app=backup`. Repeat the option to give several selectors.
+                wait_for_jobs: Vec<String> = Vec::new(),
+                    stored(skip_serializing_if = "is_default"),
+                    document(Vec<SelectorText>: list, skip_serializing_if = "is_default"),
+                    flag(long, value_name = "SELECTOR");
+
+                /// How long a drain waits for Jobs to finish. After that, it evicts their pods.
+                /// Without this option, the limit is one hour.
+                job_timeout_seconds: Option<u32> = None,
+                    stored(skip_serializing_if = "is_default"),
+                    document(Option<Seconds>: option, skip_serializing_if = "is_default"),
+                    flag(long = "job-timeout", value_name = "DURATION", value_parser = parse_seconds),
+                    output(rename = "job_timeout_s");
             }
 
             /// The flags that only `plan` and `apply` use.
@@ -90,6 +113,13 @@ macro_rules! general_options {
                     stored(skip_serializing_if = "is_default"),
                     document(Boolean),
                     flag(long);
+
+                /// Upgrade these control planes without a drain, for example the only node of a
+                /// cluster. Their pods stay, and the new kubelet may restart them.
+                no_drain: Vec<String> = Vec::new(),
+                    stored(skip_serializing_if = "is_default"),
+                    document(Vec<String>, skip_serializing_if = "is_default"),
+                    flag(long, value_name = "NODE,…", value_delimiter = ',');
             }
         }
     };

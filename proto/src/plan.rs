@@ -168,6 +168,11 @@ impl Policy {
     pub fn accepts(&self, gate: &str) -> bool {
         self.accepted.iter().any(|accepted| accepted.eq_ignore_ascii_case(gate))
     }
+
+    /// Whether the operator wants this node to be upgraded without a drain.
+    pub fn skips_drain(&self, node: &NodeName) -> bool {
+        self.no_drain.iter().any(|name| name.eq_ignore_ascii_case(node.as_str()))
+    }
 }
 
 impl Role {

@@ -23,6 +23,10 @@ pub trait Reporter: Send + Sync {
     fn drain_blocked(&self, step: &str, line: &str) {
         self.line(step, line);
     }
+    /// Reports a line of output that names the pods or volumes for which the step waits.
+    fn waiting(&self, step: &str, line: &str) {
+        self.line(step, line);
+    }
     /// Reports a line of output, and also adds it to the rollout's history. For example, a step can
     /// announce what it is about to do.
     fn remark(&self, step: &str, text: &str) {

@@ -86,6 +86,10 @@ impl Reporter for Meter {
         self.inner.drain_blocked(step, line);
     }
 
+    fn waiting(&self, step: &str, line: &str) {
+        self.inner.waiting(step, line);
+    }
+
     fn remark(&self, step: &str, text: &str) {
         self.inner.remark(step, text);
     }

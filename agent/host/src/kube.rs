@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use liftlock_proto::name::{NodeName, PlanId};
-use liftlock_proto::v1::WorkloadDescription;
+use liftlock_proto::v1::{DescribeReplicas, ReplicaDescription, WorkloadDescription};
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_proto::workload::WorkloadHealth;
 
 use crate::idle::Idle;
 use crate::lease::Permit;
@@ -99,7 +100,8 @@ pub trait Kube: Send + Sync {
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>>;
     /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired. The
     /// cluster's DNS Deployment is not included. Each name includes the kind, as in `DaemonSet
-    /// kube-proxy`. Needs admin.conf.
+    /// kube-proxy`. The list also has the `DaemonSets` of other namespaces that every node needs,
+    /// such as `DaemonSet calico-system/calico-node`. Needs admin.conf.
     async fn unready_system_workloads(&self) -> HostResult<Vec<(String, Replicas)>>;
     /// A lower bound for the number of objects in the collection at this API path
     /// (`/apis/policy/v1beta1/…`). Returns 0 if the API server does not serve the path. Needs
@@ -109,6 +111,12 @@ pub trait Kube: Send + Sync {
     /// disruption budgets of these pods, and the free capacity of the nodes. Reads every Node,
     /// `PodDisruptionBudget` and pod of the cluster, page by page. Needs admin.conf.
     async fn workloads(&self) -> HostResult<WorkloadDescription>;
+    /// The health of the Deployments, `StatefulSets` and `DaemonSets` of all namespaces. Needs
+    /// admin.conf.
+    async fn workload_health(&self) -> HostResult<Vec<WorkloadHealth>>;
+    /// All pods of the workloads that `wanted` names, or that have a pod on its node. Needs
+    /// admin.conf.
+    async fn replicas(&self, wanted: &DescribeReplicas) -> HostResult<ReplicaDescription>;
     /// Creates a bootstrap token that lets a node join until `ends_at_ms` (milliseconds since the
     /// Unix epoch). Needs admin.conf.
     async fn create_bootstrap_token(
@@ -225,6 +233,10 @@ pub struct NodeState {
     /// The value of the annotation [`CRI_SOCKET`], such as
     /// `unix:///run/containerd/containerd.sock`.
     pub cri_socket: Option<String>,
+    /// The volumes that are attached to the machine (`status.volumesAttached`).
+    pub volumes_attached: BTreeSet<String>,
+    /// The attached volumes that the kubelet still uses (`status.volumesInUse`).
+    pub volumes_in_use: BTreeSet<String>,
 }
 
 /// A pod, with the fields that a drain needs.
@@ -242,6 +254,11 @@ pub struct PodState {
     pub mirror: bool,
     /// Whether the pod has an emptyDir volume.
     pub empty_dir: bool,
+    /// Whether annotations of the cluster autoscaler allow the pod's eviction, although it has no
+    /// controller or loses emptyDir data.
+    pub safe_to_evict: bool,
+    /// Whether the pod has a `PersistentVolumeClaim`.
+    pub has_claims: bool,
     /// Whether the pod's phase is `Succeeded` or `Failed`.
     pub finished: bool,
     /// Whether the pod has a deletion timestamp.

@@ -8,9 +8,11 @@
 //! | `backup`, `protect` | a node's backups and its protected paths |
 //! | `redeploy` | replaces a node's whole operating system |
 //! | `addons` | reads and previews the add-ons |
+//! | `advice` | the source from which a drain learns what it must wait for |
 //! | `invitation` | the credentials with which a machine joins the cluster |
 
 pub mod addons;
+pub mod advice;
 pub mod backup;
 pub mod certificates;
 pub mod cluster_ca;

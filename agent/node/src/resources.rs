@@ -6,6 +6,7 @@ use std::sync::Arc;
 use liftlock_trust::encryption::SecretKey;
 
 use crate::addons::Addons;
+use crate::advice::{Adviser, PlainDrains};
 use crate::hook_commands::Hooks;
 use crate::invitation::{Invitations, NoInvitations};
 use crate::redeploy::replacement::Replacement;
@@ -22,6 +23,8 @@ pub struct Resources {
     pub hooks: Arc<Hooks>,
     /// The source from which a new machine gets the credentials to join the cluster.
     pub invitations: Arc<dyn Invitations>,
+    /// Tells a drain what it must wait for.
+    pub adviser: Arc<dyn Adviser>,
     /// The key with which this machine decrypts its credentials for joining the cluster. `None` if
     /// the agent could not store a key.
     pub invitation_key: Option<SecretKey>,
@@ -40,6 +43,7 @@ impl Default for Resources {
             addons: Arc::default(),
             hooks: Arc::default(),
             invitations: Arc::new(NoInvitations),
+            adviser: Arc::new(PlainDrains),
             invitation_key: None,
             signing: Arc::default(),
             package_digests: Vec::new(),

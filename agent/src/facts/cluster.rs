@@ -6,7 +6,7 @@ use liftlock_agent_node::edits::FIRST_WITH_PATCHES;
 use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_proto::v1::{
-    self, ArgumentFacts, EtcdFacts, EtcdMemberFacts, EtcdPinFacts, ExtraArgument, WorkloadFacts,
+    self, ArgumentFacts, EtcdFacts, EtcdMemberFacts, EtcdPinFacts, ExtraArgument, HealthFacts, WorkloadFacts,
 };
 
 use super::or_unread;
@@ -14,6 +14,9 @@ use super::or_unread;
 /// etcd's default for `--quota-backend-bytes`: 2 GiB
 /// (<https://etcd.io/docs/v3.5/dev-guide/limit/#storage-size-limit>).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+
+/// With this many workloads, their health could push the facts over the size limit of a message.
+const TOO_MANY_WORKLOADS: usize = 10_000;
 
 /// Collects the facts about etcd. The caller passes the current list of etcd's members in
 /// `members`.
@@ -72,6 +75,20 @@ pub(crate) async fn workloads(host: &Host) -> WorkloadFacts {
             pods: Some(v1::Replicas { wanted, ready }),
         });
         WorkloadFacts { unread: String::new(), unready: unready.collect() }
+    });
+    or_unread(found, |facts| &mut facts.unread)
+}
+
+/// The health of all workloads.
+pub(crate) async fn health(host: &Host) -> HealthFacts {
+    let found = host.kube.workload_health().await.map(|all| match all.len() {
+        count @ TOO_MANY_WORKLOADS.. => HealthFacts {
+            unread: format!(
+                "the cluster has {count} workloads, but an agent reports fewer than {TOO_MANY_WORKLOADS}"
+            ),
+            workloads: Vec::new(),
+        },
+        _ => HealthFacts { unread: String::new(), workloads: all.into_iter().map(Into::into).collect() },
     });
     or_unread(found, |facts| &mut facts.unread)
 }

@@ -153,6 +153,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         addons,
         hooks,
         not_joined,
+        spares_workloads: true,
         room: Some(room),
     }
 }
@@ -199,8 +200,9 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         Some(Err(error)) => Some(v1::EtcdFacts { unread: error.to_string(), ..v1::EtcdFacts::default() }),
     };
     let members = errors.note(members.transpose()).unwrap_or_default();
-    let (workloads, arguments, etcd_pin, stored, admission) = futures::join!(
+    let (workloads, health, arguments, etcd_pin, stored, admission) = futures::join!(
         cluster::workloads(host),
+        cluster::health(host),
         cluster::arguments(host),
         cluster::etcd_pin(host),
         removed_kinds::stored(host),
@@ -239,6 +241,7 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
             .collect(),
         etcd,
         workloads: Some(workloads),
+        health: Some(health),
         arguments: Some(arguments),
         etcd_pin: Some(etcd_pin),
         stored: Some(stored),

@@ -25,6 +25,7 @@ use liftlock_proto::v1::agent_message::Message;
 
 use crate::session::StartError;
 use crate::session::admission;
+use crate::session::advice::CoordinatorAdviser;
 use crate::session::cleanup::tidy;
 use crate::session::fact_requests::FactRequests;
 use crate::session::join_credentials::{CredentialRequests, Mailbox};
@@ -86,6 +87,7 @@ pub(crate) struct Duties {
     inquiry: FactRequests,
     questions: Questions,
     pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) adviser: Arc<CoordinatorAdviser>,
     pub(crate) marking: TaintRequests,
     turn: WorkLock,
     /// The error from reading the journal of the current lease. If this is set, the agent does not
@@ -176,7 +178,9 @@ pub(crate) struct EngineFailed(String);
 impl Duties {
     /// Opens the journals, and the file that stores the highest fencing token. Then finds the lease
     /// that an earlier agent process was working on.
-    pub(crate) fn open(place: AgentContext, outbox: Arc<Outbox>) -> Result<Self, StartError> {
+    pub(crate) fn open(mut place: AgentContext, outbox: Arc<Outbox>) -> Result<Self, StartError> {
+        let adviser = Arc::new(CoordinatorAdviser::new(Arc::clone(&outbox), Arc::clone(&place.host.clock)));
+        place.resources.adviser = Arc::clone(&adviser) as _;
         let state_dir = place.host.layout.state_dir.clone();
         let folder = state_dir.join("journal");
         let journals = Journals::new(Arc::clone(&place.disk), folder, place.node.clone())?;
@@ -220,6 +224,7 @@ impl Duties {
             inquiry: FactRequests::default(),
             questions: Questions::default(),
             mailbox: Arc::default(),
+            adviser,
             marking: TaintRequests::default(),
             turn: WorkLock::default(),
             unreadable,

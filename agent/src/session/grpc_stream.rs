@@ -197,6 +197,7 @@ impl Agent {
         match order::known(message)? {
             Order::Welcome(welcome) => {
                 talk.welcomed = true;
+                self.duties.adviser.welcomed(welcome.gives_advice);
                 self.connected(&welcome.coordinator_version);
                 if self.take_authorities(welcome.ca_pem) {
                     talk.certificate_at = self.place.host.clock.monotonic();
@@ -248,6 +249,7 @@ impl Agent {
             Order::MarkNodes(message) => self.duties.marking.ask(&self.place, order::marks(&message)?),
             Order::Question(question) => self.duties.answer(question),
             Order::JoinAnswer(answer) => self.duties.mailbox.put(answer),
+            Order::AdviceAnswer(answer) => self.duties.adviser.answered(answer),
         }
         self.show_status("connected");
         Ok(())

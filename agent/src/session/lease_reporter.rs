@@ -61,6 +61,10 @@ impl Reporter for LeaseReporter {
         self.push_line(step, line, OutputKind::DrainBlocked);
     }
 
+    fn waiting(&self, step: &str, line: &str) {
+        self.push_line(step, line, OutputKind::Waiting);
+    }
+
     fn remark(&self, step: &str, text: &str) {
         self.push_remark(step, text, false);
     }

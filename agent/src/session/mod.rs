@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use crate::identity::{Enrolled, IdentityStore};
 
 mod admission;
+mod advice;
 mod backoff;
 mod cleanup;
 mod connection_status;

@@ -40,14 +40,23 @@ use crate::session::tasks::{Task, TaskFailed};
 /// because one answer may require reading a whole disk.
 const MAX_CONCURRENT_QUESTIONS: usize = 4;
 
+/// How many questions for the drains of nodes the agent answers at the same time. They have a limit
+/// of their own, so that drains and operators never make each other wait.
+const MAX_CONCURRENT_DRAINS: usize = 8;
+
 /// The maximum size of a workload description, in bytes. The limit exists because a coordinator of
 /// Liftlock's first release accepts at most 1 MiB per agent message.
 const LARGEST_DESCRIPTION: usize = 1000 * 1024;
 
-/// The running tasks that answer operators' questions. Each task is paired with the number of its
-/// question.
+/// The running tasks that answer questions.
 #[derive(Default)]
-pub(crate) struct Questions(Vec<(u64, Task<Result<ReplyKind, NoReply>>)>);
+pub(crate) struct Questions(Vec<Open>);
+
+struct Open {
+    id: u64,
+    is_for_drain: bool,
+    reply: Task<Result<ReplyKind, NoReply>>,
+}
 
 /// Why the agent cannot answer an operator's question.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +97,11 @@ impl Questions {
         lease: FencingToken,
     ) {
         let node = &place.node;
-        let asked = match question.asked.and_then(|asked| asked.kind) {
+        let kind = question.asked.and_then(|asked| asked.kind);
+        let is_for_drain = matches!(kind, Some(Kind::DescribeReplicas(_)));
+        let limit = if is_for_drain { MAX_CONCURRENT_DRAINS } else { MAX_CONCURRENT_QUESTIONS };
+        let open = self.0.iter().filter(|open| open.is_for_drain == is_for_drain).count();
+        let asked = match kind {
             None => Err(NoReply::UnknownQuestion(format!(
                 "the agent on {node} is probably too old for this command. Cause: the coordinator asked \
                  for information, but the agent {UNKNOWN_QUESTION}. Hint: Install the same version of \
@@ -97,9 +110,9 @@ impl Questions {
             // The limit `MAX_CONCURRENT_QUESTIONS` does not apply to a request for join
             // credentials. A joining machine must not have to wait until the agent has answered
             // operators' questions.
-            Some(kind) if self.0.len() >= MAX_CONCURRENT_QUESTIONS && !matches!(kind, Kind::Invite(_)) => {
+            Some(kind) if open >= limit && !matches!(kind, Kind::Invite(_)) => {
                 Err(NoReply::Refused(format!(
-                    "the agent on {node} is already answering {MAX_CONCURRENT_QUESTIONS} other requests. \
+                    "the agent on {node} is already answering {limit} other requests. \
                      Hint: Try again later"
                 )))
             }
@@ -111,7 +124,7 @@ impl Questions {
             let (idle, kind) = asked?;
             reply(&own, kind, idle, lease).await
         });
-        self.0.push((question.id, reply));
+        self.0.push(Open { id: question.id, is_for_drain, reply });
     }
 
     /// Waits until the answer to one of the operators' questions is ready. Waits forever if no
@@ -120,8 +133,8 @@ impl Questions {
         if self.0.is_empty() {
             return std::future::pending().await;
         }
-        let (reply, at, _) = select_all(self.0.iter_mut().map(|(_, reply)| reply)).await;
-        let (id, _) = self.0.swap_remove(at);
+        let (reply, at, _) = select_all(self.0.iter_mut().map(|open| &mut open.reply)).await;
+        let id = self.0.swap_remove(at).id;
         let reply = reply.unwrap_or_else(|failed| Err(failed.into()));
         let kind = match reply {
             Err(NoReply::UnknownQuestion(_)) => v1::RefusalKind::UnknownQuestion,
@@ -160,7 +173,10 @@ async fn reply(
     match kind {
         Kind::ListBackups(_) => Ok(ReplyKind::Backups(Inventory::take(host, node).await?.into())),
         Kind::DescribeEtcd(_) => Ok(ReplyKind::Etcd(describe(host).await)),
-        Kind::DescribeWorkloads(_) => Ok(ReplyKind::Workloads(workloads(host).await?)),
+        Kind::DescribeWorkloads(_) => Ok(ReplyKind::Workloads(within_limit(host.kube.workloads().await?)?)),
+        Kind::DescribeReplicas(wanted) => {
+            Ok(ReplyKind::Replicas(within_limit(host.kube.replicas(&wanted).await?)?))
+        }
         Kind::ListCommands(wanted) => commands(host, node, &wanted.step, lease).await,
         Kind::ReadOutput(wanted) => output(host, node, &wanted).await,
         Kind::CheckMachine(_) => Ok(ReplyKind::Checkup(doctor::check(host, node, &place.disk).await)),
@@ -242,9 +258,8 @@ async fn output(host: &Host, node: &NodeName, wanted: &v1::ReadOutput) -> Result
     })
 }
 
-/// Describes the workloads of the cluster. Fails if the description does not fit into one message.
-async fn workloads(host: &Host) -> Result<v1::WorkloadDescription, NoReply> {
-    let description = host.kube.workloads().await?;
+/// Fails if a description of workloads does not fit into one message.
+fn within_limit<T: Message>(description: T) -> Result<T, NoReply> {
     let bytes = description.encoded_len();
     if bytes > LARGEST_DESCRIPTION {
         return Err(NoReply::Refused(format!(

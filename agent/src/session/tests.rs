@@ -129,7 +129,7 @@ impl Stream {
         assert!(self.passed.is_empty(), "a message came before the Hello");
         self.send(ToAgent::Welcome(v1::Welcome {
             coordinator_version: "test".to_owned(),
-            ca_pem: String::new(),
+            ..v1::Welcome::default()
         }))
         .await;
         hello

@@ -94,10 +94,21 @@ fn kube_proxy_wait_limits(going: &[PodState]) -> (u32, Duration) {
 /// Only the agent of a control plane has permission to check kube-proxy. Workers do not need this
 /// check: the gate `kube-proxy-rolling` already delays their upgrade until the new kube-proxy pods
 /// run.
-pub(super) async fn wait_until_services_follow(cx: &Context, going: &[PodState]) -> Result<(), StepFailure> {
+///
+/// The wait for kube-proxy takes at most `at_most`.
+pub(super) async fn wait_until_services_follow(
+    cx: &Context,
+    going: &[PodState],
+    at_most: Duration,
+) -> Result<(), StepFailure> {
     wait_for_leaders(cx).await?;
     if static_pods::is_control_plane(cx).await? {
         let (few, limit) = kube_proxy_wait_limits(going);
+        let limit = limit.min(at_most);
+        cx.reporter.waiting(
+            cx.step,
+            &format!("waiting up to {} s for the new kube-proxy to run on every node", limit.as_secs()),
+        );
         let there = cx.host.kube.wait_for_kube_proxies(few, limit);
         if !cx.timed(TimeSpent::Wait, there).await? {
             cx.reporter.line(

@@ -1,6 +1,7 @@
-//! Cordons the node and evicts its pods in parallel, with the node's own credentials.
+//! Cordons the node and evicts its pods, with the node's own credentials. The pods of different
+//! workloads leave in parallel. The coordinator says whose turn it is within a workload.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -13,10 +14,13 @@ use liftlock_agent_host::{Eviction, HostError, HostResult, NodeState, PodState};
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::frozen::NOT_EVICTED;
 use liftlock_proto::message;
+use liftlock_proto::v1::{DrainPhase, SparedPod};
 
 use super::api::retry_transient;
-use super::controllers;
+use super::displaced::Displaced;
 use super::kubeadm_join::has_cluster_files;
+use super::waiting::{LOG_INTERVAL, NAMES, Progress, some_of};
+use super::{controllers, volumes};
 
 /// How many evictions run at the same time.
 const MAX_CONCURRENT_EVICTIONS: usize = 32;
@@ -30,18 +34,13 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// CRI has no events before Kubernetes 1.25.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often to log what the drain is waiting for.
-const LOG_INTERVAL: Duration = Duration::from_secs(15);
-
-/// The maximum number of pod names in one message.
-const NAMES: usize = 10;
-
 pub(super) struct Drain {
     pub(super) timeout: Duration,
     pub(super) delete_unmanaged_pods: bool,
     pub(super) delete_empty_dir_data: bool,
     pub(super) allow_only_schedulable_node: bool,
     pub(super) on_blocked: OnBlocked,
+    pub(super) displaced: Displaced,
 }
 
 /// What a drain does with a pod.
@@ -59,12 +58,12 @@ enum Fate {
 
 impl Drain {
     /// Decides what the drain does with a pod. The rules are those of `kubectl drain`. A pod that
-    /// has finished or is terminating can be evicted without an option such as
+    /// has finished, is terminating or is annotated as safe to evict needs no option such as
     /// `--delete-unmanaged-pods`.
     fn fate(&self, pod: &PodState) -> Fate {
         if pod.mirror || pod.controller.as_deref() == Some("DaemonSet") {
             Fate::Left
-        } else if pod.finished || pod.terminating {
+        } else if pod.finished || pod.terminating || pod.safe_to_evict {
             Fate::Evicted
         } else if pod.controller.is_none() && !self.delete_unmanaged_pods {
             Fate::Refused(
@@ -98,8 +97,7 @@ impl Drain {
         }
         Err(StepFailure::Refused(format!(
             "{0} was not drained, and no pod was evicted. Cause: {1}. Hint: Move or delete the blocking \
-             pods and run `liftlock retry {0}`. Hint: Or run `liftlock abort` and apply a plan with the \
-             options named above",
+             pods and run `liftlock retry {0}`. Hint: Or add the options named above to that command",
             cx.node,
             sentences(&refused)
         )))
@@ -139,32 +137,48 @@ impl Drain {
         )))
     }
 
-    async fn evict_all(&self, cx: &Context) -> Result<(), StepFailure> {
+    /// Evicts the pods until `deadline`. Returns whether the drain was a plain one.
+    async fn evict_all(&self, cx: &Context, deadline: Duration) -> Result<bool, StepFailure> {
         let clock = &cx.host.clock;
-        let mut wait = Waiting::new(clock.monotonic(), self.timeout);
+        let (began, mut wait) = (clock.monotonic(), Waiting::until(deadline));
         let mut may_force = self.on_blocked == OnBlocked::Force;
+        let (mut plain, mut queue) = (false, Queue::default());
         loop {
             let mut present = self.select(cx, unfinished(cx, pods(cx).await?).await?)?;
             if present.is_empty() {
-                return Ok(());
+                return Ok(plain);
             }
             let mut uids: BTreeSet<String> = present.iter().map(|pod| pod.uid.clone()).collect();
             let left: Vec<String> = present.iter().map(name).collect();
             present.retain(|pod| !pod.terminating);
-            let blocked = evict(cx, present).await?;
+            let mut spared = Vec::new();
+            if !present.is_empty() {
+                let advice = self.displaced.turns(cx, clock.monotonic().saturating_sub(began)).await?;
+                (plain, spared) = (advice.plain, advice.spared);
+            }
+            let has_new_turn = queue.has_moved(&present, &spared);
+            let (going, mut blocked) = without_spared(present, spared);
+            // Each turn of a workload gets the whole time limit, also if another node's pod takes
+            // it. The wait for a Job has a limit of its own.
+            if has_new_turn || blocked.iter().any(|blocked| blocked.by == Obstacle::Job) {
+                wait.deadline = clock.monotonic() + self.timeout;
+            }
+            blocked.extend(evict(cx, going).await?);
+            blocked.sort_by_key(|blocked| name(&blocked.pod));
             let now = clock.monotonic();
             if now >= wait.deadline {
-                if !std::mem::take(&mut may_force) || !blocked.iter().any(|blocked| blocked.refused) {
+                if !std::mem::take(&mut may_force) || !blocked.iter().any(Blocked::is_protected) {
                     return Err(self.timed_out(cx, &uids, &blocked).await);
                 }
                 self.force(cx, &blocked).await?;
                 // Restart the drain's timeout, because deleted pods may need as much time to
                 // terminate as evicted pods.
-                wait = Waiting::new(clock.monotonic(), self.timeout);
+                wait = Waiting::until(clock.monotonic() + self.timeout);
                 continue;
             }
             wait.log_progress(cx, now, &left, &blocked);
-            let pause = if blocked.is_empty() { wait.remaining(now) } else { wait.pause(now) };
+            let pause =
+                if blocked.is_empty() { wait.remaining(now).min(LOG_INTERVAL) } else { wait.pause(now) };
             for blocked in &blocked {
                 uids.remove(&blocked.pod.uid);
             }
@@ -172,10 +186,10 @@ impl Drain {
         }
     }
 
-    /// Deletes the pods whose evictions the API server refused. The operator has allowed this with
+    /// Deletes the pods that are still protected. The operator has allowed this with
     /// `onBlocked: force`.
     async fn force(&self, cx: &Context, blocked: &[Blocked]) -> Result<(), StepFailure> {
-        let refused: Vec<&Blocked> = blocked.iter().filter(|blocked| blocked.refused).collect();
+        let refused: Vec<&Blocked> = blocked.iter().filter(|blocked| blocked.is_protected()).collect();
         let seen: Vec<String> = refused.iter().copied().map(Blocked::sentence).collect();
         let text = format!(
             "deleting {} on {}, because the plan has the setting `onBlocked: force` and the drain timed out \
@@ -204,7 +218,7 @@ impl Drain {
             })
             .map(|pod| format!("the pod {} is still terminating", name(pod)));
         let seen: Vec<String> = blocked.iter().map(Blocked::sentence).chain(terminating).collect();
-        let refused = blocked.iter().any(|blocked| blocked.refused);
+        let refused = blocked.iter().any(Blocked::is_protected);
         let follows = if refused && self.on_blocked == OnBlocked::Skip {
             "Liftlock uncordons and skips the node, because the plan has the setting `onBlocked: skip`"
         } else {
@@ -226,11 +240,57 @@ struct Blocked {
     pod: PodState,
     /// Why the pod cannot be evicted.
     why: String,
-    /// Whether the API server refused the eviction. `false` if it did not answer.
-    refused: bool,
+    by: Obstacle,
+}
+
+/// What keeps a pod on the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    /// The API server refused the eviction.
+    Refusal,
+    /// The API server did not answer.
+    Outage,
+    /// It is not the pod's turn yet.
+    Turn,
+    /// The pod's Job may finish.
+    Job,
+}
+
+/// Where each pod has stood so far, by uid: after how many turns it was spared, or `None` if it was
+/// its own turn.
+#[derive(Default)]
+struct Queue(BTreeMap<String, BTreeSet<Option<u32>>>);
+
+impl Queue {
+    /// Whether a pod stands where it has not stood before. A return to an earlier place does not
+    /// count, because a pod that keeps crashing would then prolong the drain for ever.
+    fn has_moved(&mut self, pods: &[PodState], spared: &[SparedPod]) -> bool {
+        let mut moved = false;
+        for pod in pods {
+            let places = self.0.entry(pod.uid.clone()).or_default();
+            let place = spared.iter().find(|spared| spared.uid == pod.uid).map(|spared| spared.turns);
+            moved |= places.insert(place) && places.len() > 1;
+        }
+        moved
+    }
+}
+
+/// Separates the pods that may be evicted from those that must stay for now.
+fn without_spared(mut pods: Vec<PodState>, spared: Vec<SparedPod>) -> (Vec<PodState>, Vec<Blocked>) {
+    let stays = |SparedPod { uid, why, finishing, .. }| {
+        let pod = pods.swap_remove(pods.iter().position(|pod| pod.uid == uid)?);
+        Some(Blocked { pod, why, by: if finishing { Obstacle::Job } else { Obstacle::Turn } })
+    };
+    let staying = spared.into_iter().filter_map(stays).collect();
+    (pods, staying)
 }
 
 impl Blocked {
+    /// Whether the pod stays for the sake of its workload. `onBlocked` applies to such pods.
+    fn is_protected(&self) -> bool {
+        matches!(self.by, Obstacle::Refusal | Obstacle::Turn)
+    }
+
     /// The pod's name and the reason, as an entry of a list.
     fn entry(&self) -> String {
         format!("{}: {}", name(&self.pod), self.why)
@@ -278,22 +338,21 @@ async fn wait_until_one_ends(cx: &Context, uids: &BTreeSet<String>, limit: Durat
 async fn evict(cx: &Context, pods: Vec<PodState>) -> Result<Vec<Blocked>, StepFailure> {
     let mut answers = stream::iter(pods)
         .map(|pod| async move {
-            let (why, refused) = match cx.host.kube.evict(&cx.permit()?, &pod).await {
+            let (why, by) = match cx.host.kube.evict(&cx.permit()?, &pod).await {
                 Ok(Eviction::Accepted) => return Ok(None),
-                Ok(Eviction::Blocked { message }) => (message, true),
+                Ok(Eviction::Blocked { message }) => (message, Obstacle::Refusal),
                 // An API server on another control plane may be restarting. So after a transient
                 // error, retry the eviction until the drain times out.
-                Err(error @ HostError::Api { transient: true, .. }) => (error.to_string(), false),
+                Err(error @ HostError::Api { transient: true, .. }) => (error.to_string(), Obstacle::Outage),
                 Err(error) => return Err(StepFailure::from(error)),
             };
-            Ok(Some(Blocked { pod, why, refused }))
+            Ok(Some(Blocked { pod, why, by }))
         })
         .buffer_unordered(MAX_CONCURRENT_EVICTIONS);
     let mut blocked = Vec::new();
     while let Some(answer) = answers.next().await {
         blocked.extend(answer?);
     }
-    blocked.sort_by_key(|blocked| name(&blocked.pod));
     Ok(blocked)
 }
 
@@ -302,12 +361,12 @@ async fn evict(cx: &Context, pods: Vec<PodState>) -> Result<Vec<Blocked>, StepFa
 struct Waiting {
     deadline: Duration,
     next_pause: Duration,
-    last_logged: Option<(Duration, Vec<String>)>,
+    progress: Progress,
 }
 
 impl Waiting {
-    fn new(now: Duration, timeout: Duration) -> Self {
-        Self { deadline: now + timeout, next_pause: FIRST_PAUSE, last_logged: None }
+    fn until(deadline: Duration) -> Self {
+        Self { deadline, next_pause: FIRST_PAUSE, progress: Progress::default() }
     }
 
     fn remaining(&self, now: Duration) -> Duration {
@@ -320,23 +379,21 @@ impl Waiting {
         pause
     }
 
-    /// Logs the pods that the drain is still waiting for. Logs at most once per [`LOG_INTERVAL`],
-    /// but logs immediately if an eviction is blocked for a new reason.
+    /// Logs the pods that the drain is still waiting for.
     fn log_progress(&mut self, cx: &Context, now: Duration, left: &[String], blocked: &[Blocked]) {
         let what: Vec<String> = blocked.iter().map(Blocked::entry).collect();
-        if let Some((at, reasons)) = &self.last_logged
-            && now < *at + LOG_INTERVAL
-            && what.iter().all(|what| reasons.contains(what))
-        {
+        if !self.progress.is_due(now, &what) {
             return;
         }
+        let has = |obstacle| blocked.iter().any(|blocked| blocked.by == obstacle);
         let line = remaining(left, blocked);
-        if blocked.is_empty() {
+        if has(Obstacle::Refusal) || has(Obstacle::Outage) {
+            cx.reporter.drain_blocked(cx.step, &line);
+        } else if has(Obstacle::Job) {
             cx.reporter.line(cx.step, &line);
         } else {
-            cx.reporter.drain_blocked(cx.step, &line);
+            cx.reporter.waiting(cx.step, &line);
         }
-        self.last_logged = Some((now, what));
     }
 }
 
@@ -380,14 +437,6 @@ fn counted_pods(count: usize) -> String {
     format!("{count} pod{}", if count == 1 { "" } else { "s" })
 }
 
-fn some_of(names: &[String]) -> String {
-    let shown: Vec<&str> = names.iter().take(NAMES).map(String::as_str).collect();
-    match names.len().saturating_sub(NAMES) {
-        0 => shown.join("; "),
-        more => format!("{}; and {more} more", shown.join("; ")),
-    }
-}
-
 /// Like [`some_of`], but for entries that are whole sentences. Each entry describes one pod.
 fn sentences(entries: &[String]) -> String {
     let shown: Vec<&str> = entries.iter().take(NAMES).map(String::as_str).collect();
@@ -414,17 +463,31 @@ impl StepRunner for Drain {
         Ok(if empty { Observed::Done } else { Observed::Partial })
     }
 
-    async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
+    async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
+        self.displaced.record(cx).await
+    }
+
+    async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
+        let (clock, half) = (&cx.host.clock, self.timeout / 2);
+        let deadline = clock.monotonic() + self.timeout;
         self.require_another_node(cx).await?;
-        let mut going = self.select(cx, pods(cx).await?)?;
+        let all = pods(cx).await?;
+        let shares_volumes = all.iter().any(|pod| pod.has_claims && self.fate(pod) == Fate::Left);
+        let mut going = self.select(cx, all)?;
         going.retain(|pod| !pod.terminating);
         if !retry_transient(cx, || cx.host.kube.node()).await?.unschedulable {
             retry_transient(cx, || async { cx.host.kube.cordon(&cx.permit()?, &cx.plan).await }).await?;
         }
         if !going.is_empty() {
-            controllers::wait_until_services_follow(cx, &going).await?;
+            controllers::wait_until_services_follow(cx, &going, half).await?;
         }
-        cx.timed(TimeSpent::Wait, self.evict_all(cx)).await
+        // These waits count towards the time limit, but the evictions get at least half of it.
+        let deadline = deadline.max(clock.monotonic() + half);
+        if cx.timed(TimeSpent::Wait, self.evict_all(cx, deadline)).await? || pre.is_null() {
+            return Ok(());
+        }
+        cx.timed(TimeSpent::Wait, volumes::wait_until_detached(cx, shares_volumes, self.timeout)).await?;
+        Ok(self.displaced.wait_for_recovery(cx, DrainPhase::Drained, Displaced::read(pre)?).await?)
     }
 
     /// Uncordons the node if an annotation on the Node shows that Liftlock cordoned it. Evicted

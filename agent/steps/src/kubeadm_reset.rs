@@ -11,7 +11,6 @@ use liftlock_agent_host::{HostResult, RuntimeEndpoint};
 use liftlock_agent_node::control_plane_folders;
 use liftlock_proto::argv;
 use liftlock_proto::plan::Role;
-use liftlock_proto::version::KubernetesVersion;
 
 use super::kubeadm::{Command, RETRY};
 use super::kubeadm_join::has_traces;
@@ -57,10 +56,6 @@ pub(super) async fn reset(cx: &Context, role: Role) -> Result<(), StepFailure> {
     Ok(())
 }
 
-/// A placeholder for the Kubernetes version in the step's [`Mark`]. A machine has no version after
-/// `kubeadm reset`.
-const NONE: KubernetesVersion = KubernetesVersion::new(1, 0, 0);
-
 #[async_trait]
 impl StepRunner for KubeadmReset {
     /// The step is done if the cluster's files are gone and a [`Mark`] records that `kubeadm reset`
@@ -80,7 +75,7 @@ impl StepRunner for KubeadmReset {
             cx.reporter.line(cx.step, "kubeadm reset will begin by removing this node's etcd member");
         }
         reset(cx, self.role).await?;
-        Ok(Mark { version: NONE, seen: [].into() }.write(cx).await?)
+        Ok(Mark::PLAIN.write(cx).await?)
     }
 
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {

@@ -17,6 +17,7 @@ mod back_up_node;
 mod control_plane;
 mod controllers;
 mod delete_node;
+mod displaced;
 mod drain;
 mod etcd_folders;
 mod etcd_quorum_gate;
@@ -58,7 +59,10 @@ mod useless_api_server;
 mod verify_control_plane;
 mod verify_node;
 mod verify_protected_paths;
+mod volumes;
+mod waiting;
 
+use displaced::Displaced;
 use etcd_quorum_gate::EtcdQuorumGate;
 use install_packages::InstallPackages;
 pub use measure_space::missing_space;
@@ -107,6 +111,7 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
             delete_empty_dir_data,
             allow_only_schedulable_node,
             on_blocked,
+            displaced: Displaced::new(&resources.adviser),
         }),
         Step::InstallKubelet { version } => {
             let (names, digests) = (&["kubelet", "kubectl"], resources.package_digests.clone());
@@ -130,7 +135,9 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
         }
         Step::RestartKubelet { version } => Box::new(restart_kubelet::RestartKubelet { version }),
         Step::VerifyNode { version } => Box::new(verify_node::VerifyNode { version }),
-        Step::RestoreSchedulability {} => Box::new(restore_schedulability::RestoreSchedulability),
+        Step::RestoreSchedulability {} => Box::new(restore_schedulability::RestoreSchedulability {
+            displaced: Displaced::new(&resources.adviser),
+        }),
         Step::VerifyProtectedPaths {} => Box::new(verify_protected_paths::VerifyProtectedPaths),
         Step::ApplyAddons { version, digest } => {
             Box::new(apply_addons::ApplyAddons { version, digest, addons: Arc::clone(&resources.addons) })

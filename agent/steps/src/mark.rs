@@ -26,6 +26,9 @@ pub(super) struct Mark {
 }
 
 impl Mark {
+    /// The mark of a step that has no version and no state to record.
+    pub(super) const PLAIN: Self = Self { version: KubernetesVersion::new(1, 0, 0), seen: BTreeMap::new() };
+
     /// Reads the current step's [`Mark`], which records the step's progress in the current plan.
     /// Returns `None` if the mark is missing or cannot be parsed.
     pub(super) async fn read(cx: &Context) -> HostResult<Option<Self>> {

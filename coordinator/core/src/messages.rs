@@ -8,7 +8,7 @@ use liftlock_proto::strategy::Part;
 use liftlock_proto::v1;
 
 use crate::history::HistoryRecord;
-use crate::plan::forecast::{Budget, Finding, FindingKind, Forecast};
+use crate::plan::forecast::{Budget, Finding, FindingKind, Forbidden, Forecast};
 use crate::plan::gates::{Acceptable, Gate, Verdict, When};
 use crate::plan::membership::Membership;
 use crate::plan::refusal::Refusal;
@@ -116,6 +116,7 @@ pub fn rollout(
         plans: String::new(),
         conduct: (!rollout.conduct.is_default()).then(|| rollout.conduct.clone().into()),
         held_until_ms: 0,
+        held_since_ms: 0,
         membership: describe_membership(Membership::of(&rollout.plan)),
         document: rollout.document.clone().unwrap_or_default(),
         taint: String::new(),
@@ -328,6 +329,11 @@ fn unmeasured(machines: &[NodeName]) -> String {
 fn forecast_finding(finding: Finding) -> v1::ForecastFinding {
     let message = finding.to_string();
     let Finding { node, to_version, workload, pods, what } = finding;
+    let undeletable = match what {
+        FindingKind::Refused(Forbidden::Unmanaged) => v1::Undeletable::UnmanagedPod,
+        FindingKind::Refused(Forbidden::EmptyDir) => v1::Undeletable::EmptyDirData,
+        _ => v1::Undeletable::Unspecified,
+    };
     let nothing = || (OnBlocked::default(), Vec::new());
     let (kind, (on_blocked, budgets)) = match what {
         FindingKind::Blocked { on_blocked, budgets } => (v1::ForecastKind::Blocked, (on_blocked, budgets)),
@@ -344,6 +350,7 @@ fn forecast_finding(finding: Finding) -> v1::ForecastFinding {
         budgets: budgets.into_iter().map(disruption_budget).collect(),
         message,
         on_blocked: on_blocked.into(),
+        undeletable: undeletable.into(),
     }
 }
 
@@ -357,6 +364,7 @@ fn disruption_budget(budget: Budget) -> v1::DisruptionBudget {
         current_healthy: budget.healthy,
         desired_healthy: budget.needed,
         unhealthy_may_go: budget.unhealthy_may_go,
+        lifted_on_cordon: budget.lifted_on_cordon,
     }
 }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::conduct::{AlertsSpec, WindowSpec};
 use super::control_planes::ControlPlanesSpec;
 use super::hooks_spec::HooksSpec;
-use super::values::{self, Boolean, GateName, OnFailureName, PreflightCheck, Seconds};
+use super::values::{self, Boolean, GateName, OnFailureName, PreflightCheck, Seconds, SelectorText};
 use super::workers::WorkersSpec;
 
 /// The target version and the options of the upgrade.
@@ -52,13 +52,13 @@ macro_rules! define_policy_spec {
     ($(#[$about:meta] $Group:ident {$(
         $(#[doc = $doc:tt])+
         $name:ident: $Type:ty = $default:expr,
-            stored $stored:tt, document($Validated:ty $(: $mode:ident)?), flag $flag:tt $(, output $output:tt)?;
+            stored $stored:tt, document($Validated:ty $(: $mode:ident)? $(, $serde:meta)?), flag $flag:tt $(, output $output:tt)?;
     )+})+) => {
         /// The general options of a [`Policy`]. Each value is checked while it is parsed.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
         pub struct PolicySpec {
-            $($($(#[doc = $doc])+ pub $name: $Validated,)+)+
+            $($($(#[doc = $doc])+ $(#[serde($serde)])? pub $name: $Validated,)+)+
             /// What to do when disruption budgets block the drain of a worker. Pools and single
             /// workers can override this setting.
             #[serde(skip_serializing_if = "is_default")]

@@ -186,7 +186,7 @@ fn error_message_stays_short_if_the_invalid_value_is_long() {
     for (text, allowed) in [
         (PLAN.replace("v1.20.2", &long), "such as v1.36.2"),
         (format!("{PLAN}metadata: {{name: {long}}}\n"), "with a letter or a digit"),
-        (format!("{PLAN}  policy: {{accepted: [{long}]}}\n"), "drain-only-node"),
+        (format!("{PLAN}  policy: {{accepted: [{long}]}}\n"), "workloads-worse"),
         (format!("{PLAN}  policy: {{onFailure: {long}}}\n"), "roll-back-cluster"),
         (format!("{{\"{long}\": 1}}"), ""),
     ] {
@@ -404,7 +404,7 @@ fn policies() -> impl Strategy<Value = Policy> {
     let checks = prop::collection::vec("[A-Za-z0-9._-]{1,12}", 0..3);
     let on_failure = prop::sample::select(OnFailure::ALL.to_vec());
     let nodes = (on_blocked_actions(), workers(), control_planes());
-    (1u32.., any::<[bool; 4]>(), checks, gates, on_failure, nodes).prop_map(
+    (1u32.., any::<[bool; 4]>(), checks, gates, on_failure, nodes, any::<[bool; 4]>()).prop_map(
         |(
             drain_timeout_seconds,
             [pods, data, redeploy, skip],
@@ -412,6 +412,7 @@ fn policies() -> impl Strategy<Value = Policy> {
             gates,
             on_failure,
             (on_blocked, workers, control_planes),
+            [plain_drain, jobs, job_timeout, no_drain],
         )| Policy {
             replacement: None,
             drain_timeout_seconds,
@@ -422,6 +423,10 @@ fn policies() -> impl Strategy<Value = Policy> {
             on_failure,
             redeploy,
             workers_skip_stops: skip,
+            plain_drain,
+            wait_for_jobs: jobs.then(|| "app in (a,b)".to_owned()).into_iter().collect(),
+            job_timeout_seconds: job_timeout.then_some(drain_timeout_seconds),
+            no_drain: no_drain.then(|| "cp1".to_owned()).into_iter().collect(),
             workers,
             control_planes,
             on_blocked,

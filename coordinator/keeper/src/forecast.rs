@@ -4,12 +4,13 @@
 //! The agents' facts do not include the pods, because the list of pods is long and facts are
 //! collected very often.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use liftlock_core::messages;
 use liftlock_core::plan::forecast::{Budget, Machine, PodGroup, Requests, Room, Workloads, forecast};
 use liftlock_core::plan::path::Path;
+use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::duration::durations;
 use liftlock_proto::name::NodeName;
@@ -30,7 +31,13 @@ impl Keeper {
         let asked = self.lock().connected_control_planes();
         for node in asked {
             match self.workloads_by(&node).await {
-                Ok(workloads) => return Ok(Workloads { machines: self.lock().machines(), ..workloads }),
+                Ok(workloads) => {
+                    let state = self.lock();
+                    let mut old_agents: BTreeSet<NodeName> = workloads.nodes.keys().cloned().collect();
+                    let has_describer = state.has_describer();
+                    old_agents.retain(|node| !has_describer || !state.has_sparing_agent(node));
+                    return Ok(Workloads { machines: state.machines(), old_agents, ..workloads });
+                }
                 Err(error) => why = error.to_string(),
             }
         }
@@ -38,18 +45,19 @@ impl Keeper {
     }
 
     /// Predicts how the rollout of an upgrade path will go. `workloads` is the result of
-    /// [`Keeper::workloads`].
+    /// [`Keeper::workloads`]. Also returns the refusals of the gate `drain-will-halt`.
     pub fn forecast(
         &self,
         path: &Path,
         conduct: &Conduct,
         workloads: Result<Workloads, String>,
-    ) -> v1::Forecast {
+    ) -> (v1::Forecast, Vec<Refusal>) {
         let met = workloads.map(|workloads| forecast(path, &workloads));
+        let refusals = met.as_ref().map(|met| met.refusals(&path.first.policy)).unwrap_or_default();
         let windows = self.fit_into_windows(path, conduct).unwrap_or_default();
         let durations = durations(path, self.lock().saved.rollouts.values());
         let graceful_api_servers = self.lock().graceful_api_servers(path);
-        v1::Forecast { windows, graceful_api_servers, ..messages::forecast(met, durations) }
+        (v1::Forecast { windows, graceful_api_servers, ..messages::forecast(met, durations) }, refusals)
     }
 
     async fn workloads_by(&self, node: &NodeName) -> Result<Workloads> {
@@ -105,7 +113,7 @@ impl State {
 
 /// Converts a report about the cluster's pods to the types of the module `core`. Leaves out nodes
 /// with invalid names.
-fn workloads(description: v1::WorkloadDescription) -> Workloads {
+pub(super) fn workloads(description: v1::WorkloadDescription) -> Workloads {
     let names: Vec<Option<NodeName>> =
         description.nodes.iter().map(|node| node.name.parse::<NodeName>().ok()).collect();
     let pods = description.pods.into_iter().map(|group| pod_group(group, &names)).collect();
@@ -113,7 +121,7 @@ fn workloads(description: v1::WorkloadDescription) -> Workloads {
     let nodes: BTreeMap<NodeName, Room> =
         rooms.filter_map(|(name, node)| Some((name?, room(node)))).collect();
     let budgets = description.budgets.into_iter().map(budget).collect();
-    Workloads { nodes, budgets, pods, machines: BTreeMap::new() }
+    Workloads { nodes, budgets, pods, ..Workloads::default() }
 }
 
 fn room(node: v1::NodeRoom) -> Room {
@@ -138,6 +146,7 @@ fn budget(budget: v1::DisruptionBudget) -> Budget {
         healthy: budget.current_healthy,
         needed: budget.desired_healthy,
         unhealthy_may_go: budget.unhealthy_may_go,
+        lifted_on_cordon: budget.lifted_on_cordon,
     }
 }
 
@@ -152,6 +161,7 @@ fn pod_group(group: v1::PodGroup, names: &[Option<NodeName>]) -> PodGroup {
         cpu_m: group.cpu_m,
         memory_bytes: group.memory_bytes,
         empty_dir: group.empty_dir,
+        safe_to_evict: group.safe_to_evict,
         node_labels: group.node_labels,
         only_on: group.bound_to_nodes.then(|| group.only_on.iter().filter_map(at).collect()),
         tolerates: group.tolerates.into_iter().collect(),

@@ -103,6 +103,7 @@ impl State {
             }
             None => Hold::by_node(planned, &situation)
                 .or_else(|| Hold::by_gates(planned.role, &situation, &rollout.plan.policy))
+                .or_else(|| Hold::by_workloads(&planned.name, self.worse_workloads(rollout)))
                 .or_else(|| Hold::by_files(rollout, planned, &report))
                 .or_else(|| rollout.exceeds_max_unavailable(planned, &situation).map(Hold::Budget)),
         };

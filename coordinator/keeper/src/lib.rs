@@ -22,10 +22,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::plan::refusal::Refusal;
+use liftlock_core::rollout::cause::Cause;
 use liftlock_core::rollout::decide::{Decision, decide};
 use liftlock_core::rollout::hold::Hold;
 use liftlock_core::rollout::hook_urls::HookUrls;
 use liftlock_core::rollout::hooks::Call;
+use liftlock_core::rollout::sparing::Released;
 use liftlock_core::rollout::{Event, Lease, NodeState, Phase, Rollout, TransitionError};
 use liftlock_identity::authority::{Authority, IdentityError};
 use liftlock_identity::clock::Clock;
@@ -40,6 +42,7 @@ use liftlock_store::{Store, StoreError};
 use tokio::sync::watch;
 
 pub mod addons;
+mod advice;
 mod agent_upgrade;
 mod alerts;
 mod approvals;
@@ -52,6 +55,7 @@ mod facts;
 mod findings;
 mod forecast;
 mod gate_recheck;
+mod health;
 mod hold;
 mod hook_orders;
 mod joining;
@@ -126,6 +130,10 @@ struct State {
     alerts: Option<alerts::Alerts>,
     /// Why the next node's upgrade cannot start yet.
     held: Option<Hold>,
+    /// Since when a hold of this kind has lasted, in milliseconds since the Unix epoch.
+    held_since: Option<(Cause, u64)>,
+    /// The pods that the drain under each lease was allowed to evict.
+    released: BTreeMap<(NodeName, FencingToken), Released>,
     /// The nodes that cannot be upgraded yet because of a problem with their files. Each value
     /// describes the problem. For example, the upgrade would overwrite a manually changed setting.
     ahead: BTreeMap<NodeName, Hold>,
@@ -386,6 +394,10 @@ impl Keeper {
         };
         let before = seen(state);
         self.carry_on(state);
+        let cause = state.held.as_ref().map(Cause::from);
+        if state.held_since.map(|(earlier, _)| earlier) != cause {
+            state.held_since = cause.map(|cause| (cause, self.clock.unix_ms()));
+        }
         if seen(state) != before {
             self.announce();
         }
@@ -421,6 +433,7 @@ impl Keeper {
                     .to_owned(),
             ));
         }
+        self.record_baseline(state)?;
         let soak_time_ms = state.soak_time_ms(self.clock.as_ref());
         let lease = Lease { token, granted_at_ms: self.clock.unix_ms() };
         let text = match purpose {

@@ -7,14 +7,18 @@ use liftlock_core::counted;
 use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::plan::etcd_minors;
 use liftlock_core::plan::gates::ROLLOUT_ACTIVE;
+use liftlock_core::plan::gates::request::WORKLOADS_WORSE;
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::path::{Path, make_path};
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::rollout::conduct::Conduct;
+use liftlock_core::rollout::health::described;
+use liftlock_core::rollout::hold::Hold;
 use liftlock_core::rollout::path_progress::{PathProgress, Stop};
 use liftlock_core::rollout::{Event, NodeState, Rollout};
 use liftlock_document::ObjectName;
 use liftlock_identity::scope::Right;
+use liftlock_proto::blocked::DrainOptions;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy, Purpose};
 use liftlock_proto::v1;
@@ -34,6 +38,8 @@ pub enum Order {
     Abort,
     /// Grant a failed node another lease.
     Retry(NodeName),
+    /// Like [`Self::Retry`], with more options for the drain of the node.
+    RetryWith(NodeName, DrainOptions),
     /// Undo the changes on this node. `None` means all nodes.
     Rollback(Option<NodeName>),
 }
@@ -50,6 +56,10 @@ impl Order {
             }
             Self::Retry(node) => {
                 (Event::Retried { node: node.clone() }, HistoryKind::Retried, format!("{node} is retried"))
+            }
+            Self::RetryWith(node, options) => {
+                let event = Event::RetriedWith { node: node.clone(), options: *options };
+                (event, HistoryKind::Retried, format!("{node} is retried with {options}"))
             }
             Self::Rollback(node) => {
                 let text = match node {
@@ -247,9 +257,17 @@ impl Keeper {
     pub fn preview(&self, order: &Order) -> Result<v1::Rollout> {
         let state = self.lock();
         let (number, rollout) = state.require_rollout()?;
+        state.refuse_unsigned_options(order)?;
         let (event, _, text) = state.event_of(order, self.clock.unix_ms());
         let after = rollout.after(&event)?;
-        let warnings = if matches!(event, Event::LossAccepted { .. }) { vec![text] } else { Vec::new() };
+        let warnings = if matches!(
+            event,
+            Event::LossAccepted { .. } | Event::HarmAccepted { .. } | Event::RetriedWith { .. }
+        ) {
+            vec![text]
+        } else {
+            Vec::new()
+        };
         let message = state.rollout_message(number, &after, state.soak_time_ms(self.clock.as_ref()));
         Ok(v1::Rollout { warnings, ..message })
     }
@@ -257,6 +275,7 @@ impl Keeper {
     /// Carries out an operator's command for the current rollout.
     pub fn order(&self, order: &Order, operator: &str) -> Result<()> {
         let mut state = self.lock();
+        state.refuse_unsigned_options(order)?;
         let (event, kind, text) = state.event_of(order, self.clock.unix_ms());
         // A repeated pause is not recorded, so that `status` keeps showing when the pause began.
         let changes_nothing = |rollout: &Rollout| rollout.after(&event).is_ok_and(|after| after == *rollout);
@@ -264,7 +283,9 @@ impl Keeper {
             return Ok(());
         }
         let node = match order {
-            Order::Retry(node) | Order::Rollback(Some(node)) => Some(node.clone()),
+            Order::Retry(node) | Order::RetryWith(node, _) | Order::Rollback(Some(node)) => {
+                Some(node.clone())
+            }
             _ => None,
         };
         let operator = Some(operator.to_owned());
@@ -284,7 +305,8 @@ impl State {
     /// Converts an operator's command to an event. Also returns the kind and the text of the
     /// history entry.
     ///
-    /// There are two special cases:
+    /// There are three special cases:
+    /// - The next node may be waiting because workloads have lost pods. Then `retry` accepts this.
     /// - A node may be waiting because its upgrade would discard an operator's settings. Then
     ///   `retry` accepts the loss of these settings.
     /// - If a rollback is stuck, `abort` ends it.
@@ -294,6 +316,9 @@ impl State {
             return (Event::RollbackGivenUp { at_ms }, HistoryKind::Aborted, text.to_owned());
         }
         if let Order::Retry(node) = order {
+            if let Some((event, text)) = self.harm_to_accept(node) {
+                return (event, HistoryKind::Retried, text);
+            }
             let lost = self.late_edits(node);
             if !lost.is_empty() {
                 let text =
@@ -302,6 +327,40 @@ impl State {
             }
         }
         order.event(at_ms)
+    }
+
+    /// The event and its text if `retry` of this node means that the operator accepts the workloads
+    /// as they are.
+    fn harm_to_accept(&self, node: &NodeName) -> Option<(Event, String)> {
+        let is_held = matches!(self.held, Some(Hold::Gate { name, .. }) if name == WORKLOADS_WORSE.name);
+        let waits = matches!(self.planned(node), Some((_, NodeState::Prepared)));
+        let worse = self.worse_workloads(self.rollout().filter(|_| is_held && waits)?).ok();
+        let text = match &worse {
+            Some(worse) => format!("the rollout continues although {}", described(worse)),
+            None => "the rollout continues, and no longer notices if it harms workloads".to_owned(),
+        };
+        Some((Event::HarmAccepted { worse }, text))
+    }
+
+    /// Fails if the order changes a step that the node's agent accepts only as it was signed.
+    fn refuse_unsigned_options(&self, order: &Order) -> Result<()> {
+        let Order::RetryWith(node, options) = order else { return Ok(()) };
+        if !options.change_the_step() {
+            return Ok(());
+        }
+        match self.sessions.get(node) {
+            Some(session) if session.signers.is_some() => Err(KeeperError::NotNow(format!(
+                "{node} runs only signed steps, and the signed plan lacks these options. Hint: To let a pod \
+                 go that has an emptyDir or no controller, annotate it with \
+                 cluster-autoscaler.kubernetes.io/safe-to-evict=true and run `liftlock retry {node}`. Hint: \
+                 Or run `liftlock abort`, and apply a plan with these options"
+            ))),
+            None if self.planned(node).is_some() => Err(KeeperError::NotNow(format!(
+                "{node}'s agent is not connected, so it is unknown whether it accepts options that are not \
+                 signed. Hint: Check `systemctl status liftlock-agent` on {node}"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether the current rollback is waiting for a signature or for a lost node. A node

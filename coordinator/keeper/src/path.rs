@@ -128,6 +128,7 @@ impl Keeper {
                     rollout.with_path(reached.path.following()).with_conduct(reached.conduct.clone());
                 let rollout = rollout.with_document(reached.document.clone());
                 let rollout = rollout.with_file_baseline(&state.report(), Some(&reached));
+                let rollout = rollout.with_baseline(reached.baseline.clone());
                 self.begin(state, number, &reached, rollout)?;
                 Ok(true)
             }

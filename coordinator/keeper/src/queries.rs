@@ -256,6 +256,10 @@ impl State {
             plans,
             taint,
             held_until_ms,
+            held_since_ms: self
+                .held_since
+                .filter(|(held, _)| Some(*held) == cause)
+                .map_or(0, |(_, at_ms)| at_ms),
             progressed_at_ms,
             halted_at_ms,
             left_behind,

@@ -36,6 +36,8 @@ pub(super) enum Waiting {
     /// The answer goes to a machine that is joining the cluster. The fields are the machine's name
     /// and the fencing token of its lease.
     Joining(NodeName, FencingToken),
+    /// The answer decides the advice that this node has asked for.
+    Draining(NodeName, v1::AskForAdvice),
 }
 
 impl Keeper {
@@ -165,7 +167,7 @@ impl State {
 
     /// Delivers an agent's answer to the caller that asked. Ignores the answer if the caller no
     /// longer waits.
-    pub(super) fn answered(&mut self, node: &NodeName, answer: v1::Answer) -> Result<()> {
+    pub(super) fn answered(&mut self, node: &NodeName, answer: v1::Answer, now_ms: u64) -> Result<()> {
         let kind = answer.refusal_kind();
         let outcome = answer.outcome.ok_or_else(|| {
             KeeperError::Invalid(format!(
@@ -181,6 +183,7 @@ impl State {
             Some(Waiting::Joining(joining, token)) => {
                 self.forward_join_answer(node, &joining, token, outcome);
             }
+            Some(Waiting::Draining(draining, asked)) => self.advise(&draining, &asked, outcome, now_ms),
             None => {
                 tracing::info!(question = answer.id, "ignored a late answer from the agent on {node}");
             }

@@ -143,7 +143,11 @@ impl Keeper {
         let coordinator_version = liftlock_proto::VERSION.to_owned();
         state.send(
             node,
-            ToAgent::Welcome(v1::Welcome { coordinator_version, ca_pem: self.authority.trusted_pem() }),
+            ToAgent::Welcome(v1::Welcome {
+                coordinator_version,
+                ca_pem: self.authority.trusted_pem(),
+                gives_advice: true,
+            }),
         );
         state.ask(&[node.clone()].into(), false, 0);
         state.unknown_leases.remove(node);
@@ -200,11 +204,15 @@ impl Keeper {
             }
             FromAgent::Answer(answer) => {
                 let recorded = self.agent_upgrade_answered(&mut state, node, &answer);
-                state.answered(node, answer).and(recorded)
+                state.answered(node, answer, self.clock.unix_ms()).and(recorded)
             }
             FromAgent::AskToJoin(asked) => {
                 state.ask_to_join(node, &asked, self.clock.unix_ms());
                 Ok(())
+            }
+            FromAgent::AskForAdvice(asked) => {
+                state.ask_for_advice(node, asked, self.clock.unix_ms());
+                return Ok(true);
             }
             FromAgent::NodesMarked(answer) => {
                 state.handle_taint_answer(node, &answer);
@@ -607,7 +615,11 @@ impl State {
         if !self.first_time(node, Notice::Lease { token: lease.token }) {
             return;
         }
-        let (steps, purpose) = under_lease(&rollout.plan, planned, purpose);
+        let (mut steps, purpose) = under_lease(&rollout.plan, planned, purpose);
+        let options = rollout.drain_options_of(node);
+        for step in &mut steps {
+            options.add_to(step);
+        }
         let known = match state {
             NodeState::Leased { files_before, .. } => rewritten_files(files_before),
             _ => Vec::new(),

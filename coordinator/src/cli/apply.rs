@@ -6,16 +6,17 @@ use liftlock_proto::plan::{Plan, Policy, Purpose};
 use liftlock_proto::v1::{self, ApplyRequest, MakePlanRequest};
 use liftlock_view::format::Format;
 use liftlock_view::plan::PlanAnswerView;
-use liftlock_view::refusal::upgrade_refused;
+use liftlock_view::refusal::{reasons, upgrade_refused};
 use liftlock_view::rollout::RolloutView;
 use liftlock_view::{View as _, counted};
 
 use crate::cli::CliContext;
 use crate::cli::approve::{self, DigestArgs, SignArgs};
-use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
+use crate::cli::confirm::{ConfirmArgs, can_ask, confirm, dry_run_help};
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
+use crate::cli::halts::Remedy;
 use crate::cli::output::{self, OutputArgs};
 use crate::cli::upgrade_options::UpgradeSpecArgs;
 use crate::cli::{follow, plan, progress, screen};
@@ -106,7 +107,11 @@ pub(crate) async fn run(context: &CliContext, args: ApplyArgs) -> Result<Exit, C
     let (request, document) = args.wanted.request()?;
     let to_version = request.to_version.clone();
     let mut client = context.connect_options.connect().await?;
-    let planned = Planned::ask(&mut client, request, document).await?;
+    let mut planned = Planned::ask(&mut client, request, document).await?;
+    // A document must say what runs, so its options are never changed.
+    if !args.wanted.is_document() {
+        planned = args.start.settle_halts(context, &mut client, planned).await?;
+    }
     let answer = &planned.view;
     let Some(view) = &answer.plan else {
         return plan::refuse(context, &upgrade_refused(&to_version), answer, args.start.output);
@@ -124,6 +129,28 @@ fn stops(onward: usize) -> String {
 }
 
 impl StartArgs {
+    /// If the plan is refused only because a drain would halt the rollout, asks on the terminal what
+    /// to do, and plans again.
+    pub(super) async fn settle_halts(
+        &self,
+        context: &CliContext,
+        client: &mut Client,
+        mut planned: Planned,
+    ) -> Result<Planned, CliError> {
+        if self.confirm.yes || self.confirm.dry_run || !can_ask() {
+            return Ok(planned);
+        }
+        while let Some(remedy) = Remedy::for_refusal(&planned.view) {
+            output::note(
+                reasons("the rollout would halt", &planned.view.refusals, context.error_paint).trim_end(),
+            );
+            confirm(remedy.question().to_owned()).await?;
+            remedy.add_to(planned.asked.policy.get_or_insert_default());
+            planned = Planned::ask(client, planned.asked, planned.order.document).await?;
+        }
+        Ok(planned)
+    }
+
     /// Shows the plan, asks for confirmation, applies the plan, and follows the rollout. With
     /// `--dry-run` it only shows the plan.
     pub(super) async fn start(

@@ -22,6 +22,7 @@ pub mod follow;
 pub mod gates;
 mod general_options;
 pub mod get;
+mod halts;
 pub mod hints;
 pub mod history;
 pub mod init;

@@ -6,8 +6,8 @@ use clap::Args;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::preview_request::Order;
 use liftlock_proto::v1::{
-    AbortRequest, EditRequest, PauseRequest, PreviewRequest, ResumeRequest, RetryRequest, RollbackRequest,
-    Rollout,
+    AbortRequest, DrainOptions, EditRequest, PauseRequest, PreviewRequest, ResumeRequest, RetryRequest,
+    RollbackRequest, Rollout,
 };
 use liftlock_view::paint::Paint;
 use liftlock_view::preview::{Preview, question};
@@ -19,6 +19,7 @@ use crate::cli::approve::{SignArgs, Signer};
 use crate::cli::confirm::{can_ask, confirm};
 use crate::cli::connect::Client;
 use crate::cli::document::{self, DocumentArgs};
+use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
@@ -41,6 +42,29 @@ pub struct RetryArgs {
     target: Target,
     #[command(flatten)]
     order: OrderArgs,
+    #[command(flatten)]
+    drain: DrainArgs,
+}
+
+/// The options that `retry` adds to the drain of its node.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Drain of this node")]
+struct DrainArgs {
+    /// Another time limit for the drain, and for the recovery of the node's workloads.
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    drain_timeout: Option<u32>,
+    /// Delete this node's pods that no controller would recreate.
+    #[arg(long)]
+    delete_unmanaged_pods: bool,
+    /// Delete this node's pods that have emptyDir volumes, with their data.
+    #[arg(long)]
+    delete_empty_dir_data: bool,
+    /// With `force`, delete the pods that still cannot be evicted at the time limit.
+    #[arg(long, value_name = "WHAT", value_parser = ["force"], ignore_case = true)]
+    on_blocked: Option<String>,
+    /// Evict this node's pods at once, and do not wait until their workloads have recovered.
+    #[arg(long)]
+    plain_drain: bool,
 }
 
 /// The argument that selects a node. The user can write either `NODE` or `--node NODE`.
@@ -104,8 +128,15 @@ pub(crate) async fn abort(context: &CliContext, args: OrderArgs) -> Result<Exit,
 }
 
 pub(crate) async fn retry(context: &CliContext, args: RetryArgs) -> Result<Exit, CliError> {
-    let RetryArgs { target: Target { node, named }, order } = args;
-    let request = RetryRequest { node: node.or(named).map(String::from).unwrap_or_default() };
+    let RetryArgs { target: Target { node, named }, order, drain } = args;
+    let drain = Some(DrainOptions {
+        timeout_seconds: drain.drain_timeout,
+        delete_unmanaged_pods: drain.delete_unmanaged_pods,
+        delete_empty_dir_data: drain.delete_empty_dir_data,
+        force: drain.on_blocked.is_some(),
+        plain: drain.plain_drain,
+    });
+    let request = RetryRequest { node: node.or(named).map(String::from).unwrap_or_default(), drain };
     order.carry_out(context, Order::Retry(request), None).await
 }
 

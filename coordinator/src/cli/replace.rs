@@ -29,8 +29,8 @@ pub struct ReplaceArgs {
     #[command(flatten)]
     start: StartArgs,
     /// Replace the node even if these gates are closed. Possible gates: api-outage,
-    /// drain-only-node, node-is-gone. Accept node-is-gone only if the node OLD is switched off
-    /// permanently. This option can be repeated.
+    /// drain-only-node, drain-will-halt, node-is-gone. Accept node-is-gone only if the node OLD is
+    /// switched off permanently. This option can be repeated.
     #[arg(long, help_heading = "Policy", value_name = "NAME,…", value_delimiter = ',')]
     accept: Vec<String>,
     #[command(flatten)]
@@ -53,6 +53,7 @@ impl ReplaceArgs {
 pub(crate) async fn run(context: &CliContext, args: ReplaceArgs) -> Result<Exit, CliError> {
     let mut client = context.connect_options.connect().await?;
     let planned = Planned::ask(&mut client, args.request(), String::new()).await?;
+    let planned = args.start.settle_halts(context, &mut client, planned).await?;
     if planned.view.plan.is_none() {
         let what = format!("{} cannot replace {}", args.with, args.old);
         return plan::refuse(context, &what, &planned.view, args.start.output);

@@ -53,8 +53,8 @@ struct PolicyArgs {
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout.
     /// With `pause`, the worker counts as failed, which by default halts the rollout. `skip`
     /// rolls the worker back and upgrades the others. `force` deletes the pods that cannot be
-    /// evicted. To set the action for one worker, put its name first, as in `w3=force`. Repeatable.
-    /// [default: pause]
+    /// evicted. To set the action for one node, put its name first, as in `w3=force`. Only this
+    /// form can force a control plane. Repeatable. [default: pause]
     #[arg(long, help_heading = "Policy", value_name = "[NODE=]WHAT")]
     on_blocked: Vec<BlockedArg>,
     /// The control planes that the cluster should have after the upgrade. The number of control
@@ -162,6 +162,11 @@ impl FromStr for BlockedArg {
 }
 
 impl UpgradeSpecArgs {
+    /// Whether the upgrade comes from an `UpgradePlan` document.
+    pub fn is_document(&self) -> bool {
+        self.target.file.is_some()
+    }
+
     /// Returns the request for a plan, and the document's name. The name is empty if there is no
     /// document, or if the document has no name.
     pub fn request(&self) -> Result<(MakePlanRequest, String), CliError> {

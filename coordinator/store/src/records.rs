@@ -20,6 +20,7 @@ use liftlock_core::approval::Approved;
 use liftlock_core::cluster::edits::RewrittenFiles;
 use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::rollout::conduct::Conduct;
+use liftlock_core::rollout::health::Baseline;
 use liftlock_core::rollout::hooks::{Moment, Progress};
 use liftlock_core::rollout::path_progress::{Next, NodeSummary, PathProgress, Stop};
 use liftlock_core::rollout::{Intent, NodeState, Rollout};
@@ -27,6 +28,7 @@ use liftlock_identity::revocation::Revocation;
 use liftlock_identity::scope::NodeRole;
 use liftlock_identity::subject::Subject;
 use liftlock_identity::token::TokenRecord;
+use liftlock_proto::blocked::DrainOptions;
 use liftlock_proto::name::{FencingToken, NodeName, PlanId};
 use liftlock_proto::plan::{Plan, PlannedNode, Policy};
 use liftlock_proto::version::KubernetesVersion;
@@ -184,6 +186,10 @@ struct Head {
     dismissed: BTreeSet<NodeName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     document: Option<String>,
+    #[serde(default, skip_serializing_if = "Baseline::is_empty")]
+    baseline: Baseline,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    drain_options: BTreeMap<NodeName, DrainOptions>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -559,6 +565,8 @@ impl Head {
             quarantined: BTreeMap::new(),
             dismissed: rollout.dismissed.clone(),
             document: rollout.document.clone(),
+            baseline: rollout.baseline.clone(),
+            drain_options: rollout.drain_options.clone(),
         }
     }
 }
@@ -619,6 +627,8 @@ impl Entries {
             dismissed: head.dismissed,
             hooks: self.hooks(key)?,
             document: head.document,
+            baseline: head.baseline,
+            drain_options: head.drain_options,
             known_files: Arc::new(known_files),
         })
     }

@@ -68,6 +68,9 @@ pub struct FindingView {
     /// problem is not a blocked drain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_blocked: Option<OnBlocked>,
+    /// What a refused drain may not delete.
+    #[serde(skip)]
+    pub undeletable: v1::Undeletable,
     /// What will happen, why, and what to do.
     pub message: String,
 }
@@ -125,6 +128,7 @@ impl From<v1::ForecastFinding> for FindingView {
         let on_blocked = (kind == BLOCKED).then(|| message.on_blocked.try_into().unwrap_or_default());
         Self {
             kind,
+            undeletable: message.undeletable(),
             node: message.node,
             to_version: message.to_version,
             workload: message.workload,

@@ -41,7 +41,8 @@ pub struct PlanAnswerView {
     /// The maintenance windows, alerts and hooks from the `UpgradePlan` document.
     #[serde(skip)]
     pub conduct: Conduct,
-    /// How the drains will probably affect workloads; null if there is no plan.
+    /// How the drains will probably affect workloads; null if a gate other than `drain-will-halt`
+    /// refuses the plan.
     pub forecast: Option<ForecastView>,
     /// The changes that applying the add-ons would make. There is one entry for each stop that has
     /// add-ons.
@@ -257,14 +258,15 @@ impl PlanAnswerView {
     pub fn new(answer: v1::MakePlanResponse, conduct: Option<v1::Conduct>) -> Result<Self, MessageError> {
         let conduct = Conduct::try_from(conduct.unwrap_or_default())?;
         let refusals: Vec<RefusalView> = answer.refusals.into_iter().map(Into::into).collect();
+        let forecast = answer.forecast.map(Into::into);
         let Some(plan) = answer.plan.filter(|_| refusals.is_empty()) else {
-            return Ok(Self { conduct, refusals, ..Self::default() });
+            return Ok(Self { conduct, forecast, refusals, ..Self::default() });
         };
         let view = |plan| Plan::try_from(plan).map(PlanView::from);
         Ok(Self {
             plan: Some(view(plan)?),
             onward: answer.onward.into_iter().map(view).collect::<Result<_, _>>()?,
-            forecast: answer.forecast.map(Into::into),
+            forecast,
             addons: answer.addons.into_iter().map(Into::into).collect(),
             edits: answer.edits.into_iter().map(Into::into).collect(),
             raised_by_hand: answer.raised_by_hand,

@@ -1,11 +1,12 @@
 //! Shows the options of a plan.
 
 use liftlock_core::lists::listed_if_any;
-use liftlock_core::plan::blocked::on_blocked_of;
+use liftlock_core::plan::blocked::{drains, on_blocked_of};
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
 use liftlock_proto::convert::is_default;
 use liftlock_proto::general_options;
-use liftlock_proto::plan::{OnFailure, Plan, Policy, Replacement};
+use liftlock_proto::plan::{OnFailure, Plan, PlannedNode, Policy, Replacement};
+use liftlock_proto::step::Step;
 use liftlock_proto::strategy::Strategy;
 use serde::Serialize;
 
@@ -81,6 +82,9 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
     let policy = &plan.policy;
     // Read the steps and not the policy, because a Node's annotation can also force a drain.
     let forced = plan.nodes.iter().filter(|node| on_blocked_of(node) == OnBlocked::Force);
+    let restarts =
+        |node: &&PlannedNode| node.steps.iter().any(|step| matches!(step, Step::RestartKubelet { .. }));
+    let undrained = plan.nodes.iter().filter(restarts).filter(|node| !drains(node));
     let lines = [
         policy
             .delete_unmanaged_pods
@@ -90,6 +94,9 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
             let seconds = policy.drain_timeout_seconds;
             format!("Drains of {nodes} override disruption budgets after {seconds} s")
         }),
+        policy.plain_drain.then(|| "Drains evict all pods of a workload at once".to_owned()),
+        listed_if_any(undrained.map(|node| &node.name))
+            .map(|nodes| format!("Upgraded without a drain: {nodes}")),
         listed_if_any(&policy.ignore_preflight_errors)
             .map(|checks| format!("Ignored preflight checks: {checks}")),
         listed_if_any(&policy.accepted).map(|gates| format!("Accepted gates: {gates}")),

@@ -25,7 +25,7 @@ pub fn question(order: &Order) -> String {
     match order {
         Order::Resume(_) => "Resume the rollout?".to_owned(),
         Order::Abort(_) => "End the rollout?".to_owned(),
-        Order::Retry(RetryRequest { node }) => format!("Retry {node}?"),
+        Order::Retry(RetryRequest { node, .. }) => format!("Retry {node}?"),
         Order::Rollback(RollbackRequest { node }) if node.is_empty() => {
             "Roll back every changed node?".to_owned()
         }

@@ -34,6 +34,9 @@ pub struct RolloutView {
     /// unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_until: Option<Timestamp>,
+    /// Since when the next node has waited for `waits_for`; omitted if this is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_since: Option<Timestamp>,
     /// The time at which the plan was applied.
     pub started_at: Option<Timestamp>,
     /// The time at which the rollout ended; null while it runs.
@@ -211,6 +214,7 @@ impl From<v1::Rollout> for RolloutView {
             phase,
             reason: non_empty(message.reason),
             held_until: from_unix_ms(message.held_until_ms),
+            held_since: from_unix_ms(message.held_since_ms),
             started_at: from_unix_ms(message.started_at_ms),
             ended_at: from_unix_ms(message.ended_at_ms),
             started_by: message.started_by,

@@ -4,7 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 use liftlock_core::rollout::absent::enrol_again;
 use liftlock_core::rollout::cause::Cause;
-use liftlock_core::rollout::stuck::{Activity, Delay, DelayKind};
+use liftlock_core::rollout::stuck::{Activity, Delay, DelayKind, is_held_too_long};
 use liftlock_core::rollout::window::minutes;
 use liftlock_proto::message;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
@@ -168,11 +168,16 @@ impl RolloutView {
         let reason = self.reason.clone().or_else(|| paused.then(|| "the rollout is paused".to_owned()))?;
         let left = self.held_until.map(|until| until.duration_since(now)).filter(SignedDuration::is_positive);
         let left = left.map(|left| format!(", in {}", minutes(left))).unwrap_or_default();
+        let stuck = self
+            .waits_for
+            .zip(self.held_since)
+            .is_some_and(|(cause, since)| is_held_too_long(cause, since, now));
         Some(Standstill {
-            stuck: false,
+            stuck,
             pause_pending: self.phase == RolloutPhase::Paused && !paused && self.waits_for.is_none(),
             since: match self.waits_for {
                 Some(Cause::AgentAway) => self.absent_since().or(self.progressed_at),
+                _ if stuck => self.held_since,
                 _ => self.progressed_at,
             },
             node: None,
@@ -215,6 +220,11 @@ impl RolloutNodeView {
                 Cause::DrainBlocked,
                 format!("the drain of {name} is blocked. Last state: {output}"),
                 "`kubectl get pdb -A` shows which disruption budgets allow no eviction.".to_owned(),
+            ),
+            DelayKind::Waiting => (
+                Cause::StepSlow,
+                format!("{name} has not finished {step}. Last state: {output}"),
+                "`kubectl get pods -A -o wide` shows the state of the pods.".to_owned(),
             ),
             DelayKind::StepSlow => (
                 Cause::StepSlow,
@@ -349,6 +359,41 @@ mod tests {
              for 1 pods; these cannot be evicted yet: web/app-1: its budget allows none. Hint: `kubectl get \
              pdb -A` shows which disruption budgets allow no eviction."
         );
+    }
+
+    #[test]
+    fn step_that_waits_for_pods_becomes_stuck_and_names_them() {
+        let waits = |step, minutes| {
+            let (last_output, kind) = ("waiting for shop/cart".to_owned(), v1::OutputKind::Waiting);
+            line(
+                RolloutPhase::Running,
+                "",
+                v1::RolloutNode { last_output, last_output_kind: kind.into(), ..at(step, minutes) },
+            )
+        };
+        for step in ["drain", "restore-schedulability"] {
+            assert_eq!(waits(step, 4), "");
+            assert!(waits(step, 5).starts_with("STUCK") && waits(step, 5).contains("shop/cart"), "{step}");
+        }
+        assert_eq!(waits("install-kubelet", 5), "", "the line comes from the drain");
+    }
+
+    #[test]
+    fn hold_becomes_stuck_after_half_an_hour_unless_it_is_intended() {
+        let is_stuck = |cause: Cause, minutes| {
+            let rollout = v1::Rollout {
+                phase: RolloutPhase::Running.into(),
+                reason: "a reason".to_owned(),
+                waits_for: cause.name().to_owned(),
+                held_since_ms: minutes_ago(minutes),
+                progressed_at_ms: minutes_ago(600),
+                nodes: vec![node("w1", NodePhase::Prepared)],
+                ..v1::Rollout::default()
+            };
+            let now = Timestamp::from_millisecond(NIGHT.try_into().unwrap()).unwrap();
+            RolloutView::from(rollout).standstill(now).unwrap().stuck
+        };
+        assert!(is_stuck(Cause::Gate, 30) && !is_stuck(Cause::Gate, 29) && !is_stuck(Cause::Window, 300));
     }
 
     #[test]

@@ -400,6 +400,7 @@ fn forecast() -> v1::Forecast {
         budgets: Vec::new(),
         message: message.to_owned(),
         on_blocked: v1::OnBlocked::Pause.into(),
+        ..v1::ForecastFinding::default()
     };
     let budget = v1::DisruptionBudget {
         namespace: "shop".to_owned(),
@@ -408,7 +409,7 @@ fn forecast() -> v1::Forecast {
         disruptions_allowed: 0,
         current_healthy: 2,
         desired_healthy: 2,
-        unhealthy_may_go: false,
+        ..v1::DisruptionBudget::default()
     };
     let blocked =
         finding(v1::ForecastKind::Blocked, "w2", "the drain of w2 will wait for the budget shop/cart");

@@ -1,6 +1,7 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="a disruption budget allows no eviction from the last worker: the plan names the budget before the upgrade, and the worker's drain waits for the budget"
 CONTROL_PLANES=1 WORKERS=2
+ACCEPT=(drain-will-halt)
 
 before() {
   kubectl_ apply -f - << END
@@ -25,6 +26,7 @@ spec:
 END
   kubectl_ rollout status deployment last --timeout=120s
   within 60 "a healthy pod in the budget" is_counted
+  refused drain-will-halt
   forecast > "$LOGS/forecast.json"
   jq --exit-status --arg node "${PREFIX}w2" '
     [.findings[] | select(.kind == "blocked" or .kind == "refused")]
@@ -46,7 +48,7 @@ proof() { [ "$(leases_of w1)" = 1 ] && [ "$(leases_of w2)" = 1 ] || echo "a work
 
 is_counted() { [ "$(kubectl_ get poddisruptionbudget last -o 'jsonpath={.status.currentHealthy}')" = 1 ]; }
 
-forecast() { planned -o json | jq .forecast; }
+forecast() { planned --accept drain-will-halt -o json | jq .forecast; }
 
 # The words are those of the API server, which the agent passes on.
 waits_for_it() { node_is w2 '.phase == "leased" and .step == "drain" and (.last_output | names("The disruption budget last needs 1 healthy pods"))'; }

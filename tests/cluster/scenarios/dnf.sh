@@ -1,6 +1,7 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="nodes with dnf, whose repositories are split by minor: the real dnf upgrades them, and rolls them back because the worker cannot be drained"
 END="rolled back"
+ACCEPT=(drain-will-halt)
 ON_FAILURE=roll-back-cluster
 
 made() {

@@ -1,6 +1,7 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="the worker's drain fails permanently, and the plan's policy rolls back the whole cluster, the worker first"
 END="rolled back"
+ACCEPT=(drain-will-halt)
 ON_FAILURE=roll-back-cluster
 
 before() { unmanaged_pod w1; }

@@ -1,6 +1,7 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="the only control plane cannot be drained after kubeadm upgrade apply, so an operator rolls it back: its files, its packages, and with kubeadm upgrade apply --force the cluster's version"
 END="rolled back" SIGNED=yes
+ACCEPT=(drain-will-halt)
 
 before() { unmanaged_pod cp1; }
 

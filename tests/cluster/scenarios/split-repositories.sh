@@ -1,6 +1,7 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="there is an apt repository for each minor version: the node's sources are switched during the lease, and switched back by a rollback, because the worker cannot be drained"
 END="rolled back"
+ACCEPT=(drain-will-halt)
 ON_FAILURE=roll-back-cluster
 
 before() {

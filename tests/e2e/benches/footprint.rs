@@ -44,7 +44,7 @@ async fn main() -> Result<()> {
 }
 
 async fn apply(fleet: &Fleet, end: RolloutPhase) -> Result<()> {
-    let accepted = vec!["api-outage".to_owned()];
+    let accepted = vec!["api-outage".to_owned(), "drain-will-halt".to_owned()];
     let policy = Policy { drain_timeout_seconds: 60, accepted, ..Policy::default() };
     fleet.operator().await?.apply(TO, policy).await?;
     follow(fleet, end).await

@@ -94,6 +94,7 @@ fn reply(kind: Kind) -> Option<String> {
         // the answers about workloads, add-ons and invitations. The other answers in this list
         // contain only plain values.
         other @ (Kind::Workloads(_)
+        | Kind::Replicas(_)
         | Kind::Addons(_)
         | Kind::Invitation(_)
         | Kind::Rehearsal(_)

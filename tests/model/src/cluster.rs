@@ -1,6 +1,6 @@
 //! The state that the simulated API server reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use liftlock_agent_host::{NodeState, PodState, Replicas};
@@ -39,6 +39,8 @@ pub struct NodeObject {
     pub on_blocked: String,
     /// The path of the container runtime's socket, from kubeadm's annotation on the Node.
     pub cri_socket: Option<String>,
+    /// The volumes that are attached to the machine.
+    pub volumes: BTreeSet<String>,
 }
 
 /// A pod as the API server returns it.
@@ -147,6 +149,7 @@ impl Cluster {
             zone: String::new(),
             on_blocked: String::new(),
             cri_socket: (!Release(version).has_instance_config()).then(|| CRI_SOCKET.to_owned()),
+            volumes: BTreeSet::new(),
         };
         self.nodes.insert(name.to_owned(), object);
         if control_plane && !self.etcd_members.iter().any(|member| member == name) {
@@ -231,6 +234,8 @@ impl Cluster {
             labels: node.labels.clone(),
             on_blocked: node.on_blocked.clone(),
             cri_socket: node.cri_socket.clone(),
+            volumes_attached: node.volumes.clone(),
+            volumes_in_use: node.volumes.clone(),
         })
     }
 }

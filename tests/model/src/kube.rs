@@ -13,8 +13,9 @@ use liftlock_agent_host::{
 };
 use liftlock_agent_node::addons::difference::without_generated_fields;
 use liftlock_proto::name::{NodeName, PlanId};
-use liftlock_proto::v1::WorkloadDescription;
+use liftlock_proto::v1::{DescribeReplicas, ReplicaDescription, WorkloadDescription};
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_proto::workload::WorkloadHealth;
 use secrecy::ExposeSecret;
 use serde_json::json;
 
@@ -345,6 +346,14 @@ impl Kube for NodeTwin {
 
     async fn workloads(&self) -> HostResult<WorkloadDescription> {
         self.ask("cannot list the pods", |_| Some(WorkloadDescription::default()))
+    }
+
+    async fn workload_health(&self) -> HostResult<Vec<WorkloadHealth>> {
+        self.ask("cannot list the workloads", |world| Some(world.cluster.health()))
+    }
+
+    async fn replicas(&self, wanted: &DescribeReplicas) -> HostResult<ReplicaDescription> {
+        self.ask("cannot list the pods of the workloads", |world| Some(world.cluster.replicas(wanted)))
     }
 
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked> {

@@ -50,6 +50,7 @@ pub mod rules;
 mod runtime;
 pub mod sequence;
 mod trees;
+mod workloads;
 mod world;
 
 pub use cluster::{Budget, NodeObject, Pod};
@@ -156,6 +157,7 @@ impl Twin {
             addons: world.addons.clone(),
             hooks: world.hooks.clone(),
             invitations: Arc::new(join::Inviter { twin: self.clone(), node: node.to_owned() }),
+            adviser: Arc::new(workloads::LoneAdviser { twin: self.clone(), node: node.to_owned() }),
             ..Resources::default()
         }
     }

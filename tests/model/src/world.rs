@@ -8,6 +8,7 @@ use std::time::Duration;
 use liftlock_agent_node::addons::Addons;
 use liftlock_agent_node::hook_commands::Hooks;
 use liftlock_agent_node::redeploy::replacement::Replacement;
+use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::Shape;
@@ -44,8 +45,6 @@ const REPORT_DELAY: Duration = Duration::from_secs(5);
 /// static pods started by a kubelet of another minor version. It stops them only after its node has
 /// been Ready for some time.
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
-/// How long a pod needs to start.
-const POD_START: Duration = Duration::from_secs(2);
 /// The wall-clock time at which the simulated monotonic clock is 0: 2026-11-21T15:00:07Z, in
 /// milliseconds since the Unix epoch.
 const EPOCH_MS: u64 = 1_795_273_207_000;
@@ -107,6 +106,12 @@ pub struct World {
     pub hooks: Arc<Hooks>,
     /// The behaviour of the simulated command that replaces a node's system.
     pub replacing: Replacing,
+    /// The options by which drains are advised if no coordinator runs.
+    pub policy: Policy,
+    /// How long a pod needs to start.
+    pub pod_start: Duration,
+    /// The apps that have lost their last ready pod while another one was starting.
+    pub outages: BTreeSet<String>,
 }
 
 /// A text snapshot of a node and its cluster, with one line for each file or object. Tests compare
@@ -143,6 +148,9 @@ impl World {
             addons: Arc::default(),
             hooks: Arc::default(),
             replacing: Replacing::default(),
+            policy: Policy::default(),
+            pod_start: Duration::from_secs(2),
+            outages: BTreeSet::new(),
             machines: BTreeMap::new(),
             cluster: Cluster::new(shape.version),
             snapshot_fault: None,
@@ -394,6 +402,11 @@ impl World {
         pod.state.terminating = true;
         let (grace, successor) = (pod.grace, pod.clone());
         self.schedule(grace, Event::PodGone(uid.to_owned()));
+        let alive = |pod: &&Pod| pod.app == successor.app && !pod.state.terminating && pod.node.is_some();
+        let mut others = self.cluster.pods.values().filter(alive).peekable();
+        if successor.ready && others.peek().is_some() && others.all(|pod| !pod.ready) {
+            self.outages.insert(successor.app.clone());
+        }
         if successor.state.controller.is_some() && !successor.state.finished {
             self.numbers += 1;
             let uid = format!("{}-{}", successor.app, self.numbers);
@@ -409,7 +422,7 @@ impl World {
     /// Assigns pending pods to nodes.
     pub(super) fn place_pods(&mut self) {
         for uid in self.cluster.place_pods() {
-            self.schedule(POD_START, Event::PodReady(uid));
+            self.schedule(self.pod_start, Event::PodReady(uid));
         }
     }
 

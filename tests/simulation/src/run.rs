@@ -9,6 +9,7 @@ use liftlock_agent::identity::{Enrolled, IdentityStore};
 use liftlock_agent::session::AgentContext;
 use liftlock_agent_node::redeploy::import::import;
 use liftlock_agent_steps as steps;
+use liftlock_core::plan::gates::request::WORKLOADS_WORSE;
 use liftlock_document::UpgradePlan;
 use liftlock_identity::authority::Authority;
 use liftlock_identity::clock::Clock as CoordinatorClock;
@@ -232,6 +233,9 @@ impl<'a> Simulation<'a> {
             for pod in world.cluster.pods.values_mut() {
                 pod.grace = random.time(500..40_000);
             }
+            // Pods start so slowly that a plain drain would often evict the last ready one, but
+            // well within the drain's time limit.
+            world.pod_start = random.time(500..40_000);
             if let Some(dead) = schedule.wanted.dead() {
                 world.strike(dead, Fault::PowerFails);
             }
@@ -289,6 +293,10 @@ impl<'a> Simulation<'a> {
             moved |= self.arrivals();
             moved |= self.outside();
             moved |= self.operator();
+            let outage = self.twin.world().outages.pop_first();
+            if let Some(app) = outage {
+                self.invariants.broken(Invariant::LastPodStays, format!("{app} has no ready pod"));
+            }
             if self.invariants.first_violation().is_some() {
                 return;
             }
@@ -694,8 +702,8 @@ impl<'a> Simulation<'a> {
     ///
     /// The deliberate bug `Sabotage::OldFirst` forges a lease. The coordinator must not see any
     /// message about that lease: neither renewal requests, nor step reports, nor the report that
-    /// the lease has ended. If the agent asks to renew the lease, this function answers in place of
-    /// the coordinator.
+    /// the lease has ended. If the agent asks to renew the lease or asks for advice, this function
+    /// answers in place of the coordinator.
     fn listens_to_no(&self, node: &str, message: Option<&FromAgent>) -> bool {
         if self.old_first() != Some(node) {
             return false;
@@ -703,6 +711,13 @@ impl<'a> Simulation<'a> {
         if let Some(FromAgent::RenewLease(renewal)) = message {
             let renewed = v1::LeaseRenewed { fencing_token: renewal.fencing_token, ttl_ms: LEASE_TTL_MS };
             self.network.forge(node, &ToAgent::LeaseRenewed(renewed));
+        }
+        if let Some(FromAgent::AskForAdvice(asked)) = message {
+            let plain = v1::Advice { plain: true, ..v1::Advice::default() };
+            let outcome = Some(v1::advice_answer::Outcome::Advice(plain));
+            self.network
+                .forge(node, &ToAgent::AdviceAnswer(v1::AdviceAnswer { number: asked.number, outcome }));
+            return true;
         }
         matches!(message, Some(FromAgent::RenewLease(_) | FromAgent::StepReport(_) | FromAgent::LeaseEnd(_)))
     }
@@ -897,8 +912,18 @@ impl<'a> Simulation<'a> {
             v1::RolloutPhase::Halted if !leased && self.all_is_well() => {
                 self.has_settled() && self.decide(&rollout)
             }
+            v1::RolloutPhase::Running if self.all_is_well() => self.accept_pods_without_room(&rollout),
             _ => false,
         }
+    }
+
+    /// Lets the next node start if it waits for pods that fit on no node. The gate must open by
+    /// itself in every other case.
+    fn accept_pods_without_room(&mut self, rollout: &v1::Rollout) -> bool {
+        let lacks_room = self.twin.world().cluster.pods.values().any(|pod| pod.node.is_none());
+        let is_held = lacks_room && rollout.reason.contains(WORKLOADS_WORSE.name);
+        let next = rollout.nodes.iter().find(|node| is_held && node.phase() == v1::NodePhase::Prepared);
+        next.is_some_and(|next| self.order(&Verb::Retry(next.name.clone())))
     }
 
     /// Returns whether the containers of the skipped nodes have had enough time to restart. Also

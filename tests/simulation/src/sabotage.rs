@@ -10,6 +10,8 @@ use liftlock_agent::session::LeasedSteps;
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use liftlock_agent_host::{Limits, NodeCondition};
+use liftlock_agent_node::advice::PlainDrains;
+use liftlock_agent_node::resources::Resources;
 use liftlock_agent_steps as steps;
 use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::step::Step;
@@ -31,6 +33,8 @@ pub enum Sabotage {
     ManifestLeftMissing,
     /// A node stays cordoned after its rollback.
     CordonStays,
+    /// A drain evicts all pods at once.
+    NoTurns,
     /// The coordinator never gets the message that a lease has ended.
     EndsAreLost,
     /// The coordinator loses the plan that the operator applies.
@@ -54,7 +58,9 @@ pub enum Sabotage {
 /// If this bug belongs to a step, it is injected into that step's runner.
 pub(super) fn step_table(sabotage: Option<Sabotage>) -> Arc<LeasedSteps> {
     Arc::new(move |step, resources| {
-        let runner = steps::runner(step, resources)?;
+        let plain = (sabotage == Some(Sabotage::NoTurns))
+            .then(|| Resources { adviser: Arc::new(PlainDrains), ..resources.clone() });
+        let runner = steps::runner(step, plain.as_ref().unwrap_or(resources))?;
         let fault = match (sabotage, step) {
             (Some(Sabotage::UnconditionalUncordon), Step::RestoreSchedulability {}) => StepFault::Uncordons,
             (Some(Sabotage::CordonStays), Step::Drain { .. }) => StepFault::NeverUndone,
@@ -98,6 +104,9 @@ impl StepRunner for FaultyStep {
     }
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
+        if matches!(self.fault, StepFault::Uncordons) {
+            cx.host.kube.uncordon(&cx.permit()?).await?;
+        }
         let StepFault::BareKubeadm(argv) = &self.fault else { return self.runner.run(cx, pre).await };
         let bounds = Limits { time: Duration::from_mins(30), silence: Duration::from_mins(6) }.into();
         let any = NodeCondition { kubelet_version: None };

@@ -74,6 +74,8 @@ pub enum Invariant {
     ManifestsBack,
     /// Violated if Liftlock uncordons a node that an operator had cordoned.
     Cordons,
+    /// Violated if a drain evicts the last ready pod of an app while another pod is starting.
+    LastPodStays,
     /// Violated if a rollout waits for an operator's decision, although no fault justifies this.
     AsksNobody,
     /// Violated if a rollout never ends.

@@ -77,7 +77,9 @@ fn same_seed_gives_the_same_simulation() {
 ///
 /// A new step shifts the points at which faults strike, so a seed can lose its effect. The test then
 /// tries the next seeds, which is slower. `cargo simulate --sabotage NAME` prints a new seed.
-const FAULTY: [(Sabotage, &[Invariant], u64); 15] = [
+const FAULTY: [(Sabotage, &[Invariant], u64); 16] = [
+    // Invariant: DRAIN-6
+    (Sabotage::NoTurns, &[Invariant::LastPodStays], 33),
     // Invariant: LEASE-2
     (Sabotage::NoTokenCheck, &[Invariant::TokensRise, Invariant::StaleLease], 123),
     // Invariant: CRASH-2

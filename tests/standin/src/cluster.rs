@@ -226,6 +226,16 @@ impl Cluster {
         self.lock().controllers.add(workload);
     }
 
+    /// While `slowly` is true, the new pods of this workload run but do not become ready.
+    pub fn set_starting_slowly(&self, workload: &str, slowly: bool) {
+        let slow = &mut self.lock().controllers.starting_slowly;
+        if slowly {
+            slow.insert(workload.to_owned());
+        } else {
+            slow.remove(workload);
+        }
+    }
+
     /// Adds a disruption budget for a workload in the namespace `default`. The budget requires at
     /// least `min_available` ready pods.
     pub fn add_budget(&self, workload: &str, min_available: usize) {
@@ -465,7 +475,7 @@ async fn turns(state: Arc<Mutex<State>>, objects: Objects) {
         let State { kubelets, controllers } = &mut *state;
         let api = kubelets.values().any(Kubelet::serves);
         controllers.lead(&objects, api);
-        let seen = (api, objects.noticed(), controllers.workloads());
+        let seen = (api, objects.noticed(), controllers.workloads(), controllers.starting_slowly.len());
         let noticed = kubelets.values_mut().map(Kubelet::notices).filter(|noticed| *noticed).count() > 0;
         if !noticed && settled == Some(seen) {
             continue;

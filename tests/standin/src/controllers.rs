@@ -1,6 +1,7 @@
 //! The controllers and the scheduler of a simulated cluster. They maintain the desired number of
 //! replicas for each workload.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -47,6 +48,8 @@ pub struct Controllers {
     /// The time at which the controller manager and the scheduler start again.
     starts_at: Option<Instant>,
     workloads: Vec<Workload>,
+    /// The workloads whose new pods do not become ready yet.
+    pub starting_slowly: BTreeSet<String>,
     created: u64,
     lowest: Vec<(String, usize)>,
 }
@@ -84,10 +87,27 @@ impl Controllers {
                 None => {}
             }
             let alive = pods.iter().filter(|pod| !is_terminating(pod)).count();
+            let is_slow = self.starting_slowly.contains(&workload.name);
             for _ in alive..workload.replicas {
                 self.created += 1;
                 let name = format!("{}-66d5f5c67f-{:05x}", workload.name, self.created);
-                objects.put(&Key::new("pods", &workload.namespace, &name), pod_of(workload));
+                let mut pod = pod_of(workload);
+                // The kubelet makes only pods in the phase `Pending` ready.
+                if is_slow {
+                    pod["status"]["phase"] = json!("Running");
+                }
+                objects.put(&Key::new("pods", &workload.namespace, &name), pod);
+            }
+            for pod in pods.iter().filter(|pod| !is_slow && !is_ready(pod)) {
+                objects.update(&Key::of("pods", pod), |pod| {
+                    if !is_ready(pod) {
+                        pod["status"]["phase"] = json!("Pending");
+                    }
+                });
+            }
+            // kubeadm's add-ons have their own objects.
+            if workload.namespace != "kube-system" {
+                put_deployment(objects, workload, ready);
             }
         }
         schedule(objects);
@@ -149,6 +169,19 @@ pub fn count_budgets(objects: &Objects) {
     }
 }
 
+fn put_deployment(objects: &Objects, workload: &Workload, ready: usize) {
+    let key = Key::new("deployments", &workload.namespace, &workload.name);
+    let status = json!({"readyReplicas": ready, "updatedReplicas": workload.replicas});
+    if objects.update(&key, |deployment| deployment["status"] = status.clone()).is_none() {
+        let spec =
+            json!({"replicas": workload.replicas, "selector": {"matchLabels": {"app": workload.name}}});
+        objects.put(
+            &key,
+            json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": spec, "status": status}),
+        );
+    }
+}
+
 fn pod_of(workload: &Workload) -> Value {
     let mut pod = json!({
         "apiVersion": "v1", "kind": "Pod",
@@ -195,7 +228,13 @@ fn schedule(objects: &Objects) {
         };
         let best = nodes.iter().filter(takes).min_by_key(|node| (has_taint(node, true), load(node)));
         if let Some(node) = best.and_then(|node| text(node, "/metadata/name")) {
-            objects.update(&Key::of("pods", &pod), |pod| pod["spec"]["nodeName"] = json!(node));
+            objects.update(&Key::of("pods", &pod), |pod| {
+                pod["spec"]["nodeName"] = json!(node);
+                pod["status"]["conditions"] = status(false)["conditions"].take();
+            });
+        } else {
+            let no_node = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
+            objects.update(&Key::of("pods", &pod), |pod| pod["status"]["conditions"] = json!([no_node]));
         }
     }
 }

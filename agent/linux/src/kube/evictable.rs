@@ -239,6 +239,7 @@ struct PodGroupKey {
     ready: bool,
     asked: CpuAndMemory,
     empty_dir: bool,
+    safe_to_evict: bool,
     node_labels: Vec<String>,
     tolerates: Vec<u32>,
     budgets: Vec<u32>,
@@ -287,6 +288,8 @@ impl DrainForecastInput {
             current_healthy: count(status.current_healthy),
             desired_healthy: count(status.desired_healthy),
             unhealthy_may_go: spec.unhealthy_pod_eviction_policy == "AlwaysAllow",
+            // `description` sets this, when the pods are known.
+            lifted_on_cordon: false,
         };
         self.budgets.push((selector, budget));
     }
@@ -354,7 +357,8 @@ impl DrainForecastInput {
         let (apart, otherwise) = spec.bounds(&metadata.labels);
         let AllowedNodes { only_on, otherwise: bound_otherwise } =
             self.allowed_nodes(&spec).and(AllowedNodes { only_on: None, otherwise });
-        let workload = workload(&metadata);
+        let workload = metadata.workload().map(|of| format!("{} {}", of.kind, of.name)).unwrap_or_default();
+        let safe_to_evict = metadata.is_safe_to_evict(&spec.volumes);
         let alike = PodGroupKey {
             pod: if workload.is_empty() { metadata.name } else { String::new() },
             workload,
@@ -362,6 +366,7 @@ impl DrainForecastInput {
             ready: status.conditions.iter().any(Condition::is_ready),
             asked,
             empty_dir: spec.volumes.iter().any(Volume::is_empty_dir),
+            safe_to_evict,
             node_labels: spec
                 .node_selector
                 .iter()
@@ -428,8 +433,28 @@ impl DrainForecastInput {
         }
     }
 
+    /// Whether a storage operator lifts this budget by itself when the pod's node is cordoned.
+    fn is_lifted_on_cordon(&self, selector: &Selector, budget: &v1::DisruptionBudget) -> bool {
+        // CloudNativePG makes another instance the primary, so it needs a second instance.
+        if let Some(cluster) = selector.required("cnpg.io/cluster") {
+            let workload = format!("Cluster {cluster}");
+            let is_instance =
+                |pods: &PodGroupKey| pods.namespace == budget.namespace && pods.workload == workload;
+            let instances = self.pods.iter().filter(|(pods, _)| is_instance(pods)).flat_map(|(_, on)| on);
+            return budget.name == format!("{cluster}-primary") && instances.count() > 1;
+        }
+        // While Ceph recovers, Rook has such a budget for each of the other failure domains.
+        budget.name.starts_with("rook-ceph-osd-")
+            || selector.required("longhorn.io/component") == Some("instance-manager")
+    }
+
     pub(super) fn description(mut self) -> v1::WorkloadDescription {
         self.bind();
+        let with_lift = |(selector, budget): (Option<Selector>, v1::DisruptionBudget)| v1::DisruptionBudget {
+            lifted_on_cordon: selector.is_some_and(|selector| self.is_lifted_on_cordon(&selector, &budget)),
+            ..budget
+        };
+        let budgets = self.budgets.iter().cloned().map(with_lift).collect();
         let numbers: BTreeMap<String, u32> = self.nodes.keys().cloned().zip(0..).collect();
         let named: BTreeSet<&String> = self.pods.keys().flat_map(|alike| &alike.node_labels).collect();
         let with_labels = |(mut room, labels): (v1::NodeRoom, BTreeMap<String, String>)| {
@@ -449,7 +474,7 @@ impl DrainForecastInput {
         });
         v1::WorkloadDescription {
             nodes,
-            budgets: self.budgets.into_iter().map(|(_, budget)| budget).collect(),
+            budgets,
             pods: groups.filter(|group| !group.nodes.is_empty()).collect(),
         }
     }
@@ -476,6 +501,7 @@ impl PodGroupKey {
             cpu_m,
             memory_bytes,
             empty_dir: self.empty_dir,
+            safe_to_evict: self.safe_to_evict,
             node_labels: self.node_labels,
             tolerates: self.tolerates,
             budgets: self.budgets,
@@ -483,17 +509,5 @@ impl PodGroupKey {
             bound_otherwise: self.bound_otherwise,
             ..v1::PodGroup::default()
         }
-    }
-}
-
-/// The name of the pod's workload, such as `Deployment shop` for a pod of the `ReplicaSet`
-/// `shop-66d5f5c67f`. Empty if the pod has no controller that would recreate it.
-fn workload(metadata: &ObjectMeta) -> String {
-    let Some(owner) = metadata.controller() else { return String::new() };
-    let template = metadata.labels.get("pod-template-hash");
-    let of_deployment = template.and_then(|hash| owner.name.strip_suffix(hash)?.strip_suffix('-'));
-    match of_deployment.filter(|_| owner.kind == "ReplicaSet") {
-        Some(deployment) => format!("Deployment {deployment}"),
-        None => format!("{} {}", owner.kind, owner.name),
     }
 }

@@ -17,8 +17,9 @@ use liftlock_agent_host::{
     MirrorPod, NodeCondition, NodeState, OwnApiServer, PodState, Replicas,
 };
 use liftlock_proto::name::{NodeName, PlanId};
-use liftlock_proto::v1::WorkloadDescription;
+use liftlock_proto::v1::{DescribeReplicas, ReplicaDescription, WorkloadDescription};
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_proto::workload::WorkloadHealth;
 use secrecy::ExposeSecret;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -37,6 +38,7 @@ mod metrics;
 mod objects;
 mod quantity;
 mod readyz;
+mod replicas;
 mod selector;
 #[cfg(test)]
 mod tests;
@@ -70,10 +72,10 @@ const KUBE_PROXIES: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets\
 /// older clusters.
 const CLUSTER_DNS: &str = "/apis/apps/v1/namespaces/kube-system/deployments?labelSelector=k8s-app%3Dkube-dns";
 
-/// The workloads of kube-system that are not static pods.
+/// The lists that have the workloads of the system, apart from static pods.
 const SYSTEM_WORKLOADS: [(&str, &str); 2] = [
     ("Deployment", "/apis/apps/v1/namespaces/kube-system/deployments"),
-    ("DaemonSet", "/apis/apps/v1/namespaces/kube-system/daemonsets"),
+    ("DaemonSet", "/apis/apps/v1/daemonsets"),
 ];
 
 /// The API paths of `PodDisruptionBudget`s. `policy/v1` exists from Kubernetes 1.21 on, and
@@ -446,9 +448,13 @@ impl Kube for RealKube {
     async fn unready_system_workloads(&self) -> HostResult<Vec<(String, Replicas)>> {
         let mut unready = Vec::new();
         for (kind, path) in SYSTEM_WORKLOADS {
-            let what = "cannot list the workloads of kube-system";
-            let list: List<Workload> = self.admin.json(what, &get(path)?).await?;
-            unready.extend(list.items.into_iter().filter_map(|workload| workload.unready(kind)));
+            let read = each(&self.admin, path, PAGE_OF_PODS, |workload: Workload| {
+                if workload.is_of_the_system() {
+                    unready.extend(workload.unready(kind));
+                }
+            });
+            read.await
+                .map_err(|refusal| self.admin.error("cannot list the workloads of kube-system", &refusal))?;
         }
         Ok(unready)
     }
@@ -495,6 +501,16 @@ impl Kube for RealKube {
             volumes.map_err(error("PersistentVolumes"))?;
         }
         Ok(found.description())
+    }
+
+    async fn workload_health(&self) -> HostResult<Vec<WorkloadHealth>> {
+        let health = replicas::health(&self.admin).await;
+        health.map_err(|refusal| self.admin.error("cannot list the workloads", &refusal))
+    }
+
+    async fn replicas(&self, wanted: &DescribeReplicas) -> HostResult<ReplicaDescription> {
+        let described = replicas::describe(&self.admin, wanted).await;
+        described.map_err(|refusal| self.admin.error("cannot list the pods of the workloads", &refusal))
     }
 
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked> {
@@ -673,9 +689,9 @@ async fn each<T: DeserializeOwned>(
     page: u32,
     mut object: impl FnMut(T),
 ) -> Result<(), Refusal> {
-    let mut next = String::new();
+    let (mut next, and) = (String::new(), if path.contains('?') { '&' } else { '?' });
     loop {
-        let request = get(&format!("{path}?limit={page}&continue={next}"));
+        let request = get(&format!("{path}{and}limit={page}&continue={next}"));
         let request = request.map_err(|error| Refusal::Other(error.to_string()))?;
         let text = access.text(&request).await?;
         // Parse the objects one at a time. Parsing a whole page at once would need more memory, and

@@ -1,10 +1,11 @@
 //! The fields of API objects that the agent reads. They are the same in every Kubernetes version
 //! from 1.19 on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_agent_host::{CORDONED_BY, CRI_SOCKET, MirrorPod, NodeState, PodState};
 use liftlock_proto::blocked::ON_BLOCKED;
+use liftlock_proto::workload::WorkloadName;
 use serde::Deserialize;
 
 use super::quantity::Quantity;
@@ -34,8 +35,9 @@ pub(super) struct ObjectMeta {
     pub(super) generation: i64,
     pub(super) resource_version: String,
     pub(super) labels: BTreeMap<String, String>,
-    annotations: BTreeMap<String, String>,
+    pub(super) annotations: BTreeMap<String, String>,
     owner_references: Vec<OwnerReference>,
+    pub(super) creation_timestamp: Option<jiff::Timestamp>,
     pub(super) deletion_timestamp: Option<String>,
 }
 
@@ -52,6 +54,32 @@ impl ObjectMeta {
     /// The owner reference of the object's controller, such as the `ReplicaSet` of a pod.
     pub(super) fn controller(&self) -> Option<&OwnerReference> {
         self.owner_references.iter().find(|owner| owner.controller)
+    }
+
+    /// The workload of a pod, such as the Deployment `shop` for a pod of the `ReplicaSet`
+    /// `shop-66d5f5c67f`. `None` if the pod has no controller that would recreate it.
+    pub(super) fn workload(&self) -> Option<WorkloadName> {
+        let owner = self.controller()?;
+        let template = self.labels.get("pod-template-hash").filter(|_| owner.kind == "ReplicaSet");
+        let deployment = template.and_then(|hash| owner.name.strip_suffix(hash)?.strip_suffix('-'));
+        let (kind, name) = deployment.map_or((&*owner.kind, &*owner.name), |name| ("Deployment", name));
+        Some(WorkloadName { kind: kind.to_owned(), namespace: self.namespace.clone(), name: name.to_owned() })
+    }
+
+    /// Whether the cluster autoscaler would evict a pod with this metadata and these volumes,
+    /// although the pod has no controller or loses emptyDir data.
+    pub(super) fn is_safe_to_evict(&self, volumes: &[Volume]) -> bool {
+        let disposable = |list: &String| {
+            let is_listed = |volume: &Volume| list.split(',').any(|name| name.trim() == volume.name);
+            self.controller().is_some() && volumes.iter().filter(|one| one.is_empty_dir()).all(is_listed)
+        };
+        self.annotations.get(SAFE_TO_EVICT).is_some_and(|value| value == "true")
+            || self.annotations.get(SAFE_TO_EVICT_VOLUMES).is_some_and(disposable)
+    }
+
+    /// Whether a pod asks the cluster autoscaler not to evict it.
+    pub(super) fn is_unsafe_to_evict(&self) -> bool {
+        self.annotations.get(SAFE_TO_EVICT).is_some_and(|value| value == "false")
     }
 }
 
@@ -111,6 +139,8 @@ pub(super) struct NodeStatus {
     pub(super) conditions: Vec<Condition>,
     pub(super) allocatable: BTreeMap<String, Quantity>,
     node_info: NodeInfo,
+    volumes_attached: Vec<Named>,
+    volumes_in_use: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -118,9 +148,23 @@ pub(super) struct Condition {
     #[serde(rename = "type")]
     kind: String,
     status: String,
+    #[serde(default)]
+    reason: String,
+    #[serde(default)]
+    message: String,
 }
 
 impl Condition {
+    /// Whether the scheduler has tried to place a pod and has found no node.
+    pub(super) fn is_unschedulable(&self) -> bool {
+        self.kind == "PodScheduled" && self.status == "False" && self.reason == "Unschedulable"
+    }
+
+    /// Why a Deployment or a `ReplicaSet` cannot create pods, if this condition says so.
+    pub(super) fn replica_failure(&self) -> Option<&str> {
+        (self.kind == "ReplicaFailure" && self.status == "True").then_some(&self.message)
+    }
+
     pub(super) fn is_ready(&self) -> bool {
         self.kind == "Ready" && self.status == "True"
     }
@@ -137,29 +181,49 @@ struct NodeInfo {
 pub(super) struct Pod {
     pub(super) metadata: ObjectMeta,
     #[serde(default)]
-    spec: PodSpec,
+    pub(super) spec: PodSpec,
     #[serde(default)]
-    status: PodStatus,
+    pub(super) status: PodStatus,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-struct PodSpec {
-    containers: Vec<Container>,
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct PodSpec {
+    pub(super) node_name: String,
+    priority_class_name: String,
+    containers: Vec<Named>,
     volumes: Vec<Volume>,
 }
 
+impl PodSpec {
+    /// Whether a node cannot work without this pod: the pod says so, or it installs a network
+    /// plug-in.
+    pub(super) fn is_node_critical(&self) -> bool {
+        let mut paths = self.volumes.iter().filter_map(|volume| volume.host_path.as_ref());
+        self.priority_class_name == "system-node-critical"
+            || paths.any(|host| host.path.trim_end_matches('/').ends_with("/cni/net.d"))
+    }
+}
+
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-struct Container {
+struct Named {
     name: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Volume {
+    #[serde(default)]
+    name: String,
+    host_path: Option<HostPath>,
     empty_dir: Option<serde::de::IgnoredAny>,
     persistent_volume_claim: Option<Claim>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct HostPath {
+    path: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -211,6 +275,10 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The kubelet sets this annotation on the mirror pod of a static pod. Its value is the uid of the
 /// static pod.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+/// With `true`, the cluster autoscaler may evict the pod in any case. With `false`, it never does.
+const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
+/// The names of the volumes whose data the cluster autoscaler may discard, separated by commas.
+const SAFE_TO_EVICT_VOLUMES: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
 
 impl From<Node> for NodeState {
     fn from(Node { metadata, spec, status }: Node) -> Self {
@@ -230,6 +298,8 @@ impl From<Node> for NodeState {
             labels: metadata.labels,
             on_blocked: metadata.annotations.get(ON_BLOCKED).cloned().unwrap_or_default(),
             cri_socket: metadata.annotations.get(CRI_SOCKET).cloned(),
+            volumes_attached: status.volumes_attached.into_iter().map(|volume| volume.name).collect(),
+            volumes_in_use: status.volumes_in_use,
             name: metadata.name,
         }
     }
@@ -255,6 +325,8 @@ impl From<Pod> for PodState {
             controller: metadata.controller().map(|owner| owner.kind.clone()),
             mirror: metadata.is_mirror(),
             empty_dir: spec.volumes.iter().any(Volume::is_empty_dir),
+            safe_to_evict: metadata.is_safe_to_evict(&spec.volumes),
+            has_claims: spec.volumes.iter().any(|volume| volume.claim().is_some()),
             finished: status.is_finished(),
             terminating: metadata.deletion_timestamp.is_some(),
             namespace: metadata.namespace,
@@ -296,6 +368,7 @@ mod tests {
             labels: read.labels.clone(),
             on_blocked: String::new(),
             cri_socket: read.cri_socket.clone(),
+            ..NodeState::default()
         };
         assert_eq!(read, expected);
         assert_eq!(read.labels.get("kubernetes.io/hostname").map(String::as_str), Some("cp1"));
@@ -321,6 +394,26 @@ mod tests {
         let failed = of("upgrade-health-check-");
         assert!(failed.finished && failed.terminating);
         assert_eq!(pods.iter().filter(|pod| pod.finished || pod.terminating).count(), 1);
+    }
+
+    #[test]
+    fn annotations_of_the_autoscaler_make_a_pod_safe_to_evict() {
+        let owned = serde_json::json!([{"kind": "ReplicaSet", "name": "x", "controller": true}]);
+        let bare = serde_json::json!([]);
+        for (key, value, owners, safe) in [
+            (SAFE_TO_EVICT, "true", &bare, true),
+            (SAFE_TO_EVICT, "false", &owned, false),
+            (SAFE_TO_EVICT_VOLUMES, "cache, tmp", &owned, true),
+            (SAFE_TO_EVICT_VOLUMES, "cache", &owned, false),
+            (SAFE_TO_EVICT_VOLUMES, "cache,tmp", &bare, false),
+        ] {
+            let pod = serde_json::json!({
+                "metadata": {"annotations": {key: value}, "ownerReferences": owners},
+                "spec": {"volumes": [{"name": "tmp", "emptyDir": {}}, {"name": "cache", "emptyDir": {}}, {"name": "x"}]},
+            });
+            let read = PodState::from(serde_json::from_value::<Pod>(pod).unwrap());
+            assert_eq!(read.safe_to_evict, safe, "{key}: {value}");
+        }
     }
 
     #[test]

@@ -30,6 +30,19 @@ impl Selector {
         self.match_labels.is_empty() && self.match_expressions.is_empty()
     }
 
+    /// The value that `matchLabels` requires for this label.
+    pub(super) fn required(&self, key: &str) -> Option<&str> {
+        self.match_labels.get(key).map(String::as_str)
+    }
+
+    /// `matchLabels` as the value of the query parameter `labelSelector`. It selects at least what
+    /// this selector does. The API server allows no character in a label that a query must escape.
+    pub(super) fn as_query(&self) -> String {
+        let pairs: Vec<String> =
+            self.match_labels.iter().map(|(key, value)| format!("{key}%3D{value}")).collect();
+        pairs.join("%2C")
+    }
+
     /// Whether the labels match all conditions. An empty selector matches everything.
     pub fn selects(&self, labels: &Labels) -> bool {
         self.match_labels.iter().all(|(key, value)| labels.get(key) == Some(value))

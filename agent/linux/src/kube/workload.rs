@@ -2,13 +2,14 @@
 //! current pod template.
 
 use liftlock_agent_host::Replicas;
+use liftlock_proto::workload::{WorkloadHealth, WorkloadName};
 use serde::Deserialize;
 
-use super::objects::ObjectMeta;
+use super::objects::{Condition, ObjectMeta, PodSpec};
+use super::selector::Selector;
 
-/// A Deployment or a `DaemonSet`, with its pod counts. Some count fields exist only in Deployments,
-/// others only in `DaemonSet`s. The API server omits a count that is zero, except for a
-/// Deployment's `spec.replicas`.
+/// An object of the API group `apps`, with its pod counts. A `DaemonSet` has other count fields than
+/// the other kinds. The API server omits a count that is zero, except for `spec.replicas`.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Workload {
@@ -22,6 +23,14 @@ pub(super) struct Workload {
 struct Spec {
     replicas: u32,
     update_strategy: Strategy,
+    selector: Selector,
+    template: Template,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+struct Template {
+    spec: PodSpec,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -40,9 +49,44 @@ struct Status {
     updated_number_scheduled: u32,
     number_ready: u32,
     number_available: u32,
+    update_revision: String,
+    conditions: Vec<Condition>,
 }
 
 impl Workload {
+    /// The workload's health. Pods of an earlier template count too, because they still serve.
+    pub(super) fn health(&self, kind: &str) -> WorkloadHealth {
+        let Self { metadata, spec, status } = self;
+        // `metadata.generation` also changes with `spec.replicas`, which only a `DaemonSet` lacks.
+        let revision = match kind {
+            "DaemonSet" => metadata.generation.to_string(),
+            "StatefulSet" => status.update_revision.clone(),
+            _ => metadata.annotations.get("deployment.kubernetes.io/revision").cloned().unwrap_or_default(),
+        };
+        let (namespace, name) = (metadata.namespace.clone(), metadata.name.clone());
+        WorkloadHealth {
+            workload: WorkloadName { kind: kind.to_owned(), namespace, name },
+            revision,
+            wanted: spec.replicas + status.desired_number_scheduled,
+            ready: status.ready_replicas + status.number_ready,
+        }
+    }
+
+    /// The selector of the workload's pods.
+    pub(super) fn selector(&self) -> &Selector {
+        &self.spec.selector
+    }
+
+    /// Why the controller cannot create pods, if it reports such a problem.
+    pub(super) fn cannot_create(&self) -> Option<&str> {
+        self.status.conditions.iter().find_map(Condition::replica_failure)
+    }
+
+    /// Whether the workload is in kube-system, or nodes cannot work without its pods.
+    pub(super) fn is_of_the_system(&self) -> bool {
+        self.metadata.namespace == "kube-system" || self.spec.template.spec.is_node_critical()
+    }
+
     /// How many pods a Deployment wants, and how many are ready.
     pub(super) fn replicas(&self) -> Replicas {
         Replicas { wanted: self.spec.replicas, ready: self.status.ready_replicas }
@@ -75,7 +119,11 @@ impl Workload {
             ready: self.ready(),
         };
         let unready = pods.ready < pods.wanted && !self.metadata.is_cluster_dns();
-        unready.then(|| (format!("{kind} {}", self.metadata.name), pods))
+        let name = match self.metadata.namespace.as_str() {
+            "kube-system" => format!("{kind} {}", self.metadata.name),
+            namespace => format!("{kind} {namespace}/{}", self.metadata.name),
+        };
+        unready.then_some((name, pods))
     }
 
     /// The number of ready pods that use the current pod template.
@@ -110,7 +158,7 @@ mod tests {
     #[test]
     fn workloads_with_missing_replicas_are_reported_as_unready() {
         let replicas = |wanted, ready| Some(("Kind x".to_owned(), Replicas { wanted, ready }));
-        let metadata = json!({"name": "x"});
+        let metadata = json!({"name": "x", "namespace": "kube-system"});
         let deployment = |ready| json!({"metadata": metadata, "spec": {"replicas": 2}, "status": {"readyReplicas": ready, "updatedReplicas": 2}});
         assert_eq!(unready(deployment(1)), replicas(2, 1));
         assert_eq!(unready(deployment(2)), None);

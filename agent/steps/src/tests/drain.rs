@@ -183,6 +183,7 @@ fn finished_pod_is_evicted_even_if_it_has_no_controller() {
 #[test]
 fn eviction_succeeds_soon_after_the_disruption_budget_allows_it() {
     let mut leased = worker(&[("app", |_| {}), ("app", |_| {})]);
+    leased.twin.world().policy.plain_drain = true;
     protect(&leased, "app", 1);
     let started = leased.twin.world().now();
     assert_eq!(leased.carry(&drain_step()), End::Done);
@@ -237,8 +238,9 @@ fn forced_drain_deletes_no_pods_while_the_api_server_is_unavailable() {
 }
 
 #[test]
-fn all_evictions_start_at_the_same_time() {
+fn all_evictions_of_a_plain_drain_start_at_the_same_time() {
     let mut leased = worker(&[("app", (|_| {}) as fn(&mut PodState)); 40]);
+    leased.twin.world().policy.plain_drain = true;
     for pod in leased.twin.world().cluster.pods.values_mut() {
         pod.grace = Duration::from_secs(10);
     }

@@ -18,3 +18,4 @@ mod redeploy;
 mod releases;
 mod run_hooks;
 mod shortcuts;
+mod sparing;

@@ -117,10 +117,11 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
         } => {
             (*delete_unmanaged_pods, *delete_empty_dir_data) == (policy.delete_unmanaged_pods, policy.delete_empty_dir_data)
                 && (!allow_only_schedulable_node || policy.accepts(DRAIN_ONLY_NODE))
-                // For a control plane, `on_blocked` must be `Pause`. For a worker, any value is
-                // allowed, because a Node annotation can override the policy with `force`. The
-                // operator sees this override in the plan.
-                && (*on_blocked == OnBlocked::Pause || !planned.role.is_control_plane())
+                // For a worker, any value is allowed, because a Node annotation can override the
+                // policy with `force`. The operator sees this override in the plan.
+                && (!planned.role.is_control_plane()
+                    || *on_blocked == OnBlocked::Pause
+                    || policy.workers.nodes.iter().any(|one| one.name == node.as_str() && one.on_blocked == *on_blocked))
         }
         Step::Redeploy { version, allow_api_outage, .. } => {
             policy.redeploy && is_target(version) && outage(allow_api_outage)

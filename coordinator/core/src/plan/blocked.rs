@@ -1,4 +1,5 @@
-//! Decides what happens if a worker cannot be drained, and refuses invalid settings for this case.
+//! Decides which nodes are drained and what happens if a drain is blocked. Refuses invalid settings
+//! for both.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +10,7 @@ use liftlock_proto::step::Step;
 use crate::lists::listed_or_none;
 use crate::plan::gates;
 use crate::plan::refusal::Refusal;
+use crate::plan::selector::Selector;
 use crate::plan::situation::{Candidate, Situation};
 
 /// Decides what happens if the drain of `node` is blocked. The most specific setting wins, in this
@@ -18,15 +20,20 @@ use crate::plan::situation::{Candidate, Situation};
 /// 3. the pool's setting
 /// 4. the plan's setting for all workers
 ///
-/// For a control plane, the result is always [`OnBlocked::Pause`], because other nodes depend on
-/// control planes.
+/// For a control plane, only the first of these applies, because other nodes depend on control
+/// planes.
 pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>) -> OnBlocked {
-    if node.control_plane() {
-        return OnBlocked::Pause;
-    }
     let named = policy.workers.nodes.iter().find(|named| named.name == node.name.as_str());
+    if node.control_plane() {
+        return named.map(|named| named.on_blocked).unwrap_or_default();
+    }
     let annotated = || annotation(node).and_then(|value| value.parse().ok());
     named.map(|named| named.on_blocked).or_else(annotated).or(pool).unwrap_or(policy.on_blocked)
+}
+
+/// Whether the node's lease has a drain.
+pub fn drains(node: &PlannedNode) -> bool {
+    node.steps.iter().any(|step| matches!(step, Step::Drain { .. }))
 }
 
 /// Returns `steps` with the drain step's `on_blocked` set to `setting`. This field says what the
@@ -50,20 +57,21 @@ pub fn on_blocked_of(node: &PlannedNode) -> OnBlocked {
     setting.unwrap_or_default()
 }
 
-/// Checks the `onBlocked` settings. Returns a refusal for each of these problems:
+/// Checks the settings `onBlocked` and `noDrain`. Returns a refusal for each of these problems:
 ///
-/// - A setting names an unknown node or a control plane.
+/// - A setting names an unknown node, or skips a control plane.
 /// - A setting names the same node as an earlier setting.
 /// - A Node's annotation `liftlock.dev/on-blocked` has an unknown value.
+/// - `noDrain` names a node that is not a control plane.
 pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
     let (mut refusals, mut seen) = (Vec::new(), BTreeSet::new());
-    for NodePolicy { name, .. } in &policy.workers.nodes {
+    for NodePolicy { name, on_blocked } in &policy.workers.nodes {
         let why = match situation.nodes().find(|node| node.name.as_str() == name) {
             _ if !seen.insert(name) => "is listed twice. Hint: Remove one of the two entries".to_owned(),
-            Some(node) if !node.control_plane() => continue,
+            Some(node) if !node.control_plane() || *on_blocked != OnBlocked::Skip => continue,
             Some(_) => {
-                "is a control plane. Hint: Set `onBlocked` only for workers, because Liftlock never skips a \
-                 control plane or force-deletes its pods"
+                "is a control plane. Note: Liftlock never skips a control plane. Hint: Use `force`, or \
+                 upgrade the node with --no-drain"
                     .to_owned()
             }
             None => {
@@ -89,7 +97,40 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
         ))
     });
     refusals.extend(Refusal::joined(annotated));
+    let control_planes = || situation.control_planes().map(|node| node.name.as_str());
+    let others =
+        policy.no_drain.iter().filter(|name| !control_planes().any(|known| known.eq_ignore_ascii_case(name)));
+    refusals.extend(others.map(|name| {
+        refusal!(
+            &gates::request::DRAIN_OPTIONS,
+            "--no-drain names \"{name}\", which is not a control plane. Note: The control planes are {}",
+            listed_or_none(control_planes())
+        )
+    }));
     refusals
+}
+
+/// Refuses options for drains that are invalid or contradict each other.
+pub(super) fn option_rules(policy: &Policy) -> Vec<Refusal> {
+    let invalid = policy.wait_for_jobs.iter().filter_map(|text| text.parse::<Selector>().err());
+    let invalid = invalid.map(|error| format!("--wait-for-jobs is invalid. Cause: {error}"));
+    let conflicts = [
+        (
+            policy.plain_drain && (!policy.wait_for_jobs.is_empty() || policy.job_timeout_seconds.is_some()),
+            "a plain drain does not wait for Jobs. Hint: Remove either --plain-drain or the options for Jobs",
+        ),
+        (
+            policy.job_timeout_seconds == Some(0),
+            "the time limit for Jobs is 0 s. Hint: Set --job-timeout to at least 1s",
+        ),
+        (
+            policy.redeploy && !policy.no_drain.is_empty(),
+            "a node must be drained before its operating system is replaced. Hint: Remove either --no-drain or \
+             --redeploy",
+        ),
+    ];
+    let conflicts = conflicts.into_iter().filter(|(found, _)| *found).map(|(_, why)| why.to_owned());
+    invalid.chain(conflicts).map(|why| Refusal::of(&gates::request::DRAIN_OPTIONS, why)).collect()
 }
 
 fn annotation<'a>(node: &Candidate<'a>) -> Option<&'a str> {

@@ -17,15 +17,18 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::Plan;
+use liftlock_proto::plan::{Plan, Policy};
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::plan::batches::batches;
 use crate::plan::blocked;
 use crate::plan::etcd_minors;
+use crate::plan::gates;
 use crate::plan::membership::Membership;
 use crate::plan::path::Path;
+use crate::plan::refusal::Refusal;
 
+mod crowding;
 mod machine;
 mod membership;
 mod messages;
@@ -35,6 +38,9 @@ mod tests;
 
 pub use machine::Machine;
 use simulation::{DrainFinding, Simulation};
+
+/// The gate `drain-will-halt` shows at most this many findings.
+const HALTS_SHOWN: usize = 10;
 
 /// The workloads of the cluster and the rules for evicting them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,6 +54,8 @@ pub struct Workloads {
     /// The CPUs, memory and architecture of each machine, if its agent has reported them. Includes
     /// machines that have not joined the cluster yet.
     pub machines: BTreeMap<NodeName, Machine>,
+    /// The nodes whose agents are too old to spare workloads and to honour `safe-to-evict`.
+    pub old_agents: BTreeSet<NodeName>,
 }
 
 /// The capacity that a Node has for pods that are evicted from other nodes.
@@ -100,6 +108,8 @@ pub struct Budget {
     pub needed: u32,
     /// Whether the disruption budget always allows the eviction of pods that are not ready.
     pub unhealthy_may_go: bool,
+    /// Whether a storage operator lifts the budget when the pod's node is cordoned.
+    pub lifted_on_cordon: bool,
 }
 
 /// A group of pods that belong to one workload and differ only in the node on which they run.
@@ -120,6 +130,8 @@ pub struct PodGroup {
     pub memory_bytes: u64,
     /// Whether the pods have an `emptyDir` volume, whose data is lost when they are evicted.
     pub empty_dir: bool,
+    /// Whether annotations allow the eviction even without a controller, or with an `emptyDir`.
+    pub safe_to_evict: bool,
     /// The labels that a node must have to run these pods, such as `disk=ssd`.
     pub node_labels: Vec<String>,
     /// The only nodes on which the pods can run, because of a local volume or a scheduling rule;
@@ -249,6 +261,25 @@ impl FindingKind {
     }
 }
 
+impl Forecast {
+    /// Refuses a plan whose rollout is expected to halt at a drain, unless the operator accepts
+    /// this. A halt past the point of no return is much worse than a refusal.
+    pub fn refusals(&self, policy: &Policy) -> Vec<Refusal> {
+        let gate = &gates::request::DRAIN_WILL_HALT;
+        let mut halting =
+            self.findings.iter().filter(|finding| finding.what.halts() && !policy.accepts(gate.name));
+        let mut messages: Vec<String> = halting.by_ref().take(HALTS_SHOWN).map(ToString::to_string).collect();
+        match halting.count() {
+            0 => {}
+            more => messages.push(format!("the forecast has {more} more findings that halt the rollout")),
+        }
+        let refusal = |why| {
+            refusal!(gate, "{why}. Hint: To start anyway, use --accept {}", gate.name).acceptable_if(true)
+        };
+        messages.into_iter().map(refusal).collect()
+    }
+}
+
 /// Simulates the drains of all plans of a path, in order, and returns the problems that they will
 /// cause.
 pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
@@ -297,7 +328,10 @@ fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(
         for planned in batch {
             waiting.remove(&planned.name);
         }
-        let drains = batch.iter().map(|planned| (&planned.name, blocked::on_blocked_of(planned)));
+        let drains = batch
+            .iter()
+            .filter(|planned| blocked::drains(planned))
+            .map(|planned| (&planned.name, blocked::on_blocked_of(planned)));
         for (name, met) in simulation.drain(drains, &plan.policy) {
             all.extend(met.into_iter().map(|met| (name, met)));
         }

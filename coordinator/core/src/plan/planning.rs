@@ -89,7 +89,10 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
     let planned = nodes.map(|(node, role)| {
         let replacement = replacement(node).ok().filter(|_| policy.redeploy);
         let on_blocked = blocked::on_blocked(policy, arrangement.on_blocked(node.name), node);
-        let steps = blocked::with_on_blocked(under_lease(role, target, policy, replacement), on_blocked);
+        let mut steps = blocked::with_on_blocked(under_lease(role, target, policy, replacement), on_blocked);
+        if policy.skips_drain(node.name) {
+            steps.retain(|step| !matches!(step, Step::Drain { .. } | Step::RestoreSchedulability {}));
+        }
         let steps = if gates::has_external_etcd(cluster) { without_etcd(steps) } else { steps };
         let planned = planned_node(node.name, node.agent(), role, target, prepare(role, target), steps);
         PlannedNode { place: arrangement.place(node.name), ..planned }
@@ -252,6 +255,7 @@ pub(super) fn shared_option_rules(policy: &Policy) -> Vec<Refusal> {
             )
         })
         .collect();
+    refusals.extend(blocked::option_rules(policy));
     if policy.drain_timeout_seconds == 0 {
         refusals.push(Refusal::of(
             &gates::request::DRAIN_TIMEOUT,

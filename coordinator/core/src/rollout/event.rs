@@ -3,8 +3,10 @@
 
 use std::borrow::Cow;
 
+use liftlock_proto::blocked::DrainOptions;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::Purpose;
+use liftlock_proto::workload::WorkloadHealth;
 
 use super::conduct::Conduct;
 use super::hooks::{Moment, Target};
@@ -123,6 +125,24 @@ pub enum Event {
     Retried {
         /// The node's name.
         node: NodeName,
+    },
+    /// Like [`Self::Retried`], with more options for the node's drain.
+    RetriedWith {
+        /// The node's name.
+        node: NodeName,
+        /// The options. They stay in effect for later retries of this node.
+        options: DrainOptions,
+    },
+    /// The first node is about to get its lease.
+    HealthRecorded {
+        /// The workloads as they are now; empty if they are unknown.
+        now: Vec<WorkloadHealth>,
+    },
+    /// An operator has agreed that the rollout continues although workloads have lost pods.
+    HarmAccepted {
+        /// These workloads as they are now. `None` if their health is unknown: the rollout then no
+        /// longer compares any workload.
+        worse: Option<Vec<WorkloadHealth>>,
     },
     /// Settings were changed on a node after the rollout started. An operator has agreed that the
     /// node's upgrade may overwrite these changes.

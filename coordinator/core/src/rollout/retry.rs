@@ -1,10 +1,13 @@
 //! Decides which work a node resumes when it is retried: preparation, upgrade or rollback.
 
+use liftlock_proto::blocked::DrainOptions;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Purpose};
 
+use super::membership::rollback_steps;
 use super::point_of_no_return::is_replaced;
 use super::{NodeState, Rollout, TransitionError};
+use crate::plan::blocked::drains;
 
 impl Rollout {
     /// Retries a node that failed, was rolled back, or has returned to the cluster.
@@ -47,6 +50,28 @@ impl Rollout {
         }
         self.dismissed.remove(node);
         *self.state_mut(node)? = next;
+        Ok(())
+    }
+
+    /// Retries a node, and adds `options` to its drain.
+    pub(super) fn retry_with(
+        &mut self,
+        node: &NodeName,
+        options: DrainOptions,
+    ) -> Result<(), TransitionError> {
+        let refused = |why: &'static str| TransitionError::NotNow {
+            what: "retry this node with these options",
+            why: why.into(),
+        };
+        if options.timeout_seconds == Some(0) {
+            return Err(refused("the drain timeout is 0 s. Hint: Set --drain-timeout to at least 1s"));
+        }
+        let (planned, _) = self.node(node).ok_or_else(|| self.unknown(node))?;
+        if !drains(planned) && rollback_steps(&self.plan, planned).is_none() {
+            return Err(refused("the plan does not drain the node. Hint: Retry it without options"));
+        }
+        self.retry(node)?;
+        self.drain_options.insert(node.clone(), self.drain_options_of(node).and(options));
         Ok(())
     }
 }

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use liftlock_proto::blocked::DrainOptions;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::{Plan, PlannedNode, Purpose};
 use liftlock_proto::step::Step;
 use serde::{Deserialize, Serialize};
 
 use super::conduct::Conduct;
+use super::health::Baseline;
 use super::hooks::{Moment, Progress as HookProgress};
 use super::path_progress::PathProgress;
 use crate::cluster::edits::RewrittenFiles;
@@ -67,6 +69,12 @@ pub struct Rollout {
     /// accepts the loss of such edits, the node's entry is removed, which turns the check off.
     #[serde(default)]
     pub known_files: Arc<BTreeMap<NodeName, RewrittenFiles>>,
+    /// The health of the workloads when the rollout started. It is dropped when the rollout ends.
+    #[serde(default, skip_serializing_if = "Baseline::is_empty")]
+    pub baseline: Baseline,
+    /// The options that operators have added to the drains of single nodes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub drain_options: BTreeMap<NodeName, DrainOptions>,
 }
 
 /// What the operator wants the rollout to do.
@@ -332,6 +340,8 @@ impl Rollout {
             hooks: BTreeMap::new(),
             document: None,
             known_files: Arc::default(),
+            baseline: Baseline::default(),
+            drain_options: BTreeMap::new(),
         }
     }
 
@@ -361,6 +371,11 @@ impl Rollout {
     /// One node with its state.
     pub fn node(&self, name: &NodeName) -> Option<(&PlannedNode, &NodeState)> {
         self.nodes().find(|(planned, _)| planned.name == *name)
+    }
+
+    /// The options that operators have added to the drain of this node.
+    pub fn drain_options_of(&self, name: &NodeName) -> DrainOptions {
+        self.drain_options.get(name).copied().unwrap_or_default()
     }
 
     /// The nodes that hold a lease.

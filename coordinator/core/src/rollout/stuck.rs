@@ -4,6 +4,8 @@
 use jiff::{SignedDuration, Timestamp};
 use liftlock_proto::v1::OutputKind;
 
+use super::cause::Cause;
+
 /// How long an agent may be disconnected before the rollout counts as stuck. A normal reboot takes
 /// less time.
 const DISCONNECTED_THRESHOLD: SignedDuration = SignedDuration::from_mins(5);
@@ -11,6 +13,14 @@ const DISCONNECTED_THRESHOLD: SignedDuration = SignedDuration::from_mins(5);
 /// How long pods may block a drain before the rollout counts as stuck. A short delay is normal: a
 /// disruption budget blocks the drain until the evicted pods have been replaced by ready pods.
 const BLOCKED_DRAIN_THRESHOLD: SignedDuration = SignedDuration::from_mins(2);
+
+/// How long a step may wait for pods or volumes before the rollout counts as stuck. This is half of
+/// the default time limit, so an operator can still prevent the failure.
+const WAITING_THRESHOLD: SignedDuration = SignedDuration::from_mins(5);
+
+/// How long the next node may wait for a gate, a budget, an alert or a hook before the rollout
+/// counts as stuck.
+const HOLD_THRESHOLD: SignedDuration = SignedDuration::from_mins(30);
 
 /// How long a step may run before the rollout counts as stuck. The agent has its own time limits
 /// for commands, and nearly all of them are shorter than this.
@@ -40,6 +50,8 @@ pub enum DelayKind {
     CommandRuns,
     /// The drain cannot evict some pods.
     DrainBlocked,
+    /// A step waits for the pods or volumes that its last line names.
+    Waiting,
     /// A step takes much longer than usual.
     StepSlow,
 }
@@ -65,6 +77,9 @@ impl Activity<'_> {
         let (kind, threshold) = match (self.step, self.output) {
             (None, OutputKind::CommandRuns) => (DelayKind::CommandRuns, STEP_THRESHOLD),
             (Some("drain"), OutputKind::DrainBlocked) => (DelayKind::DrainBlocked, BLOCKED_DRAIN_THRESHOLD),
+            (Some("drain" | "restore-schedulability"), OutputKind::Waiting) => {
+                (DelayKind::Waiting, WAITING_THRESHOLD)
+            }
             _ => (DelayKind::StepSlow, STEP_THRESHOLD),
         };
         let stuck = now.duration_since(since) >= threshold;
@@ -77,4 +92,9 @@ impl Activity<'_> {
         let since = self.absent_since.filter(|since| now.duration_since(*since) >= DISCONNECTED_THRESHOLD)?;
         Some(Delay { kind: DelayKind::AgentAway, since, stuck: true })
     }
+}
+
+/// Whether a rollout is stuck because its next node has waited for `cause` since this time.
+pub fn is_held_too_long(cause: Cause, since: Timestamp, now: Timestamp) -> bool {
+    !cause.is_wanted() && now.duration_since(since) >= HOLD_THRESHOLD
 }

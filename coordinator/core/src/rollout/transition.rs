@@ -5,6 +5,7 @@ use std::sync::Arc;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::Purpose;
 
+use super::health::Baseline;
 use super::path_progress::Next;
 use super::{Event, Intent, NodeState, Phase, Progress, Rollout, Timings, TransitionError};
 
@@ -103,6 +104,15 @@ impl Rollout {
                 next.note_end(*at_ms);
             }
             Event::Retried { node } => next.retry(node)?,
+            Event::RetriedWith { node, options } => next.retry_with(node, *options)?,
+            Event::HealthRecorded { now } => next.baseline = self.baseline.renewed(now.clone()),
+            Event::HarmAccepted { worse } => {
+                next.refuse_final()?;
+                match worse {
+                    Some(worse) => next.baseline.accept(worse),
+                    None => next.baseline = Baseline::default(),
+                }
+            }
             Event::LossAccepted { node } => {
                 next.refuse_final()?;
                 Arc::make_mut(&mut next.known_files).remove(node);
@@ -250,6 +260,7 @@ impl Rollout {
     pub(super) fn note_end(&mut self, at_ms: u64) {
         if self.is_final() {
             self.ended_at_ms = Some(at_ms);
+            self.baseline = Baseline::default();
         }
     }
 

@@ -71,7 +71,10 @@ fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), Keeper
         }
         Order::Resume => Asked::Resume(ResumeRequest {}),
         Order::Abort => Asked::Abort(AbortRequest {}),
-        Order::Retry(node) => Asked::Retry(RetryRequest { node: node.to_string() }),
+        Order::Retry(node) => Asked::Retry(RetryRequest { node: node.to_string(), drain: None }),
+        Order::RetryWith(node, options) => {
+            Asked::Retry(RetryRequest { node: node.to_string(), drain: Some((*options).into()) })
+        }
         Order::Rollback(node) => Asked::Rollback(RollbackRequest {
             node: node.as_ref().map(ToString::to_string).unwrap_or_default(),
         }),

@@ -285,7 +285,7 @@ async fn drains(State(site): State<Arc<Site>>, visitor: Visitor) -> Result<Html<
         Ok((path, _)) if path.first.nodes.is_empty() => "No node is waiting to be upgraded.".to_owned(),
         Ok((path, conduct)) => {
             let workloads = site.keeper.workloads().await;
-            let forecast = blocking(move || site.keeper.forecast(&path, &conduct, workloads)).await;
+            let (forecast, _) = blocking(move || site.keeper.forecast(&path, &conduct, workloads)).await;
             let forecast = ForecastView::from(forecast).table(Paint::OFF);
             format!("What will happen when the remaining nodes are drained:\n{forecast}")
         }

@@ -115,7 +115,9 @@ async fn begin(
     let conduct = document.conduct();
     let (target, policy) = document.clone().wanted();
     if let Ok(path) = keeper.plan(target, &policy) {
-        let against = addons::refused(&path, &keeper.preview_addons(&path).await);
+        let mut against = addons::refused(&path, &keeper.preview_addons(&path).await);
+        let (workloads, keeper, conduct) = (keeper.workloads().await, Arc::clone(keeper), conduct.clone());
+        against.extend(blocking(move || keeper.forecast(&path, &conduct, workloads)).await.1);
         if !against.is_empty() {
             return Err(NotStarted::Refused(against));
         }

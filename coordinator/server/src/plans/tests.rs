@@ -118,3 +118,17 @@ async fn half_written_document_is_not_used() {
     assert_eq!(follower.poll_once().await, Err(refused));
     assert_eq!(keeper.acted_on(&Followed::File { name: "plan.yaml".to_owned() }), None);
 }
+
+/// The store has the hash of each document that has started a rollout. With another hash, a new
+/// version of Liftlock would start that rollout again.
+// Invariant: PLAN-2
+#[test]
+fn new_options_do_not_change_what_is_hashed() {
+    let document = only_one(Path::new("/srv/plans"), &[found("a.yaml", PLAN)]).unwrap().document;
+    let released = concat!(
+        r#""policy":{"drainTimeoutSeconds":600,"deleteUnmanagedPods":false,"deleteEmptyDirData":false,"#,
+        r#""ignorePreflightErrors":[],"accepted":[],"onFailure":"halt","redeploy":false,"workersSkipStops":false}"#
+    );
+    let hashed = serde_json::to_string(&document).unwrap();
+    assert!(hashed.contains(released), "{hashed}");
+}

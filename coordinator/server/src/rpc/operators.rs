@@ -16,6 +16,7 @@ use liftlock_identity::subject::{Role, Subject};
 use liftlock_identity::token::TokenRecord;
 use liftlock_keeper::addons::refused;
 use liftlock_keeper::{Keeper, KeeperError, Order, right_for};
+use liftlock_proto::convert::is_default;
 use liftlock_proto::message;
 use liftlock_proto::name::{NodeName, PlanId};
 use liftlock_proto::plan::{Plan, Policy};
@@ -112,6 +113,14 @@ impl Operators {
     }
 }
 
+fn retry_order(request: &v1::RetryRequest) -> Result<Order, Status> {
+    let node = request.node.parse().map_err(invalid)?;
+    Ok(match request.drain.filter(|options| !is_default(options)) {
+        Some(options) => Order::RetryWith(node, options.try_into().map_err(invalid)?),
+        None => Order::Retry(node),
+    })
+}
+
 #[tonic::async_trait]
 impl OperatorService for Operators {
     async fn make_plan(
@@ -150,10 +159,13 @@ impl OperatorService for Operators {
             Some(path) => {
                 let (path, workloads) = (path.clone(), self.keeper.workloads().await);
                 let forecast = move |keeper: &Keeper| Ok(keeper.forecast(&path, &conduct, workloads));
-                Some(with_keeper(&self.keeper, forecast).await?)
+                let (forecast, halts) = with_keeper(&self.keeper, forecast).await?;
+                refusals.extend(halts);
+                Some(forecast)
             }
             None => None,
         };
+        let path = path.filter(|_| refusals.is_empty());
         let edits = path.as_ref().map(|path| self.keeper.edits_on(path)).unwrap_or_default();
         let raised_by_hand = path.as_ref().map(|_| self.keeper.raised_by_hand()).unwrap_or_default();
         let (terms, signer_keys) = path.as_ref().map(|path| self.keeper.terms_for(path)).unzip();
@@ -296,8 +308,8 @@ impl OperatorService for Operators {
     }
 
     async fn retry(&self, request: Request<v1::RetryRequest>) -> Result<Response<v1::Rollout>, Status> {
-        let node: NodeName = request.get_ref().node.parse().map_err(invalid)?;
-        self.order(request, Order::Retry(node)).await
+        let order = retry_order(request.get_ref())?;
+        self.order(request, order).await
     }
 
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Result<Response<v1::Rollout>, Status> {
@@ -310,7 +322,7 @@ impl OperatorService for Operators {
         let order = match request.into_inner().order {
             Some(Previewed::Resume(_)) => Order::Resume,
             Some(Previewed::Abort(_)) => Order::Abort,
-            Some(Previewed::Retry(retry)) => Order::Retry(retry.node.parse().map_err(invalid)?),
+            Some(Previewed::Retry(retry)) => retry_order(&retry)?,
             Some(Previewed::Rollback(rollback)) => Order::Rollback(optional(&rollback.node)?),
             None => {
                 return Err(Status::invalid_argument(
@@ -546,6 +558,7 @@ fn starts_work(asked: &Kind) -> bool {
         | Kind::DescribeEtcd(_)
         | Kind::ShowProtectedPaths(_)
         | Kind::DescribeWorkloads(_)
+        | Kind::DescribeReplicas(_)
         | Kind::ListCommands(_)
         | Kind::ReadOutput(_)
         | Kind::CheckMachine(_)

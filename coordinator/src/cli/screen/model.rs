@@ -306,7 +306,7 @@ impl Model {
             KeyCode::Char('r') => return Some(self.send(Request::Preview(Order::Resume(ResumeRequest {})))),
             KeyCode::Char('t') => {
                 let node = self.focus()?.name.clone();
-                return Some(self.send(Request::Preview(Order::Retry(RetryRequest { node }))));
+                return Some(self.send(Request::Preview(Order::Retry(RetryRequest { node, drain: None }))));
             }
             KeyCode::Char('l') | KeyCode::Enter => self.page = Page::Log { below: 0 },
             KeyCode::Char('?' | 'h') => self.page = Page::Help { above: 0 },

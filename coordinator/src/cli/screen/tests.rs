@@ -179,7 +179,7 @@ fn selected_node_stays_visible_in_a_long_list() {
 #[test]
 fn retry_is_sent_only_after_the_operator_has_confirmed_it() {
     let mut model = model(RolloutPhase::Halted, vec![node("w1", NodePhase::Failed)]);
-    let order = Order::Retry(v1::RetryRequest { node: "w1".to_owned() });
+    let order = Order::Retry(v1::RetryRequest { node: "w1".to_owned(), drain: None });
     for (key, wish) in [
         (KeyCode::Char('n'), None),
         (KeyCode::Enter, None),
@@ -270,7 +270,7 @@ fn full_screen_view_offers_no_retry_for_a_node_that_holds_a_lease() {
 fn long_preview_can_be_scrolled_and_shows_the_keys_for_scrolling() {
     let mut model = model(RolloutPhase::Running, vec![node("w1", NodePhase::Prepared)]);
     let preview = (1..=20).map(|number| format!("line {number}.")).collect::<Vec<_>>().join("\n");
-    let order = Order::Retry(v1::RetryRequest { node: "w1".to_owned() });
+    let order = Order::Retry(v1::RetryRequest { node: "w1".to_owned(), drain: None });
     model.update(Message::Preview(order, Ok(preview)), now());
     let lines = shown(&model, 60, 15);
     assert_shows(&lines, &["line 1.", "… (Down)"]);

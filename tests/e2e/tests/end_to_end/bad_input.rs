@@ -20,8 +20,8 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::{
-    PLAN, Printed, TO, apply, ends, fails, fails_with, kubeadm_package, leases_of, node, policy, raised,
-    restart_agent, run, small_fleet, tree, upgrade_until,
+    PLAN, Printed, TO, apply, despite_halts, ends, fails, fails_with, kubeadm_package, leases_of, node,
+    policy, raised, restart_agent, run, small_fleet, tree, upgrade_until,
 };
 
 #[tokio::test]
@@ -359,7 +359,7 @@ async fn failed_image_pull_halts_the_rollout_before_any_lease_is_granted() {
 async fn drain_does_not_delete_unmanaged_pods_by_default() {
     let fleet = small_fleet().await;
     fleet.cluster.add_unmanaged_pod("debug", "w1");
-    apply(&fleet, policy()).await;
+    apply(&fleet, despite_halts(policy())).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
     node(&rollout, "w1").failure.must_contain(&["default/debug", "--delete-unmanaged-pods"]);
     assert_eq!(fleet.cluster.kubelet_version("w1"), "v1.30.4");

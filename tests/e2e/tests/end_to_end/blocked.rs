@@ -8,8 +8,8 @@ use liftlock_standin::objects::Key;
 use serde_json::json;
 
 use crate::{
-    Printed, TO, add_shop, apply, ends, events, kubeadm_package, leases_of, node, policy, raised, run,
-    small_fleet,
+    Printed, TO, add_shop, apply, despite_halts, ends, events, kubeadm_package, leases_of, node, policy,
+    raised, run, small_fleet,
 };
 
 /// Starts a cluster in which a disruption budget protects one pod. The pod runs on w1.
@@ -113,7 +113,7 @@ async fn pool_can_override_how_the_plan_handles_a_blocked_drain() {
 #[tokio::test]
 async fn blocked_drain_halts_the_rollout_by_default() {
     let fleet = protected_on_w1().await;
-    apply(&fleet, with(OnBlocked::Pause)).await;
+    apply(&fleet, despite_halts(with(OnBlocked::Pause))).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
     let phases = ["w1", "w2"].map(|name| node(&rollout, name).phase());
     assert_eq!(phases, [NodePhase::Failed, NodePhase::Prepared], "{}", fleet.end_of_logs());

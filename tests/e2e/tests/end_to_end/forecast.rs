@@ -7,7 +7,9 @@ use liftlock_standin::cluster::Shape;
 use liftlock_standin::objects::{Key, text};
 use serde_json::{Value, json};
 
-use crate::{APPLY, PLAN, Printed, add_shop, ends, fleet_between, node, run, run_json, small_fleet};
+use crate::{
+    APPLY, DESPITE_HALTS, PLAN, Printed, add_shop, ends, fleet_between, node, run, run_json, small_fleet,
+};
 
 /// Starts a workload and makes all its pods run on one worker (`on`). The other worker (`beside`)
 /// is cordoned until the pods are ready.
@@ -22,7 +24,7 @@ async fn workload_on(fleet: &Fleet, on: &str, beside: &str, replicas: usize) {
 /// Runs `liftlock` with the arguments in `plan`, and returns the field `forecast` of the JSON
 /// output.
 async fn forecast(fleet: &Fleet, plan: &[&str]) -> Value {
-    run_json(fleet, plan).await["forecast"].take()
+    run_json(fleet, &[plan, &DESPITE_HALTS].concat()).await["forecast"].take()
 }
 
 fn kinds_and_nodes(forecast: &Value) -> Vec<(&str, &str)> {
@@ -36,7 +38,7 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
     let fleet = small_fleet().await;
     workload_on(&fleet, "w2", "w1", 2).await;
     fleet.cluster.add_budget("shop", 2);
-    run(&fleet, &PLAN).await.must_contain(&[
+    run(&fleet, &[&PLAN[..], &DESPITE_HALTS].concat()).await.must_contain(&[
         "Forecast: the rollout will halt at a drain",
         "the drain of w2 will be blocked by 2 pods of Deployment default/shop",
         "Cause: the PodDisruptionBudget default/shop (minAvailable: 2) allows 0 evictions. It requires 2 \
@@ -53,7 +55,7 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
     proofs::only_cordoned(&fleet, &[]).unwrap();
     assert!(fleet.operator().await.unwrap().rollout().await.is_err(), "no rollout has started");
 
-    let apply = [&APPLY[..], &["--drain-timeout", "2s"]].concat();
+    let apply = [&APPLY[..], &["--drain-timeout", "2s"], &DESPITE_HALTS].concat();
     run(&fleet, &apply)
         .await
         .must_contain(&["will be blocked by", "Cause: the PodDisruptionBudget default/shop"]);
@@ -138,7 +140,8 @@ async fn forecast_includes_the_capacity_of_new_machines() {
     let halted_at_n2 = forecast(&fleet, &["replace", "w2", "--with", "n2", "--dry-run"]).await;
     assert_eq!(kinds_and_nodes(&halted_at_n2)[0], ("blocked", "w2"));
 
-    run(&fleet, &[&APPLY[..], &["--strategy", "surge", "--drain-timeout", "2s"]].concat()).await;
+    run(&fleet, &[&APPLY[..], &["--strategy", "surge", "--drain-timeout", "2s"], &DESPITE_HALTS].concat())
+        .await;
     let halted = ends(&fleet, RolloutPhase::Halted).await;
     assert_eq!(node(&halted, "w2").phase(), NodePhase::Failed);
     halted.reason.must_contain(&["budget shop needs 2 healthy pods"]);

@@ -13,8 +13,9 @@ use nix::unistd::Pid;
 
 use crate::backups::copy_tree;
 use crate::{
-    LIMIT, Printed, TO, add_shop, apply, ends, events, history, is_at, leases_of, node, pause_at, policy,
-    raised, reached, restart_agent, run, small_fleet, tree, until, until_connected, upgrade_until,
+    LIMIT, Printed, TO, add_shop, apply, despite_halts, ends, events, history, is_at, leases_of, node,
+    pause_at, policy, raised, reached, restart_agent, run, small_fleet, tree, until, until_connected,
+    upgrade_until,
 };
 
 /// Returns the name and main PID of a node's running unit. Panics unless exactly one unit is
@@ -236,7 +237,7 @@ async fn blocked_drain_continues_when_the_disruption_budget_allows_evictions() {
     let mut fleet = small_fleet().await;
     add_shop(&fleet, 2).await;
     fleet.cluster.add_budget("shop", 2);
-    apply(&fleet, policy()).await;
+    apply(&fleet, despite_halts(policy())).await;
     until(&fleet, "w1's drain", |rollout| is_at(rollout, "w1", "drain")).await;
     fleet.cluster.wait_for("the cordon", LIMIT, |cluster| cluster.is_cordoned("w1")).await.unwrap();
     // Also restart the agent during the drain. The restarted agent must not mistake Liftlock's own

@@ -37,6 +37,7 @@ mod resource;
 mod rollback;
 mod screen;
 mod security;
+mod sparing;
 mod surge;
 mod upgrade;
 mod upgrade_agents;
@@ -67,6 +68,9 @@ const PLAN: [&str; 4] = ["plan", "v1.31.2", "--accept", "api-outage"];
 /// Arguments for `liftlock apply`. With these arguments, the command starts the tests' default
 /// upgrade and exits without waiting for the upgrade to finish.
 const APPLY: [&str; 6] = ["apply", "v1.31.2", "--accept", "api-outage", "--yes", "--detach"];
+
+/// The option that does the same as [`despite_halts`].
+const DESPITE_HALTS: [&str; 2] = ["--accept", "drain-will-halt"];
 
 /// How long a rollout may take on a machine that is busy with other tests.
 const LIMIT: Duration = Duration::from_mins(3);
@@ -106,6 +110,12 @@ fn policy_for_one_worker() -> Policy {
 fn accepting(rules: &[&str]) -> Policy {
     let accepted = rules.iter().map(|&rule| rule.to_owned()).collect();
     Policy { drain_timeout_seconds: 60, accepted, ..Policy::default() }
+}
+
+/// Lets the rollout start although the forecast says that it will halt at a drain.
+fn despite_halts(mut policy: Policy) -> Policy {
+    policy.accepted.push("drain-will-halt".to_owned());
+    policy
 }
 
 /// An `UpgradePlan` document with the tests' default target and policy. `fields` is added to its
@@ -213,7 +223,7 @@ async fn until_node(fleet: &Fleet, name: &str, phase: NodePhase) -> Rollout {
 /// before `name` in the plan are upgraded successfully.
 async fn fails_at_the_drain_of(fleet: &Fleet, name: &str) {
     fleet.cluster.add_unmanaged_pod("debug", name);
-    apply(fleet, policy()).await;
+    apply(fleet, despite_halts(policy())).await;
     let rollout = ends(fleet, RolloutPhase::Halted).await;
     let failed = node(&rollout, name);
     assert_eq!((failed.phase(), failed.step.as_str()), (NodePhase::Failed, "drain"), "{}", rollout.reason);

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use liftlock_fleet::{Fleet, proofs};
 use liftlock_proto::not_raised::{EFFECT, KEY};
-use liftlock_proto::v1::{NodePhase, RolloutPhase};
+use liftlock_proto::v1::{NodePhase, Policy, RolloutPhase};
 use liftlock_standin::cluster::{Shape, is_marked};
 use liftlock_standin::fault::{Fault, Point};
 use liftlock_standin::objects::text;
 use serde_json::{Value, json};
 
 use crate::{
-    Printed, TO, accepting, add_shop, apply, ends, fails_at_the_drain_of, policy, raised,
+    Printed, TO, accepting, add_shop, apply, ends, fails_at_the_drain_of, pause_at, policy, raised, reached,
     restart_coordinator, run, small_fleet, until, until_connected, until_node, upgrade_until,
 };
 
@@ -141,11 +141,13 @@ async fn leftover_taints_are_reported_until_they_are_removed() {
 
 // Invariant: NODE-5
 /// The test kills the control plane's agent, which is the agent that removes the taints from the
-/// workers.
+/// workers. Only after a plain drain can a worker finish without this agent.
 #[tokio::test]
 async fn taint_is_removed_after_a_killed_agent_restarts() {
     let mut fleet = small_fleet().await;
-    let fault = until_w1_is_in_hand(&fleet).await;
+    let fault = pause_at(&fleet, "w1", &Point::AptUnpacked("kubelet".to_owned()));
+    apply(&fleet, Policy { plain_drain: true, ..policy() }).await;
+    reached(&fleet, &fault).await;
     fleet.kill_agent("cp1").unwrap();
     fault.disarm().unwrap();
     until_node(&fleet, "w1", NodePhase::Raised).await;

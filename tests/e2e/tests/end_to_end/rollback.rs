@@ -8,9 +8,9 @@ use liftlock_standin::fault::Point;
 use liftlock_standin::release::Release;
 
 use crate::{
-    FROM, Printed, TO, accepting, apply, apply_to, ends, fails, fails_at_the_drain_of, fleet_between,
-    history, kubeadm_package, leases_of, node, pause_at, policy, raised, reached, roll_back_cluster, run,
-    small_fleet, until_connected,
+    FROM, Printed, TO, accepting, apply, apply_to, despite_halts, ends, fails, fails_at_the_drain_of,
+    fleet_between, history, kubeadm_package, leases_of, node, pause_at, policy, raised, reached,
+    roll_back_cluster, run, small_fleet, until_connected,
 };
 
 /// Checks that every node runs `version`, is not cordoned, and has its packages on hold. Also
@@ -67,7 +67,7 @@ async fn control_plane_that_fails_after_kubeadm_upgrade_is_rolled_back() {
 async fn failed_node_is_rolled_back_if_the_policy_says_so() {
     let fleet = small_fleet().await;
     fleet.cluster.add_unmanaged_pod("debug", "cp1");
-    let policy = Policy { on_failure: OnFailure::RollBackNode.into(), ..policy() };
+    let policy = Policy { on_failure: OnFailure::RollBackNode.into(), ..despite_halts(policy()) };
     apply(&fleet, policy).await;
     let rollout = ends(&fleet, RolloutPhase::RolledBack).await;
     rollout.reason.must_contain(&["cp1 failed: step drain did not complete. Cause: ", "debug"]);
@@ -127,7 +127,7 @@ async fn rollback_from_v1_36_restores_coredns_and_kube_proxy() {
     let (from, to) = (KubernetesVersion::new(1, 35, 3), KubernetesVersion::new(1, 36, 2));
     let fleet = fleet_between(from, to, Shape::new(3, 1)).await;
     fleet.cluster.add_unmanaged_pod("debug", "w1");
-    apply_to(&fleet, to, accepting(&["drain-only-node"])).await;
+    apply_to(&fleet, to, accepting(&["drain-only-node", "drain-will-halt"])).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
     assert_eq!(node(&rollout, "w1").step, "drain", "{}\n{}", rollout.reason, fleet.end_of_logs());
     has_addons_of(&fleet, to);

@@ -9,8 +9,8 @@ use liftlock_standin::objects::{Key, text};
 use serde_json::Value;
 
 use crate::{
-    APPLY, Printed, TO, add_shop, apply, ends, fails, history, leases_of, members, node, pause_at, policy,
-    reached, roll_back_cluster, run, see, shops_on, tree, until, until_node, until_reason,
+    APPLY, Printed, TO, add_shop, apply, despite_halts, ends, fails, history, leases_of, members, node,
+    pause_at, policy, reached, roll_back_cluster, run, see, shops_on, tree, until, until_node, until_reason,
 };
 
 /// Starts a fleet with one control plane, some workers, and some machines that have not joined the
@@ -123,7 +123,7 @@ async fn new_machines_join_before_the_old_workers_leave() {
 async fn rollback_removes_new_nodes_and_uncordons_old_ones() {
     let fleet = fleet(1, 1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w1");
-    apply(&fleet, by(Strategy::Surge, None)).await;
+    apply(&fleet, despite_halts(by(Strategy::Surge, None))).await;
     let halted = ends(&fleet, RolloutPhase::Halted).await;
     assert_eq!(node(&halted, "n1").phase(), NodePhase::Joined);
     fails(&fleet, 3, &["rollback", "--node", "n1"]).await.must_contain(&["--cluster"]);
@@ -267,7 +267,7 @@ async fn old_worker_stays_in_the_cluster_if_its_replacement_node_was_deleted() {
 async fn retry_does_not_remove_the_old_worker_while_its_replacement_is_missing() {
     let fleet = fleet(1, 1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w1");
-    apply(&fleet, by(Strategy::Surge, None)).await;
+    apply(&fleet, despite_halts(by(Strategy::Surge, None))).await;
     ends(&fleet, RolloutPhase::Halted).await;
     fleet.cluster.remove_pod("debug");
     delete(&fleet, "n1");

@@ -7,8 +7,8 @@ use liftlock_proto::v1::{ListNodesRequest, NodePhase, Rollout, RolloutPhase};
 use liftlock_standin::cluster::Shape;
 
 use crate::{
-    APPLY, Printed, TO, add_shop, apply_document, document, ends, events, history, node, run, run_with,
-    until, until_reason,
+    APPLY, DESPITE_HALTS, Printed, TO, add_shop, apply_document, document, ends, events, history, node, run,
+    run_with, until, until_reason,
 };
 
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -80,7 +80,7 @@ async fn rollout_continues_if_failures_stay_within_the_failure_budget() {
     let fleet = Fleet::start_on(&Shape::new(1, 4), terms).await.unwrap();
     fleet.cluster.add_unmanaged_pod("debug", "w3");
     let options = ["--max-unavailable", "2", "--canary", "1", "--soak", "5s", "--failure-budget", "1"];
-    run(&fleet, &[&APPLY[..], &options].concat()).await;
+    run(&fleet, &[&APPLY[..], &options, &DESPITE_HALTS].concat()).await;
     let soaking = until_reason(&fleet, "the soak time").await;
     assert_eq!(soaking.phase(), RolloutPhase::Running);
     assert!(is_phase(&soaking, "w2", NodePhase::Raised) && is_phase(&soaking, "w3", NodePhase::Prepared));

@@ -24,6 +24,7 @@ pub(super) struct Simulation<'a> {
     pub(super) pods: Vec<Pod<'a>>,
     /// The number of ready pods of each workload.
     ready: BTreeMap<&'a str, u32>,
+    old_agents: &'a BTreeSet<NodeName>,
 }
 
 /// A node and its free resources. The amount of a free resource is negative if the node is
@@ -89,10 +90,7 @@ impl<'a> SimulatedNode<'a> {
     }
 
     fn may_take(&self, node: &NodeName, group: &PodGroup) -> bool {
-        self.open
-            && group.may_be_on(node)
-            && self.room.taints.is_subset(&group.tolerates)
-            && group.node_labels.iter().all(|label| self.room.labels.contains(label))
+        self.open && group.suits(node, &self.room)
     }
 
     fn satisfies_anti_affinity(&self, group: &PodGroup) -> bool {
@@ -108,8 +106,11 @@ impl<'a> SimulatedNode<'a> {
 }
 
 impl PodGroup {
-    fn may_be_on(&self, node: &NodeName) -> bool {
+    /// Whether the pods' scheduling rules allow this node.
+    pub(super) fn suits(&self, node: &NodeName, room: &Room) -> bool {
         self.only_on.as_ref().is_none_or(|nodes| nodes.contains(node))
+            && room.taints.is_subset(&self.tolerates)
+            && self.node_labels.iter().all(|label| room.labels.contains(label))
     }
 }
 
@@ -119,7 +120,14 @@ impl<'a> Simulation<'a> {
             workloads.nodes.iter().map(|(name, room)| (name, SimulatedNode::of(room.clone()))).collect();
         let budgets = workloads.budgets.clone();
         let owed = vec![0; budgets.len()];
-        let mut simulation = Self { sites, budgets, owed, pods: Vec::new(), ready: BTreeMap::new() };
+        let mut simulation = Self {
+            sites,
+            budgets,
+            owed,
+            pods: Vec::new(),
+            ready: BTreeMap::new(),
+            old_agents: &workloads.old_agents,
+        };
         for group in &workloads.pods {
             for node in &group.on {
                 simulation.pods.push(Pod { group, place: Place::On(node) });
@@ -240,17 +248,26 @@ impl<'a> Simulation<'a> {
     fn empty(&mut self, node: &NodeName, on_blocked: OnBlocked, policy: &Policy) -> Vec<DrainFinding> {
         let mut left = self.left_on(node);
         let mut met = Vec::new();
+        let is_old = self.old_agents.contains(node);
         for group in left.iter().filter_map(|&id| self.group(id)) {
-            if let Some(why) = forbidden(group, policy) {
+            if let Some(why) = forbidden(group, policy).filter(|_| is_old || !group.safe_to_evict) {
                 record_problem(&mut met, group, FindingKind::Refused(why));
             }
         }
         if !met.is_empty() {
             return met;
         }
+        let (in_turn, at_first) = (!is_old && !policy.plain_drain, self.ready_before(&left));
         while !left.is_empty() {
-            let before = self.ready_before(&left);
-            let (going, staying): (Vec<usize>, Vec<usize>) = left.iter().partition(|&&id| self.try_evict(id));
+            let before = if in_turn { at_first.clone() } else { self.ready_before(&left) };
+            let mut had_turn = BTreeSet::new();
+            let (going, staying): (Vec<usize>, Vec<usize>) = left.iter().partition(|&&id| {
+                let serving =
+                    self.group(id).filter(|group| in_turn && group.ready).map(|group| &group.workload);
+                let goes = serving.is_none_or(|workload| !had_turn.contains(workload)) && self.try_evict(id);
+                had_turn.extend(serving.filter(|_| goes));
+                goes
+            });
             left = staying;
             if going.is_empty() {
                 break;
@@ -308,6 +325,7 @@ impl<'a> Simulation<'a> {
         let group = *group;
         match group.budgets.as_slice() {
             [] => {}
+            [only] if self.budgets.get(*only).is_some_and(|budget| budget.lifted_on_cordon) => {}
             [only] => {
                 let Some(budget) = self.budgets.get_mut(*only) else { return false };
                 let unhealthy = !group.ready
@@ -439,9 +457,12 @@ impl<'a> Simulation<'a> {
                 // An evicted pod of a Job loses its progress, so every such eviction is reported.
                 record_problem(met, group, FindingKind::Downtime(Cause::Interrupted));
             } else if group.ready && self.ready_of(&group.workload) == 0 {
-                let had_one = before.get(group.workload.as_str()) == Some(&1);
-                let cause = if had_one { Cause::OneReplica } else { Cause::AllOnOneNode };
-                record_problem(met, group, FindingKind::Downtime(cause));
+                let had = before.get(group.workload.as_str()).copied().unwrap_or_default();
+                let cause = if had == 1 { Cause::OneReplica } else { Cause::AllOnOneNode };
+                let finding = (group.workload.clone(), had, FindingKind::Downtime(cause));
+                if !met.contains(&finding) {
+                    met.push(finding);
+                }
             }
         }
     }

@@ -23,7 +23,7 @@ pub(super) const ENDLESS: Room = Room {
 
 pub(super) fn plan(nodes: &[&str], to_version: KubernetesVersion, policy: &Policy) -> Plan {
     let role = |name: &str| if name.starts_with("cp") { Role::FirstControlPlane } else { Role::Worker };
-    let nodes = nodes.iter().map(|name| planned(name, role(name), Vec::new())).collect();
+    let nodes = nodes.iter().map(|name| planned(name, role(name), steps(OnBlocked::Pause))).collect();
     Plan { to_version, policy: policy.clone(), ..fixtures::plan(nodes) }
 }
 
@@ -49,6 +49,7 @@ pub(super) fn budget(healthy: u32, needed: u32) -> Budget {
         healthy,
         needed,
         unhealthy_may_go: false,
+        lifted_on_cordon: false,
     }
 }
 
@@ -87,8 +88,8 @@ fn disruption_budget_that_allows_no_evictions_blocks_every_drain() {
     }
 }
 
-/// Adds a drain step to w1, the first node in `path`. The step gets the setting `on_blocked`.
-fn with_drain_step(mut path: Path, on_blocked: OnBlocked) -> Path {
+/// The steps that make the forecast drain a node and open it again.
+fn steps(on_blocked: OnBlocked) -> Vec<Step> {
     let drain = Step::Drain {
         timeout_seconds: 600,
         delete_unmanaged_pods: false,
@@ -96,8 +97,52 @@ fn with_drain_step(mut path: Path, on_blocked: OnBlocked) -> Path {
         allow_only_schedulable_node: false,
         on_blocked,
     };
-    path.first.nodes[0].steps = vec![drain, Step::InstallKubeadm { version: TO }];
+    vec![drain, Step::InstallKubeadm { version: TO }]
+}
+
+/// Gives the drain of w1, the first node in `path`, the setting `on_blocked`.
+fn with_drain_step(mut path: Path, on_blocked: OnBlocked) -> Path {
+    path.first.nodes[0].steps = steps(on_blocked);
     path
+}
+
+#[test]
+fn node_without_a_drain_has_no_findings() {
+    let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w2"]) };
+    let mut path = path(&["w1"]);
+    path.first.nodes[0].steps.clear();
+    assert_eq!(met(&path, &on_two_workers(vec![budget(2, 2)], vec![pods])), []);
+}
+
+#[test]
+fn budget_that_its_operator_lifts_on_a_cordon_blocks_no_drain() {
+    let pods = PodGroup { budgets: vec![0], ..shop(&["w2", "w3"]) };
+    let budgets = vec![Budget { lifted_on_cordon: true, ..budget(2, 2) }];
+    let workloads = Workloads { nodes: workers(3), budgets, pods: vec![pods], ..Workloads::default() };
+    assert_eq!(met(&path(&["w2"]), &workloads), []);
+}
+
+// Invariant: FORECAST-3
+#[test]
+fn plan_is_refused_if_a_drain_will_halt_unless_the_operator_accepts_this() {
+    let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w2"]) };
+    let found = forecast(&path(&["w1"]), &on_two_workers(vec![budget(2, 2)], vec![pods]));
+    let [refusal] = found.refusals(&Policy::default()).try_into().unwrap();
+    assert!(refusal.message.contains("--accept drain-will-halt"), "{refusal:?}");
+    let accepting = Policy { accepted: ["drain-will-halt".to_owned()].into(), ..Policy::default() };
+    assert_eq!(found.refusals(&accepting), []);
+
+    let downtime = forecast(&path(&["w1"]), &on_two_workers(Vec::new(), vec![shop(&["w1"])]));
+    assert_eq!((downtime.findings.len(), downtime.refusals(&Policy::default())), (1, Vec::new()));
+}
+
+#[test]
+fn workload_is_crowded_if_its_replicas_share_a_node_and_another_node_suits_them() {
+    let crowded = |pods| on_two_workers(Vec::new(), vec![pods]).crowded();
+    assert!(crowded(shop(&["w1", "w1"])).unwrap().contains("Deployment default/shop on w1"));
+    assert_eq!(crowded(shop(&["w1"])), None);
+    assert_eq!(crowded(shop(&["w1", "w1", "w2"])), None);
+    assert_eq!(crowded(PodGroup { only_on: Some([node("w1")].into()), ..shop(&["w1", "w1"]) }), None);
 }
 
 // Invariant: DRAIN-3
@@ -299,10 +344,16 @@ fn forecast_reports_an_evicted_pod_that_fits_nowhere_because_of_anti_affinity() 
 #[test]
 fn forecast_reports_downtime_if_a_drain_evicts_all_pods_of_a_workload_at_once() {
     let together = || shop(&["w1", "w1"]);
-    let found = findings(&on_two_workers(Vec::new(), vec![together()]));
-    assert_eq!(found[0], (node("w1"), 2, FindingKind::Downtime(Cause::AllOnOneNode)));
+    let policy = Policy { plain_drain: true, ..Policy::default() };
+    let plainly = Path { first: plan(&["w1", "w2"], TO, &policy), onward: Vec::new() };
+    let mut workloads = on_two_workers(Vec::new(), vec![together()]);
+    let down = (node("w1"), 2, FindingKind::Downtime(Cause::AllOnOneNode));
+    assert_eq!(met(&plainly, &workloads)[0], down);
+    assert_eq!(findings(&workloads), [], "by default, the pods leave one at a time");
+    workloads.old_agents.insert(node("w1"));
+    assert_eq!(findings(&workloads), [down]);
     let spaced = PodGroup { budgets: vec![0], ..together() };
-    assert_eq!(findings(&on_two_workers(vec![budget(2, 1)], vec![spaced])), []);
+    assert_eq!(met(&plainly, &on_two_workers(vec![budget(2, 1)], vec![spaced])), []);
     let apart = vec![shop(&["w1", "w3"])];
     assert_eq!(findings(&Workloads { nodes: workers(3), pods: apart, ..Workloads::default() }), []);
 }
@@ -326,6 +377,15 @@ fn forecast_reports_pods_that_the_drain_is_not_allowed_to_delete() {
     assert_eq!(ends.len(), 1);
     assert_eq!(ends[0].workload, "Pod default/debug");
     assert!(!found.iter().any(|finding| finding.what.halts()), "{found:?}");
+}
+
+#[test]
+fn annotation_allows_an_eviction_unless_the_agent_is_too_old_to_read_it() {
+    let scratch = PodGroup { empty_dir: true, safe_to_evict: true, ..shop(&["w1", "w2"]) };
+    let mut workloads = on_two_workers(Vec::new(), vec![scratch]);
+    assert_eq!(met(&path(&["w1"]), &workloads), []);
+    workloads.old_agents.insert(node("w1"));
+    assert_eq!(met(&path(&["w1"]), &workloads), [(node("w1"), 1, FindingKind::Refused(Forbidden::EmptyDir))]);
 }
 
 #[test]

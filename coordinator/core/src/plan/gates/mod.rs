@@ -272,14 +272,16 @@ pub fn all() -> impl Iterator<Item = &'static Gate> {
     GATES.into_iter().chain([LAST])
 }
 
-/// Every gate that can refuse a plan. The reference lists exactly these.
+/// Every gate that can refuse a plan or delay a node. The reference lists exactly these.
 pub fn listed() -> impl Iterator<Item = &'static Gate> {
-    all().chain(request::ALL.iter().copied())
+    all().chain(request::ALL.iter().copied()).chain([&request::WORKLOADS_WORSE])
 }
 
-/// The names of all gates that an operator can accept.
+/// The names of all gates that an operator can accept for an upgrade.
 pub fn acceptable_names() -> impl Iterator<Item = &'static str> {
-    all().filter(|gate| gate.acceptable != Acceptable::Never).map(|gate| gate.name)
+    // `node-is-gone` belongs only to `liftlock replace`.
+    let of_upgrades = listed().filter(|gate| gate.name != request::NODE_IS_GONE.name);
+    of_upgrades.filter(|gate| gate.acceptable != Acceptable::Never).map(|gate| gate.name)
 }
 
 /// A known name is suggested for a mistyped name only if their similarity is at least this value.

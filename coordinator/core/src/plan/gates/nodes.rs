@@ -1,11 +1,13 @@
 //! Gates for the Node objects.
 
 use liftlock_proto::name::NodeName;
+use liftlock_proto::plan::Policy;
 
 use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::cluster::NodeObject;
 use crate::lists::listed_if_any;
 use crate::plan::sequence;
+use crate::plan::situation::{Candidate, Situation};
 
 /// Refuses an upgrade while a Node is not Ready. Workers must be Ready to take the pods of drained
 /// nodes, and kubeadm needs every control plane.
@@ -55,40 +57,46 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
     about: "pods that are evicted from a node can run on another node",
     acceptable: Acceptable::Always,
     when: When::Before,
-    check: GateCheck::Once(|situation, _| {
-        let mut takers = situation.nodes().filter(|node| node.object().is_some_and(NodeObject::takes_pods));
-        match (takers.next(), takers.next()) {
-            (Some(only), None) if situation.raises(only) => {
-                let cordoned =
-                    situation.nodes().filter(|node| node.object().is_some_and(NodeObject::is_only_cordoned));
-                let cordoned: Vec<&str> = cordoned.map(|node| node.name.as_str()).collect();
-                let instead = if cordoned.is_empty() {
-                    String::new()
-                } else {
-                    format!(
-                        ". Hint: To let other nodes accept pods too, run `kubectl uncordon {}`",
-                        cordoned.join(" ")
-                    )
-                };
-                Some(Finding::closed(format!(
-                    "{} is the only node that accepts pods, so evicted pods would stay Pending while this \
+    check: GateCheck::Plan(|situation, policy| drain_without_takers(situation, policy).into_iter().collect()),
+};
+
+fn drain_without_takers(situation: &Situation<'_>, policy: &Policy) -> Option<Finding> {
+    let is_drained = |node: &Candidate<'_>| situation.raises(node) && !policy.skips_drain(node.name);
+    let mut takers = situation.nodes().filter(|node| node.object().is_some_and(NodeObject::takes_pods));
+    match (takers.next(), takers.next()) {
+        (Some(only), None) if is_drained(only) => {
+            let cordoned =
+                situation.nodes().filter(|node| node.object().is_some_and(NodeObject::is_only_cordoned));
+            let cordoned: Vec<&str> = cordoned.map(|node| node.name.as_str()).collect();
+            let instead = if cordoned.is_empty() && only.control_plane() {
+                format!(". Hint: To upgrade the node without a drain, use --no-drain {}", only.name)
+            } else if cordoned.is_empty() {
+                String::new()
+            } else {
+                format!(
+                    ". Hint: To let other nodes accept pods too, run `kubectl uncordon {}`",
+                    cordoned.join(" ")
+                )
+            };
+            Some(Finding::closed(format!(
+                "{} is the only node that accepts pods, so evicted pods would stay Pending while this \
                      node is upgraded{instead}",
-                    only.name
-                )))
-            }
-            (None, _) => {
-                // Find the untainted nodes that will be upgraded, whether they are cordoned or not.
-                // Draining them would evict ordinary pods.
-                let emptied =
-                    situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
-                let emptied = listed_if_any(emptied.map(|node| node.name))?;
-                Some(Finding::closed(format!(
-                    "no node accepts pods, because every node is tainted, cordoned or not Ready. Note: Pods \
+                only.name
+            )))
+        }
+        (None, _) => {
+            // Find the untainted nodes that will be upgraded, whether they are cordoned or not.
+            // Draining them would evict ordinary pods.
+            let emptied = situation
+                .nodes()
+                .filter(|node| is_drained(node) && node.object().is_some_and(|object| !object.tainted));
+            let emptied = listed_if_any(emptied.map(|node| node.name))?;
+            Some(Finding::closed(format!(
+                "no node accepts pods, because every node is tainted, cordoned or not Ready. Note: Pods \
                      that are evicted from {emptied} would stay Pending. Hint: To let a cordoned node \
                      accept pods, run `kubectl uncordon NODE`"
-                )))
-            }
-            _ => None,
+            )))
         }
-    }),
-};
+        _ => None,
+    }
+}

@@ -35,6 +35,10 @@ gates! {
         "`--ignore-preflight-errors` has only valid names of checks";
     DRAIN_TIMEOUT = "drain-timeout", Never,
         "the drain timeout is longer than 0 s";
+    DRAIN_OPTIONS = "drain-options", Never,
+        "the options for drains fit each other, the nodes and their agents";
+    DRAIN_WILL_HALT = "drain-will-halt", Always,
+        "the forecast expects no drain that halts the rollout";
     STRATEGY = "strategy", Never,
         "the strategies fit the other settings, the cluster and the catalogue";
     MAX_UNAVAILABLE = "max-unavailable", Never,
@@ -86,3 +90,12 @@ gates! {
     UNREADABLE_PLAN = "unreadable-plan", Never,
         "Liftlock can compute the plan's ID";
 }
+
+/// The gate `workloads-worse`. It compares with the start of the rollout, so it never refuses a plan.
+pub static WORKLOADS_WORSE: Gate = Gate {
+    name: "workloads-worse",
+    about: "no Deployment, StatefulSet or DaemonSet has lost ready pods since the rollout started",
+    acceptable: Acceptable::Always,
+    when: When::Between,
+    check: GateCheck::Elsewhere,
+};

@@ -59,11 +59,11 @@ fn missing(Replicas { wanted, ready }: Replicas, consequence: &str) -> String {
     )
 }
 
-/// Refuses an upgrade while pods in kube-system are not ready. The pods would still be broken
-/// afterwards, and operators would wrongly blame the upgrade.
+/// Refuses an upgrade while pods of the system are not ready, such as those in kube-system. The pods
+/// would still be broken afterwards, and operators would wrongly blame the upgrade.
 pub(super) static PODS: Gate = Gate {
     name: "system-pods",
-    about: "all pods of Deployments and DaemonSets in kube-system are ready and up to date",
+    about: "all pods of kube-system, of the network plug-in and of other node-critical DaemonSets are ready and up to date",
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Once(|_, cluster| {
@@ -74,8 +74,8 @@ pub(super) static PODS: Gate = Gate {
             };
             let unready = listed_if_any(unready.iter().map(describe))?;
             Some(format!(
-                "pods of kube-system are not ready: {unready}. Hint: Repair these pods first. To list them, \
-                 run `kubectl -n kube-system get pods -o wide`"
+                "pods that the cluster needs are not ready: {unready}. Hint: Repair these pods first. To \
+                 list them, run `kubectl get pods -A -o wide`"
             ))
         })
     }),

@@ -106,7 +106,7 @@ fn every_gate_has_a_unique_name_and_a_description() {
         );
         assert!(!about.is_empty() && !about.ends_with('.'), "{about}");
     }
-    assert!(acceptable_names().all(|name| names.contains(name)));
+    assert!(acceptable_names().all(|name| listed().any(|gate| gate.name == name)));
 }
 
 #[test]

@@ -32,7 +32,8 @@ use crate::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE, end_memberships, join, 
 pub const NODE_IS_GONE: &str = gates::request::NODE_IS_GONE.name;
 
 /// The gates whose findings an operator can accept when a node is replaced.
-pub const ACCEPTABLE_GATES: [&str; 3] = [API_OUTAGE, DRAIN_ONLY_NODE, NODE_IS_GONE];
+pub const ACCEPTABLE_GATES: [&str; 4] =
+    [API_OUTAGE, DRAIN_ONLY_NODE, gates::request::DRAIN_WILL_HALT.name, NODE_IS_GONE];
 
 /// Makes a plan that replaces one node with another machine. The machine joins at the Kubernetes
 /// version that the cluster runs.

@@ -268,7 +268,7 @@ async fn invalid_requests_are_refused_with_the_right_status_code() {
         operator.apply(v1::ApplyRequest::default()).await.unwrap_err(),
         operator.apply(plan).await.unwrap_err(),
         operator.get(v1::GetRequest { plan_id: "no-plan".into() }).await.unwrap_err(),
-        operator.retry(v1::RetryRequest { node: "..".into() }).await.unwrap_err(),
+        operator.retry(v1::RetryRequest { node: "..".into(), drain: None }).await.unwrap_err(),
         operator.create_token(token_for(v1::Subject::Node, "../x")).await.unwrap_err(),
     ];
     assert_code(Code::InvalidArgument, invalid);

@@ -16,7 +16,7 @@ use liftlock_trust::enrollment::{Trust, request_certificate};
 use tokio_stream::StreamExt as _;
 
 use super::{channel, fleet, identity_in, identity_of, log_in};
-use crate::{APPLY, LIMIT, Printed, apply, ends, policy, run};
+use crate::{APPLY, LIMIT, Printed, apply, despite_halts, ends, policy, run};
 
 // Invariant: ACCESS-8
 #[tokio::test]
@@ -95,7 +95,7 @@ async fn revoking_an_operator_closes_their_open_watch_stream() {
     let identity = log_in(&fleet, &["--operator", "otto"]).await;
     let mut otto = Operator::connect(&identity).await.unwrap();
     fleet.cluster.add_unmanaged_pod("debug", "cp1");
-    apply(&fleet, policy()).await;
+    apply(&fleet, despite_halts(policy())).await;
     ends(&fleet, RolloutPhase::Halted).await;
     let mut watch = otto.client.watch(v1::GetRequest::default()).await.unwrap().into_inner();
     let tokens = otto.client.list_tokens(v1::ListTokensRequest {}).await.unwrap().into_inner().tokens;

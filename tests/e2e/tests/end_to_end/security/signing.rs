@@ -13,8 +13,8 @@ use liftlock_standin::packages::sha256;
 
 use super::{fleet, is_member};
 use crate::{
-    APPLY, FROM, LIMIT, Printed, TO, below, ends, events, fails, kubeadm_package, leases_of, pause_at,
-    reached, restart_agent, restart_coordinator, run, see, two_stops, until, until_reason,
+    APPLY, DESPITE_HALTS, FROM, LIMIT, Printed, TO, below, ends, events, fails, kubeadm_package, leases_of,
+    pause_at, reached, restart_agent, restart_coordinator, run, see, two_stops, until, until_reason,
 };
 
 /// Runs a command with `--sign` and this operator's key.
@@ -70,7 +70,7 @@ async fn manual_cluster_rollback_waits_for_the_signature_of_an_operator() {
     let fleet = fleet(1).await;
     let package = kubeadm_package(&fleet, "cp1");
     fleet.cluster.add_unmanaged_pod("debug", "w2");
-    sign(&fleet, "alice", &APPLY).await;
+    sign(&fleet, "alice", &[&APPLY[..], &DESPITE_HALTS].concat()).await;
     ends(&fleet, RolloutPhase::Halted).await;
     run(&fleet, &["rollback", "--cluster"]).await;
     until_reason(&fleet, "the rollback needs a valid signature").await;
@@ -90,8 +90,9 @@ async fn manual_cluster_rollback_waits_for_the_signature_of_an_operator() {
 async fn rollback_can_be_aborted_while_it_waits_for_a_signature() {
     let fleet = fleet(1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w2");
-    sign(&fleet, "alice", &APPLY).await;
+    sign(&fleet, "alice", &[&APPLY[..], &DESPITE_HALTS].concat()).await;
     ends(&fleet, RolloutPhase::Halted).await;
+    fails(&fleet, 3, &["retry", "w2", "--delete-unmanaged-pods"]).await.must_contain(&["only signed steps"]);
     run(&fleet, &["rollback", "--cluster"]).await;
     until_reason(&fleet, "the rollback needs a valid signature").await;
     run(&fleet, &["abort"]).await;
@@ -103,7 +104,8 @@ async fn rollback_can_be_aborted_while_it_waits_for_a_signature() {
 async fn automatic_rollback_after_a_failure_needs_no_further_signature() {
     let fleet = fleet(1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w2");
-    sign(&fleet, "alice", &[&APPLY[..], &["--on-failure", "roll-back-cluster"]].concat()).await;
+    sign(&fleet, "alice", &[&APPLY[..], &["--on-failure", "roll-back-cluster"], &DESPITE_HALTS].concat())
+        .await;
     ends(&fleet, RolloutPhase::RolledBack).await;
     assert_eq!(leases_of(&fleet, "w1").await.len(), 2);
     assert_eq!(fleet.cluster.kubelet_version("w1"), FROM.to_string());

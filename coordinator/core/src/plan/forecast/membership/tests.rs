@@ -122,10 +122,8 @@ fn forecast_reports_pods_that_do_not_fit_on_a_smaller_replacement_machine() {
     let workloads = cluster(1, &[("n1", 4)], vec![pods]);
     let path = surge(&[(&["n1"], &["w1"])]);
     let lack = UnschedulableReason::Room { cpu_m: 1000, memory_bytes: 8 * GIB - (100 << 20) };
-    let down = FindingKind::Downtime(Cause::AllOnOneNode);
-    let expected = [(node("w1"), 3, down), (node("w1"), 1, no_room(1500, lack))];
-    assert_eq!(met(&path, &workloads), expected);
-    let message = forecast(&path, &workloads).findings[1].to_string();
+    assert_eq!(met(&path, &workloads), [(node("w1"), 1, no_room(1500, lack))]);
+    let message = forecast(&path, &workloads).findings[0].to_string();
     assert!(
         message.contains("once w1 is drained") && message.contains("The plan removes the drained node"),
         "{message}"
@@ -144,8 +142,9 @@ fn forecast_assumes_that_a_new_node_has_no_custom_labels() {
         met(&path, &workloads)
     };
     assert_eq!(met_by("kubernetes.io/os=linux"), []);
-    let lacking = [(node("w2"), 2, no_room(0, UnschedulableReason::Node))];
-    assert_eq!(met_by("disk=ssd")[1..], lacking, "w1 lost its label with its Node");
+    let down = FindingKind::Downtime(Cause::AllOnOneNode);
+    let lacking = [(node("w2"), 2, no_room(0, UnschedulableReason::Node)), (node("w2"), 2, down)];
+    assert_eq!(met_by("disk=ssd"), lacking, "w1 lost its label with its Node");
 }
 
 // Invariant: FORECAST-2

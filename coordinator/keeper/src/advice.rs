@@ -1,0 +1,197 @@
+//! Tells a draining node what it must wait for. The coordinator asks a control plane for the pods,
+//! and the core decides ([`liftlock_core::rollout::sparing`]).
+//!
+//! Nothing here is stored. An agent acts on an answer at once and asks again every few seconds, so
+//! a restarted coordinator finds all earlier evictions in the cluster.
+
+use std::collections::BTreeSet;
+
+use liftlock_core::lists::listed_if_any;
+use liftlock_core::plan::blocked::drains;
+use liftlock_core::plan::gates;
+use liftlock_core::plan::path::Path;
+use liftlock_core::plan::refusal::Refusal;
+use liftlock_core::rollout::sparing::{Drain, Released};
+use liftlock_core::rollout::{NodeState, Rollout};
+use liftlock_proto::name::{FencingToken, NodeName};
+use liftlock_proto::plan::PlannedNode;
+use liftlock_proto::step::Step;
+use liftlock_proto::v1::advice_answer::Outcome as Advised;
+use liftlock_proto::v1::answer::Outcome;
+use liftlock_proto::v1::asked::Kind as Asked;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
+use liftlock_proto::v1::reply::Kind;
+use liftlock_proto::v1::{self, Advice, AskForAdvice, DrainPhase};
+use liftlock_proto::workload::WorkloadName;
+
+use super::questions::Waiting;
+use super::sessions::clipped;
+use super::{State, forecast};
+
+/// A node waits at least this long for its workloads to recover, in seconds. A shorter drain
+/// timeout is meant for evictions, and few pods could start within it.
+const LEAST_RECOVERY_S: u32 = 60;
+
+/// What the coordinator does with an agent's question.
+enum Next {
+    Answer(Advice),
+    Ask(Asked),
+}
+
+impl State {
+    /// Answers an agent's question, or asks a control plane for what the answer needs.
+    pub(super) fn ask_for_advice(&mut self, node: &NodeName, asked: AskForAdvice, now_ms: u64) {
+        let number = asked.number;
+        let outcome = match self.next_for(node, &asked) {
+            Ok(Next::Answer(advice)) => Advised::Advice(advice),
+            Ok(Next::Ask(kind)) => match self.ask_any_control_plane(node, asked, kind, now_ms) {
+                Ok(()) => return,
+                Err(why) => Advised::Failure(why),
+            },
+            Err(why) => Advised::Failure(why),
+        };
+        self.send(node, ToAgent::AdviceAnswer(v1::AdviceAnswer { number, outcome: Some(outcome) }));
+    }
+
+    /// Answers the question `asked` of `node` from the `outcome` that a control plane has sent.
+    pub(super) fn advise(&mut self, node: &NodeName, asked: &AskForAdvice, outcome: Outcome, now_ms: u64) {
+        let advice = match outcome {
+            Outcome::Reply(v1::Reply { kind: Some(Kind::Replicas(described)) }) => {
+                self.decide(node, asked, &described, now_ms)
+            }
+            Outcome::Reply(v1::Reply { kind: Some(Kind::Workloads(described)) }) => Ok(Advice {
+                warnings: forecast::workloads(described).crowded().into_iter().collect(),
+                ..Advice::default()
+            }),
+            Outcome::Reply(_) => Err("a control plane sent an unexpected answer".to_owned()),
+            Outcome::Refusal(why) | Outcome::Failure(why) => Err(clipped(&why)),
+        };
+        let outcome = Some(advice.map_or_else(Advised::Failure, Advised::Advice));
+        self.send(node, ToAgent::AdviceAnswer(v1::AdviceAnswer { number: asked.number, outcome }));
+    }
+
+    /// Whether a drain that still runs was allowed to evict pods of this workload.
+    pub(super) fn is_moving(&self, workload: &WorkloadName) -> bool {
+        self.released
+            .iter()
+            .any(|((node, token), pods)| pods.contains_key(workload) && self.holds(node, *token))
+    }
+
+    /// Refuses `--wait-for-jobs` if an agent would ignore it.
+    pub(super) fn job_refusal(&self, path: &Path) -> Option<Refusal> {
+        if path.first.policy.wait_for_jobs.is_empty() {
+            return None;
+        }
+        let has_describer = self.has_describer();
+        let drained = path.plans().flat_map(|plan| &plan.nodes).filter(|planned| drains(planned));
+        let old = drained
+            .map(|planned| &planned.name)
+            .filter(|node| !has_describer || !self.has_sparing_agent(node));
+        let old = listed_if_any(old.collect::<BTreeSet<_>>())?;
+        let why = format!(
+            "the drains of {old} cannot wait for Jobs. Cause: the agents there, or those of all control \
+             planes, are too old. Hint: Run `liftlock upgrade-agents`"
+        );
+        Some(Refusal::of(&gates::request::DRAIN_OPTIONS, why))
+    }
+
+    pub(super) fn has_sparing_agent(&self, node: &NodeName) -> bool {
+        self.facts.get(node).is_some_and(|reported| reported.facts.spares_workloads)
+    }
+
+    /// Whether the agent of some control plane can describe the pods of workloads.
+    pub(super) fn has_describer(&self) -> bool {
+        self.facts.values().any(|reported| reported.facts.control_plane && reported.facts.spares_workloads)
+    }
+
+    fn holder(&self, node: &NodeName, asked: &AskForAdvice) -> Result<(&Rollout, &PlannedNode), String> {
+        let token = FencingToken(asked.fencing_token);
+        let found = self.rollout().zip(self.planned(node)).filter(|_| self.holds(node, token));
+        let (rollout, (planned, _)) = found.ok_or_else(|| format!("{node} no longer holds lease {token}"))?;
+        Ok((rollout, planned))
+    }
+
+    fn next_for(&self, node: &NodeName, asked: &AskForAdvice) -> Result<Next, String> {
+        let (rollout, planned) = self.holder(node, asked)?;
+        let plain = Advice { plain: true, ..Advice::default() };
+        if rollout.plan.policy.plain_drain || rollout.drain_options_of(node).plain {
+            return Ok(Next::Answer(plain));
+        }
+        // A coordinator that has just started knows no facts yet. Then the agent must ask again.
+        if self.cluster().is_some() && !self.has_describer() {
+            let warning = "this drain does not spare workloads, because the agents of the control planes are \
+                           too old. Hint: Run `liftlock upgrade-agents` before the next upgrade";
+            return Ok(Next::Answer(Advice { warnings: vec![warning.to_owned()], ..plain }));
+        }
+        let describe = |node: String| {
+            let workloads = asked.displaced.iter().filter_map(|one| one.workload.clone()).collect();
+            Next::Ask(Asked::DescribeReplicas(v1::DescribeReplicas { node, workloads }))
+        };
+        let uncordons = planned.steps.contains(&Step::RestoreSchedulability {});
+        Ok(match asked.phase() {
+            DrainPhase::Before | DrainPhase::Evicting => describe(node.to_string()),
+            DrainPhase::Drained if uncordons => Next::Answer(Advice::default()),
+            DrainPhase::Drained | DrainPhase::Upgraded => describe(String::new()),
+            DrainPhase::Recovered if is_last_drain(rollout, node) => {
+                Next::Ask(Asked::DescribeWorkloads(v1::DescribeWorkloads {}))
+            }
+            DrainPhase::Recovered => Next::Answer(Advice::default()),
+        })
+    }
+
+    fn ask_any_control_plane(
+        &mut self,
+        node: &NodeName,
+        asked: AskForAdvice,
+        kind: Asked,
+        now_ms: u64,
+    ) -> Result<(), String> {
+        let mut able = self.connected_control_planes();
+        able.retain(|name| self.has_sparing_agent(name));
+        // The agent's numbers rise, so a control plane that fails or hangs is not asked each time.
+        let turn = usize::try_from(asked.number).unwrap_or_default().checked_rem(able.len());
+        let host = turn.and_then(|turn| able.get(turn)).ok_or("no control plane has a connected agent")?;
+        if let Some(unanswered) = self.unanswered_of(host) {
+            unanswered
+                .retain(|_, waiting| !matches!(waiting, Waiting::Draining(earlier, _) if earlier == node));
+        }
+        let waiting = Waiting::Draining(node.clone(), asked);
+        self.send_question(host, v1::Asked { kind: Some(kind) }, now_ms, waiting)
+            .map_err(|error| error.to_string())
+    }
+
+    fn decide(
+        &mut self,
+        node: &NodeName,
+        asked: &AskForAdvice,
+        described: &v1::ReplicaDescription,
+        now_ms: u64,
+    ) -> Result<Advice, String> {
+        self.holder(node, asked)?;
+        let lease = (node.clone(), FencingToken(asked.fencing_token));
+        let mut released = std::mem::take(&mut self.released);
+        released.retain(|(node, token), _| self.holds(node, *token));
+        let mut own = released.remove(&lease).unwrap_or_default();
+        let (rollout, _) = self.holder(node, asked)?;
+        let policy = &rollout.plan.policy;
+        let others: Vec<&Released> = released.values().collect();
+        let rollout_s = (now_ms.saturating_sub(rollout.started_at_ms) / 1000).try_into().unwrap_or(u32::MAX);
+        let drain = Drain { node, policy, baseline: &rollout.baseline, rollout_s, others: &others };
+        let advice = drain.advise(asked, described, &mut own);
+        let timeout_s =
+            rollout.drain_options_of(node).timeout_seconds.unwrap_or(policy.drain_timeout_seconds);
+        released.insert(lease, own);
+        self.released = released;
+        Ok(Advice { recovery_limit_s: timeout_s.max(LEAST_RECOVERY_S), ..advice })
+    }
+}
+
+/// Whether no other node of the whole path has its drain before it.
+fn is_last_drain(rollout: &Rollout, node: &NodeName) -> bool {
+    let is_to_drain = |(planned, state): (&PlannedNode, &NodeState)| {
+        planned.name != *node
+            && !matches!(state, NodeState::Raised { .. } | NodeState::Gone)
+            && drains(planned)
+    };
+    rollout.path.onward.is_empty() && !rollout.nodes().any(is_to_drain)
+}
