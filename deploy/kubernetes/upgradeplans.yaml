@@ -370,9 +370,10 @@ spec:
                       a node with such pods fails.
                     type: boolean
                   drainTimeoutSeconds:
-                    description: >-
-                      Time limit for the drain of a node. If pods are left after that, the drain
-                      fails.
+                    description: |-
+                      Time limit for the drain of a node. If pods are left after that, the drain fails.
+                      The limit starts again when the next pod of a workload gets its turn. It also
+                      limits the wait until the node's workloads have recovered.
                     maximum: 4294967295
                     minimum: 1
                     type: integer

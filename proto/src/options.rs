@@ -26,6 +26,8 @@ macro_rules! general_options {
             /// The flags that `plan`, `apply` and `replace` share.
             SharedArgs {
                 /// Time limit for the drain of a node. If pods are left after that, the drain fails.
+                /// The limit starts again when the next pod of a workload gets its turn. It also
+                /// limits the wait until the node's workloads have recovered.
                 drain_timeout_seconds: u32 = 600,
                     stored(),
                     document(Seconds),

@@ -2,6 +2,7 @@
 
 use liftlock_core::lists::listed_if_any;
 use liftlock_core::plan::blocked::{drains, on_blocked_of};
+use liftlock_core::rollout::sparing::JOB_TIMEOUT_S;
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
 use liftlock_proto::convert::is_default;
 use liftlock_proto::general_options;
@@ -76,8 +77,8 @@ impl PolicyView {
     }
 }
 
-/// Returns one line for each setting that can lose data or that turns off a check. Operators must
-/// see these settings before they confirm or sign the plan.
+/// Returns one line for each setting that can lose data, turns off a check or prolongs a drain.
+/// Operators must see these settings before they confirm or sign the plan.
 pub(super) fn risks(plan: &Plan) -> Vec<String> {
     let policy = &plan.policy;
     // Read the steps and not the policy, because a Node's annotation can also force a drain.
@@ -85,7 +86,13 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
     let restarts =
         |node: &&PlannedNode| node.steps.iter().any(|step| matches!(step, Step::RestartKubelet { .. }));
     let undrained = plan.nodes.iter().filter(restarts).filter(|node| !drains(node));
+    let job_limit_s = policy.job_timeout_seconds.unwrap_or(JOB_TIMEOUT_S);
     let lines = [
+        listed_if_any(policy.wait_for_jobs.iter().map(|selector| format!("\"{selector}\"")))
+            .map(|labels| format!("Drains wait up to {job_limit_s} s for Jobs with the labels {labels}"))
+            .or(policy
+                .job_timeout_seconds
+                .map(|seconds| format!("Drains wait up to {seconds} s for annotated Jobs"))),
         policy
             .delete_unmanaged_pods
             .then(|| "Drains delete pods that no controller would recreate".to_owned()),

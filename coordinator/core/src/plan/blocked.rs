@@ -59,7 +59,7 @@ pub fn on_blocked_of(node: &PlannedNode) -> OnBlocked {
 
 /// Checks the settings `onBlocked` and `noDrain`. Returns a refusal for each of these problems:
 ///
-/// - A setting names an unknown node, or skips a control plane.
+/// - A setting names an unknown node or one without a drain, or skips a control plane.
 /// - A setting names the same node as an earlier setting.
 /// - A Node's annotation `liftlock.dev/on-blocked` has an unknown value.
 /// - `noDrain` names a node that is not a control plane.
@@ -68,19 +68,20 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
     for NodePolicy { name, on_blocked } in &policy.workers.nodes {
         let why = match situation.nodes().find(|node| node.name.as_str() == name) {
             _ if !seen.insert(name) => "is listed twice. Hint: Remove one of the two entries".to_owned(),
+            Some(node) if policy.skips_drain(node.name) => {
+                "is upgraded without a drain. Hint: Remove either this setting or --no-drain (`noDrain`)"
+                    .to_owned()
+            }
             Some(node) if !node.control_plane() || *on_blocked != OnBlocked::Skip => continue,
             Some(_) => {
                 "is a control plane. Note: Liftlock never skips a control plane. Hint: Use `force`, or \
                  upgrade the node with --no-drain"
                     .to_owned()
             }
-            None => {
-                let workers = situation.nodes().filter(|node| !node.control_plane());
-                format!(
-                    "is not a node of this cluster. Note: The cluster's workers are {}",
-                    listed_or_none(workers.map(|node| node.name))
-                )
-            }
+            None => format!(
+                "is not a node of this cluster. Note: The cluster's nodes are {}",
+                listed_or_none(situation.nodes().map(|node| node.name))
+            ),
         };
         refusals
             .push(refusal!(&gates::ON_BLOCKED, "you set --on-blocked (`onBlocked`) for {name}, which {why}"));
@@ -103,7 +104,7 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
     refusals.extend(others.map(|name| {
         refusal!(
             &gates::request::DRAIN_OPTIONS,
-            "--no-drain names \"{name}\", which is not a control plane. Note: The control planes are {}",
+            "--no-drain (`noDrain`) names \"{name}\", which is not a control plane. Note: The control planes are {}",
             listed_or_none(control_planes())
         )
     }));
@@ -113,11 +114,12 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
 /// Refuses options for drains that are invalid or contradict each other.
 pub(super) fn option_rules(policy: &Policy) -> Vec<Refusal> {
     let invalid = policy.wait_for_jobs.iter().filter_map(|text| text.parse::<Selector>().err());
-    let invalid = invalid.map(|error| format!("--wait-for-jobs is invalid. Cause: {error}"));
+    let invalid = invalid.map(|error| format!("--wait-for-jobs (`waitForJobs`) is invalid. Cause: {error}"));
     let conflicts = [
         (
             policy.plain_drain && (!policy.wait_for_jobs.is_empty() || policy.job_timeout_seconds.is_some()),
-            "a plain drain does not wait for Jobs. Hint: Remove either --plain-drain or the options for Jobs",
+            "a plain drain does not wait for Jobs. Hint: Remove either --plain-drain (`plainDrain`), or \
+             --wait-for-jobs (`waitForJobs`) and --job-timeout (`jobTimeoutSeconds`)",
         ),
         (
             policy.job_timeout_seconds == Some(0),
@@ -125,8 +127,8 @@ pub(super) fn option_rules(policy: &Policy) -> Vec<Refusal> {
         ),
         (
             policy.redeploy && !policy.no_drain.is_empty(),
-            "a node must be drained before its operating system is replaced. Hint: Remove either --no-drain or \
-             --redeploy",
+            "a node must be drained before its operating system is replaced. Hint: Remove either --no-drain \
+             (`noDrain`) or --redeploy",
         ),
     ];
     let conflicts = conflicts.into_iter().filter(|(found, _)| *found).map(|(_, why)| why.to_owned());

@@ -18,7 +18,7 @@ use crate::lists::counted;
 use crate::plan::selector::Selector;
 
 /// How long a drain waits for Jobs unless the plan sets a limit, in seconds.
-const JOB_TIMEOUT_S: u32 = 3600;
+pub const JOB_TIMEOUT_S: u32 = 3600;
 
 /// How long a pod of a workload that was already unhealthy counts as starting, in seconds.
 const STARTUP_S: u32 = 120;

@@ -213,3 +213,15 @@ async fn contradictory_options_for_drains_are_refused() {
         refused.to_string().must_contain(&["drain-options"]);
     }
 }
+
+#[tokio::test]
+async fn plan_shows_the_options_for_drains() {
+    let fleet = small_fleet().await;
+    let options = ["--wait-for-jobs", "app=backup", "--job-timeout", "5m", "--no-drain", "cp1"];
+    let plan = [&PLAN[..], &options].concat();
+    run(&fleet, &plan)
+        .await
+        .must_contain(&["up to 300 s for Jobs with the labels \"app=backup\"", "without a drain: cp1"]);
+    let forced = [&plan[..], &["--on-blocked", "cp1=force"]].concat();
+    fails(&fleet, 3, &forced).await.must_contain(&["cp1, which is upgraded without a drain"]);
+}

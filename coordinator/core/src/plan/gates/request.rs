@@ -94,7 +94,8 @@ gates! {
 /// The gate `workloads-worse`. It compares with the start of the rollout, so it never refuses a plan.
 pub static WORKLOADS_WORSE: Gate = Gate {
     name: "workloads-worse",
-    about: "no Deployment, StatefulSet or DaemonSet has lost ready pods since the rollout started",
+    about: "no Deployment, StatefulSet or DaemonSet has lost ready pods since the rollout started (not \
+            shown by `liftlock gates`)",
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Elsewhere,
