@@ -70,6 +70,12 @@ impl State {
         self.send(node, ToAgent::AdviceAnswer(v1::AdviceAnswer { number: asked.number, outcome }));
     }
 
+    /// Tells `node` why its question has no answer. The agent asks again.
+    pub(super) fn withhold_advice(&mut self, node: &NodeName, asked: &AskForAdvice, why: String) {
+        let outcome = Some(Advised::Failure(why));
+        self.send(node, ToAgent::AdviceAnswer(v1::AdviceAnswer { number: asked.number, outcome }));
+    }
+
     /// Whether a drain that still runs was allowed to evict pods of this workload.
     pub(super) fn is_moving(&self, workload: &WorkloadName) -> bool {
         self.released

@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::findings::rewritten_files;
-use super::questions::Unanswered;
+use super::questions::{Unanswered, Waiting};
 use super::{Keeper, KeeperError, Result, State};
 
 /// The default time that a lease lasts without renewal, in milliseconds.
@@ -131,7 +131,9 @@ impl Keeper {
             signers,
             invitation_key,
         };
-        if let Some(earlier) = state.sessions.insert(node.clone(), session) {
+        let earlier = state.remove_session(node);
+        state.sessions.insert(node.clone(), session);
+        if let Some(earlier) = earlier {
             earlier.end(Status::aborted(format!(
                 "a newer connection from {node} has replaced this one. Hint: If this happens repeatedly, \
                  look for a second machine that uses the certificate of {node}, and stop its agent"
@@ -230,7 +232,7 @@ impl Keeper {
         let mut state = self.lock();
         state.disconnected_at_ms.insert(node.clone(), self.clock.unix_ms());
         if state.sessions.get(node).is_some_and(|present| present.id == session) {
-            state.sessions.remove(node);
+            state.remove_session(node);
             tracing::info!("the agent on {node} disconnected");
             self.advance(&mut state);
             self.announce();
@@ -561,10 +563,25 @@ impl State {
         self.sessions.get_mut(node).map(|session| &mut session.unanswered)
     }
 
+    /// Forgets an agent's session, and tells the drains that wait for its answers to ask again.
+    fn remove_session(&mut self, node: &NodeName) -> Option<Session> {
+        let session = self.sessions.remove(node)?;
+        for waiting in session.unanswered.values() {
+            if let Waiting::Draining(draining, asked) = waiting {
+                self.withhold_advice(
+                    draining,
+                    asked,
+                    format!("{node}'s agent disconnected before it answered"),
+                );
+            }
+        }
+        Some(session)
+    }
+
     pub(super) fn disconnect(&mut self, node: &NodeName, why: &str) {
         self.heard.remove(node);
         self.unknown_leases.remove(node);
-        if let Some(session) = self.sessions.remove(node) {
+        if let Some(session) = self.remove_session(node) {
             session.end(Status::permission_denied(why));
         }
     }
@@ -585,7 +602,7 @@ impl State {
                 "the agent on {node} has stopped reading the coordinator's messages, so the coordinator \
                  closes the connection"
             );
-            self.sessions.remove(node);
+            self.remove_session(node);
         }
     }
 
