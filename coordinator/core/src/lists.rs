@@ -61,7 +61,7 @@ pub(super) fn joined<T: Ord + Clone>(
     let mut places: BTreeMap<(String, T), usize> = BTreeMap::new();
     for (node, message, kind) in messages {
         if let Some(node) = &node {
-            let alike = (message.replace(node.as_str(), "\0"), kind.clone());
+            let alike = (without_name(&message, node), kind.clone());
             let place = *places.entry(alike).or_insert(joined.len());
             if let Some(earlier) = joined.get_mut(place) {
                 earlier.nodes.push(node.clone());
@@ -73,6 +73,22 @@ pub(super) fn joined<T: Ord + Clone>(
     joined
 }
 
+/// The message with a placeholder for the node's name. A name inside a longer word stays, because
+/// it is there by chance.
+fn without_name(message: &str, node: &NodeName) -> String {
+    let name = node.as_str();
+    let mut text = message.to_owned();
+    for (start, _) in message.rmatch_indices(name) {
+        let end = start + name.len();
+        if !message[..start].ends_with(char::is_alphanumeric)
+            && !message[end..].starts_with(char::is_alphanumeric)
+        {
+            text.replace_range(start..end, "\0");
+        }
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,6 +97,12 @@ mod tests {
     #[test]
     fn counted_noun_is_plural_unless_the_count_is_1() {
         assert_eq!([0, 1, 2].map(|count| counted(count, "step")), ["0 steps", "1 step", "2 steps"]);
+    }
+
+    #[test]
+    fn node_name_inside_a_word_does_not_keep_messages_apart() {
+        let about = |node: &str| (Some(name(node)), format!("/srv/udw2q/{node} is missing"), 0);
+        assert_eq!(joined(["w1", "w2"].map(about)).len(), 1);
     }
 
     #[test]
