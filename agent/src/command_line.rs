@@ -1,5 +1,7 @@
 //! The command line of `liftlock-agent`.
 
+use std::net::SocketAddr;
+
 use camino::Utf8PathBuf;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use liftlock_proto::name::NodeName;
@@ -49,6 +51,13 @@ pub enum Verb {
         /// standard input.
         #[arg(long, value_name = "SOCKET")]
         listen: Option<Utf8PathBuf>,
+    },
+    /// Passes connections to other API servers. The agent starts this process while it upgrades a
+    /// control plane.
+    Detour {
+        /// The addresses of the other API servers.
+        #[arg(value_name = "IP:PORT", required = true)]
+        servers: Vec<SocketAddr>,
     },
     /// Enrols this node: exchanges a one-time join token for the certificate with which the agent
     /// connects to the coordinator. Replaces an earlier certificate.

@@ -80,6 +80,10 @@ pub struct Settings {
     /// fails. Example: 90s. The default is 3m.
     #[arg(long, value_name = "DURATION")]
     pub api_timeout: Option<SignedDuration>,
+    /// While this control plane is upgraded, pass its API clients to the other control planes. This
+    /// needs the program nft. The default is true.
+    #[arg(long, value_name = "BOOL")]
+    pub api_detour: Option<bool>,
     /// While kubeadm upgrades this control plane, stop the old API server as soon as it can no
     /// longer answer requests. This saves about a minute. The default is true.
     #[arg(long, value_name = "BOOL")]
@@ -165,6 +169,7 @@ impl Config {
             runtime_endpoint: over.runtime_endpoint.or(read.runtime_endpoint),
             etcd_endpoint: over.etcd_endpoint.or(read.etcd_endpoint),
             api_timeout: over.api_timeout.or(read.api_timeout),
+            api_detour: over.api_detour.or(read.api_detour),
             end_useless_api_server: over.end_useless_api_server.or(read.end_useless_api_server),
             delete_outdated_mirror_pods: over
                 .delete_outdated_mirror_pods
@@ -259,6 +264,7 @@ impl Config {
                 .settings
                 .api_timeout
                 .map_or(API_TIMEOUT, |timeout| timeout.try_into().unwrap_or_default()),
+            api_detour: self.settings.api_detour.unwrap_or(true),
             shortcuts: Shortcuts {
                 end_useless_api_server: self.settings.end_useless_api_server.unwrap_or(true),
                 delete_outdated_mirror_pods: self.settings.delete_outdated_mirror_pods.unwrap_or(true),

@@ -21,8 +21,8 @@ use liftlock_agent::session::{Agent, AgentContext, PINNED_CA, Threads, TlsTransp
 use liftlock_agent_host::Clock;
 use liftlock_agent_host::disk::Disk;
 use liftlock_agent_linux::LocalDisk;
-use liftlock_agent_linux::system;
 use liftlock_agent_linux::system::{InstanceLock, RealCommands, lock_holder, lock_instance_within};
+use liftlock_agent_linux::{detour_process, system};
 use liftlock_agent_node::redeploy::import::Imported;
 use liftlock_agent_node::{cluster_ca, invitation};
 use liftlock_agent_steps as steps;
@@ -54,6 +54,9 @@ fn main() -> ExitCode {
     let result = match verb {
         Verb::Run { network_socket, node } => with_runtime(run(network_socket.map(Relay), node)),
         Verb::Network { listen } => with_runtime(network(listen)),
+        Verb::Detour { servers } => with_runtime(async {
+            detour_process::run(servers).await.context("cannot pass API clients to other control planes")
+        }),
         Verb::Enroll(args) => with_runtime(enroll(args)),
         Verb::Join(args) => with_runtime(join(args)),
         Verb::Facts(args) => with_runtime(facts(args)),

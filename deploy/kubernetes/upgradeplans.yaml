@@ -99,6 +99,40 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              healthChecks:
+                description: The upgrade of a node starts only while all of these conditions are true.
+                items:
+                  description: >-
+                    A condition that some objects of the cluster must meet. It fails if it selects
+                    no object.
+                  properties:
+                    apiVersion:
+                      description: The API version of the objects, such as `apps/v1`.
+                      type: string
+                    expr:
+                      description: |-
+                        An expression in CEL that must be true for each object, such as `status.readyReplicas ==
+                        object.spec.replicas`.
+                      type: string
+                    kind:
+                      description: The kind of the objects, such as `StatefulSet`.
+                      type: string
+                    labelSelector:
+                      description: Check only the objects with these labels, such as `tier=db`.
+                      type: string
+                    name:
+                      description: Check only the objects with this name.
+                      type: string
+                    namespace:
+                      description: Check only the objects in this namespace.
+                      type: string
+                  required:
+                  - apiVersion
+                  - kind
+                  - expr
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
               hooks:
                 description: Hooks that are called before and after each plan, pool and node.
                 properties:
@@ -337,6 +371,7 @@ spec:
                       - coredns-degraded
                       - system-pods
                       - kube-proxy-rolling
+                      - storage-degraded
                       - kubeadm-job
                       - lone-webhook
                       - certificate-expiring
@@ -357,6 +392,7 @@ spec:
                       - drain-only-node
                       - drain-will-halt
                       - workloads-worse
+                      - kured-lock
                       type: string
                     type: array
                   deleteEmptyDirData:
@@ -394,6 +430,11 @@ spec:
                     minimum: 1
                     nullable: true
                     type: integer
+                  newPodFirst:
+                    description: |-
+                      If a Deployment has one replica, start its new pod before the old one is
+                      evicted. Both pods run for a moment, as in a rolling update.
+                    type: boolean
                   noDrain:
                     description: |-
                       Upgrade these control planes without a drain, for example the only node of a

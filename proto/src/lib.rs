@@ -27,6 +27,7 @@ pub mod name;
 pub mod named;
 pub mod node_hooks;
 pub mod not_raised;
+mod object_query;
 mod options;
 pub mod packages;
 pub mod plan;

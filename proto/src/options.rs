@@ -80,6 +80,13 @@ macro_rules! general_options {
                     document(Option<Seconds>: option, skip_serializing_if = "is_default"),
                     flag(long = "job-timeout", value_name = "DURATION", value_parser = parse_seconds),
                     output(rename = "job_timeout_s");
+
+                /// If a Deployment has one replica, start its new pod before the old one is
+                /// evicted. Both pods run for a moment, as in a rolling update.
+                new_pod_first: bool = false,
+                    stored(skip_serializing_if = "is_default"),
+                    document(Boolean, skip_serializing_if = "is_default"),
+                    flag(long);
             }
 
             /// The flags that only `plan` and `apply` use.

@@ -6,6 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::v1;
 
+/// With `true`, this annotation gives a Deployment its new pod first. With `false`, no plan does.
+pub const NEW_POD_FIRST: &str = "liftlock.dev/new-pod-first";
+
+/// Load balancers send no traffic to a Node that has this label.
+pub const EXCLUDE_FROM_LOAD_BALANCERS: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// The value of the label [`EXCLUDE_FROM_LOAD_BALANCERS`] if Liftlock has set it.
+pub const EXCLUDED_BY_LIFTLOCK: &str = "liftlock";
+
 /// The controller of some pods. It is shown as `Deployment shop/cart`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WorkloadName {
@@ -46,6 +55,13 @@ impl WorkloadHealth {
     /// How many of the wanted pods are not ready.
     pub fn missing(&self) -> u32 {
         self.wanted.saturating_sub(self.ready)
+    }
+}
+
+impl v1::NewPodFirst {
+    /// Whether the workload gets its new pod first. `by_plan` is the plan's option of this name.
+    pub fn applies(self, by_plan: bool) -> bool {
+        self == Self::Always || (self == Self::ByPlan && by_plan)
     }
 }
 

@@ -25,6 +25,8 @@ pub trait Etcd: Send + Sync {
     /// Removes the member with this id from the etcd cluster. Also succeeds if there is no such
     /// member.
     async fn remove_member(&self, permit: &Permit, id: u64) -> HostResult<()>;
+    /// Makes the member with this id the leader. Fails unless this node's member is the leader.
+    async fn move_leader(&self, permit: &Permit, id: u64) -> HostResult<()>;
     /// Streams a snapshot of this node's etcd member to `sink`. The stream contains the bbolt
     /// database file, followed by the file's SHA-256 (32 bytes).
     async fn snapshot(&self, sink: &mut dyn ChunkSink) -> HostResult<()>;

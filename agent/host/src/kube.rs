@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use liftlock_proto::name::{NodeName, PlanId};
-use liftlock_proto::v1::{DescribeReplicas, ReplicaDescription, WorkloadDescription};
+use liftlock_proto::v1::{DescribeReplicas, KuredLock, Replica, ReplicaDescription, WorkloadDescription};
 use liftlock_proto::version::KubernetesVersion;
-use liftlock_proto::workload::WorkloadHealth;
+use liftlock_proto::workload::{WorkloadHealth, WorkloadName};
 
 use crate::idle::Idle;
 use crate::lease::Permit;
-use crate::{BootstrapToken, HostResult};
+use crate::{BootstrapToken, HostResult, Route};
 
 /// The Kubernetes API. A method uses the node's own credentials (kubelet.conf) unless its comment
 /// mentions admin.conf.
@@ -32,8 +32,12 @@ pub trait Kube: Send + Sync {
     /// changes are in one patch. Otherwise a crash could leave a cordon without the annotation,
     /// which would look like an operator's cordon.
     async fn cordon(&self, permit: &Permit, plan: &PlanId) -> HostResult<()>;
-    /// Removes the cordon and its annotation in one patch. Also succeeds if the node was not
-    /// cordoned.
+    /// The Services of the type `LoadBalancer`, in all namespaces.
+    async fn balanced_services(&self) -> HostResult<Vec<BalancedService>>;
+    /// Labels this Node so that external load balancers drop it.
+    async fn leave_load_balancers(&self, permit: &Permit) -> HostResult<()>;
+    /// Undoes [`Self::cordon`] and [`Self::leave_load_balancers`] in one patch. Also succeeds if the
+    /// node was not cordoned.
     async fn uncordon(&self, permit: &Permit) -> HostResult<()>;
     /// Writes the path of the container runtime's socket to the annotation [`CRI_SOCKET`] on this
     /// node's Node object. kubeadm reads the path from this annotation.
@@ -93,6 +97,10 @@ pub trait Kube: Send + Sync {
     /// Asks this node's own API server whether it is ready. Sends one request, which does not go
     /// through the load balancer. Needs admin.conf.
     async fn own_api_server(&self) -> HostResult<OwnApiServer>;
+    /// Finds the other API servers that are ready, and whose certificates are valid for the server
+    /// that admin.conf names. `None` if the cluster has no other API server. Fails if it has some,
+    /// but none is usable. Needs admin.conf.
+    async fn route_to_other_api_servers(&self) -> HostResult<Option<Route>>;
     /// Lists the deprecated APIs that clients have used, such as
     /// `policy/v1beta1/podsecuritypolicies`. Covers all requests that this node's API server has
     /// received since the server started. Each entry includes the Kubernetes minor version that
@@ -117,6 +125,18 @@ pub trait Kube: Send + Sync {
     /// All pods of the workloads that `wanted` names, or that have a pod on its node. Needs
     /// admin.conf.
     async fn replicas(&self, wanted: &DescribeReplicas) -> HostResult<ReplicaDescription>;
+    /// Detaches a pod from its Deployment, which then starts another one. The pod keeps serving.
+    /// Fails unless Liftlock has cordoned the pod's node. Needs admin.conf, but no lease, because the
+    /// lease belongs to that node.
+    async fn detach_pod(&self, deployment: &WorkloadName, pod: &Replica) -> HostResult<()>;
+    /// Gives the detached pods on these nodes back to their Deployments, or `only` the pod with this
+    /// uid. Needs admin.conf.
+    async fn reattach_pods(&self, nodes: &[String], only: Option<&str>) -> HostResult<()>;
+    /// The lock of each installation of kured. Needs admin.conf.
+    async fn kured_locks(&self) -> HostResult<Vec<KuredLock>>;
+    /// Takes these locks where they are free, or releases them. Never removes another holder whose
+    /// time has not run out. Needs admin.conf.
+    async fn hold_kured_locks(&self, hold: bool) -> HostResult<()>;
     /// Creates a bootstrap token that lets a node join until `ends_at_ms` (milliseconds since the
     /// Unix epoch). Needs admin.conf.
     async fn create_bootstrap_token(
@@ -140,6 +160,15 @@ pub trait Kube: Send + Sync {
     ///
     /// [`not_raised`]: liftlock_proto::not_raised
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked>;
+}
+
+/// A Service of the type `LoadBalancer`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BalancedService {
+    /// The Service's namespace.
+    pub namespace: String,
+    /// Whether it has `externalTrafficPolicy: Local`.
+    pub local_traffic: bool,
 }
 
 /// The etcd release that is set in kubeadm-config (`etcd.local.imageTag`).

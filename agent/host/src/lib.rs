@@ -18,6 +18,7 @@ pub mod bootstrap_token;
 mod clean_path;
 mod clock;
 mod commands;
+mod detour;
 pub mod disk;
 pub mod error;
 mod etcd;
@@ -36,6 +37,7 @@ pub use bootstrap_token::BootstrapToken;
 pub use clean_path::clean;
 pub use clock::Clock;
 pub use commands::{Bounds, Commands, Limits, Lines, Silent, UnitState};
+pub use detour::{Detour, Route};
 pub use error::HostError;
 pub use etcd::{Etcd, EtcdHead, EtcdMember, EtcdStatus, EtcdValue};
 pub use files::{
@@ -43,8 +45,8 @@ pub use files::{
     inspected,
 };
 pub use kube::{
-    CORDONED_BY, CRI_SOCKET, EtcdPin, Eviction, Kube, Marked, MirrorPod, NodeCondition, NodeState,
-    OwnApiServer, PodState, Replicas,
+    BalancedService, CORDONED_BY, CRI_SOCKET, EtcdPin, Eviction, Kube, Marked, MirrorPod, NodeCondition,
+    NodeState, OwnApiServer, PodState, Replicas,
 };
 pub use layout::Layout;
 pub use objects::Objects;
@@ -81,6 +83,8 @@ pub struct Host {
     pub etcd: Arc<dyn Etcd>,
     /// The container runtime.
     pub runtime: Arc<dyn ContainerRuntime>,
+    /// The way around this node's API server; `None` if the configuration turns it off.
+    pub detour: Option<Arc<dyn Detour>>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
     /// How long a step repeats its requests while the API server does not answer.

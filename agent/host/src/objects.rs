@@ -95,6 +95,12 @@ pub trait Objects: Send + Sync {
     /// All objects at this API path. The path may contain a label selector. The result is empty if
     /// the API server does not serve this kind of object.
     async fn list(&self, path: &str) -> HostResult<Vec<Value>>;
+    /// Like [`Self::list`], for a list that may not fit into memory. Passes one object after the
+    /// other to `wants_more`, until that returns false.
+    async fn scan(&self, path: &str, wants_more: &mut (dyn FnMut(Value) -> bool + Send)) -> HostResult<()> {
+        self.list(path).await?.into_iter().all(wants_more);
+        Ok(())
+    }
     /// Does a dry run of a server-side apply and returns the result. Changes nothing.
     async fn try_apply(
         &self,

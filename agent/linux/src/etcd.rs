@@ -19,8 +19,8 @@ use liftlock_proto::etcd::cluster_client::ClusterClient;
 use liftlock_proto::etcd::kv_client::KvClient;
 use liftlock_proto::etcd::maintenance_client::MaintenanceClient;
 use liftlock_proto::etcd::{
-    AlarmRequest, AlarmType, Member, MemberListRequest, MemberListResponse, MemberRemoveRequest, PutRequest,
-    RangeRequest, SnapshotRequest, StatusRequest, StatusResponse,
+    AlarmRequest, AlarmType, Member, MemberListRequest, MemberListResponse, MemberRemoveRequest,
+    MoveLeaderRequest, PutRequest, RangeRequest, SnapshotRequest, StatusRequest, StatusResponse,
 };
 use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -250,6 +250,12 @@ impl Etcd for RealEtcd {
             }
         };
         etcd.within(REQUEST_TIMEOUT, removal).await
+    }
+
+    async fn move_leader(&self, _: &Permit, id: u64) -> HostResult<()> {
+        let etcd = self.local("cannot move etcd's leadership to another member").await?;
+        let mut client = MaintenanceClient::new(etcd.channel.clone());
+        etcd.within(REQUEST_TIMEOUT, client.move_leader(MoveLeaderRequest { target_id: id })).await.map(drop)
     }
 
     async fn snapshot(&self, sink: &mut dyn ChunkSink) -> HostResult<()> {

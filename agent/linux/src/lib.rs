@@ -5,8 +5,10 @@
 //! |---|---|
 //! | `system` | files, commands, systemd units and the clock |
 //! | `kube`, `etcd`, `runtime` | the clients for the API server, etcd and the container runtime |
+//! | `detour_process` | the process that passes API clients to other control planes |
 //! | `packages` | apt, dnf, zypper, and plain executables |
 
+pub mod detour_process;
 mod disk;
 pub mod etcd;
 pub mod kube;

@@ -11,7 +11,7 @@ use crate::etcd::RealEtcd;
 use crate::kube::RealKube;
 use crate::packages::{NodePackages, PackageSettings};
 use crate::runtime::RealRuntime;
-use crate::system::{RealClock, RealCommands, RealFiles, RealTrees};
+use crate::system::{RealClock, RealCommands, RealDetour, RealFiles, RealTrees};
 
 /// The folders that are searched for programs, unless the configuration names other folders.
 pub const PATH: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
@@ -35,6 +35,8 @@ pub struct RealConfig {
     pub api_timeout: Duration,
     /// The shortcuts that the agent may take to make `kubeadm upgrade` faster on a control plane.
     pub shortcuts: Shortcuts,
+    /// Whether API clients take a detour while this control plane is upgraded.
+    pub api_detour: bool,
     /// The package manager, and where the packages come from.
     pub packages: PackageSettings,
 }
@@ -69,6 +71,7 @@ pub fn host(config: &RealConfig) -> HostResult<Host> {
         config.path.clone(),
     );
     Ok(Host {
+        detour: config.api_detour.then(|| Arc::new(RealDetour::new(&layout, config.path.clone())) as _),
         layout,
         files,
         trees,

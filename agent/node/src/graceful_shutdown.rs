@@ -2,6 +2,7 @@
 //! its node's etcd has stopped. Killing such a server loses requests or audit events.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use liftlock_proto::v1::{GracefulReason, GracefulShutdown};
 
@@ -42,6 +43,12 @@ pub fn reasons(api_server: &StaticPod) -> Vec<GracefulShutdown> {
         .chain(others.map(|(_, reason, setting)| (reason, setting.to_owned())))
         .map(|(reason, setting)| GracefulShutdown { reason: reason.into(), setting })
         .collect()
+}
+
+/// The whole grace period of an API server that must not be stopped early; `None` for other servers.
+pub fn needed_grace(api_server: &StaticPod) -> Option<Duration> {
+    let seconds = api_server.grace_seconds.unwrap_or(USUAL_GRACE_SECONDS).unsigned_abs();
+    (!reasons(api_server).is_empty()).then_some(Duration::from_secs(seconds))
 }
 
 #[cfg(test)]

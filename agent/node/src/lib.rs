@@ -9,6 +9,7 @@
 //! | `redeploy` | replaces a node's whole operating system |
 //! | `addons` | reads and previews the add-ons |
 //! | `advice` | the source from which a drain learns what it must wait for |
+//! | `new_pod_first` | makes a Deployment start its new pod before a drain evicts the old one |
 //! | `invitation` | the credentials with which a machine joins the cluster |
 
 pub mod addons;
@@ -26,6 +27,7 @@ pub mod invitation;
 pub mod kubeadm_addons;
 pub mod kubeadm_config;
 pub mod kubeconfig;
+pub mod new_pod_first;
 pub mod packages;
 pub mod protect;
 pub mod redeploy;

@@ -18,6 +18,8 @@ pub struct Signing {
     pub signers: Option<Signers>,
     /// The hashes of the cluster's CA certificates: `sha256:…`. Empty if they are not configured.
     pub cluster_ca: Vec<String>,
+    /// The kinds of custom resources whose status the node reports for health checks.
+    pub checked_kinds: Vec<String>,
 }
 
 /// The signing settings as they are written in the agent's configuration file.
@@ -29,12 +31,16 @@ struct RawSettings {
     required: Option<usize>,
     #[serde(default, deserialize_with = "list_setting")]
     cluster_ca: Vec<String>,
+    #[serde(default, deserialize_with = "list_setting")]
+    checked_kinds: Vec<String>,
 }
 
 impl TryFrom<RawSettings> for Signing {
     type Error = String;
 
-    fn try_from(RawSettings { keys, required, cluster_ca }: RawSettings) -> Result<Self, String> {
+    fn try_from(
+        RawSettings { keys, required, cluster_ca, checked_kinds }: RawSettings,
+    ) -> Result<Self, String> {
         let read = |(number, line): (usize, &String)| {
             // Refuse a line with several keys. The parser would accept it, and treat the second key
             // as the comment of the first.
@@ -75,7 +81,7 @@ impl TryFrom<RawSettings> for Signing {
                  `liftlock-agent keys` on a control plane"
             ));
         }
-        Ok(Self { signers: Some(Signers { keys, required }), cluster_ca })
+        Ok(Self { signers: Some(Signers { keys, required }), cluster_ca, checked_kinds })
     }
 }
 

@@ -93,6 +93,12 @@ pub(crate) async fn health(host: &Host) -> HealthFacts {
     or_unread(found, |facts| &mut facts.unread)
 }
 
+/// kured's locks.
+pub(crate) async fn kured(host: &Host) -> v1::KuredFacts {
+    let found = host.kube.kured_locks().await.map(|locks| v1::KuredFacts { unread: String::new(), locks });
+    or_unread(found, |facts| &mut facts.unread)
+}
+
 /// The flags that kubeadm-config sets for the components of the control plane.
 pub(crate) async fn arguments(host: &Host) -> ArgumentFacts {
     let found = ClusterConfiguration::read(host).await.map(|configuration| ArgumentFacts {

@@ -21,8 +21,10 @@ mod json;
 mod kubelet;
 mod labels;
 mod machine;
+pub(crate) mod objects;
 pub(crate) mod obstacles;
 mod removed_kinds;
+mod storage;
 mod webhooks;
 
 pub use json::as_json;
@@ -200,9 +202,11 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         Some(Err(error)) => Some(v1::EtcdFacts { unread: error.to_string(), ..v1::EtcdFacts::default() }),
     };
     let members = errors.note(members.transpose()).unwrap_or_default();
-    let (workloads, health, arguments, etcd_pin, stored, admission) = futures::join!(
+    let (workloads, health, storage, kured, arguments, etcd_pin, stored, admission) = futures::join!(
         cluster::workloads(host),
         cluster::health(host),
+        storage::storage(host),
+        cluster::kured(host),
         cluster::arguments(host),
         cluster::etcd_pin(host),
         removed_kinds::stored(host),
@@ -242,6 +246,10 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         etcd,
         workloads: Some(workloads),
         health: Some(health),
+        storage: Some(storage),
+        kured: Some(kured),
+        // The caller adds the objects that the coordinator has asked for.
+        objects: Vec::new(),
         arguments: Some(arguments),
         etcd_pin: Some(etcd_pin),
         stored: Some(stored),

@@ -504,6 +504,11 @@ impl Duties {
             }
             let gear = engine_deps(&place, &header.plan, held, admitted, outbox, mailbox);
             let outcome = carry_out(&fence, &journals, *header, gear).await;
+            if let Some(detour) = &place.host.detour
+                && let Err(error) = detour.close().await
+            {
+                tracing::warn!(%error, "cannot remove the rules of the API detour; they have no effect");
+            }
             if matches!(outcome, Outcome::Ended(End { failure: None, .. })) {
                 record_success(&place, token);
             }

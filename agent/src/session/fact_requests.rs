@@ -31,14 +31,17 @@ impl FactRequests {
         if self.under_way.is_some() {
             // If another request is already queued, merge the two. Use the smaller `pause_ms` (the
             // delay before facts are collected), because an early answer does no harm.
-            self.again = Some(self.again.map_or(asked, |earlier| FactsRequest {
+            let earlier = self.again.take().unwrap_or_else(|| asked.clone());
+            self.again = Some(FactsRequest {
                 refresh_packages: earlier.refresh_packages || asked.refresh_packages,
                 pause_ms: earlier.pause_ms.min(asked.pause_ms),
                 number: earlier.number.max(asked.number),
-            }));
+                objects: asked.objects,
+            });
         } else {
+            let number = asked.number;
             let reading = read(place.host.clone(), place.resources.clone(), asked);
-            self.under_way = Some((asked.number, Task::start(place.tasks.as_ref(), reading)));
+            self.under_way = Some((number, Task::start(place.tasks.as_ref(), reading)));
         }
     }
 
@@ -81,6 +84,9 @@ async fn read(host: Host, resources: Resources, asked: FactsRequest) -> NodeFact
     let to_log = ToLog("refreshing the package lists");
     let refreshed = if asked.refresh_packages { host.packages.refresh(&to_log).await } else { Ok(()) };
     let mut facts = facts::gather(&host, &resources).await;
+    if let Some(cluster) = &mut facts.cluster {
+        cluster.objects = facts::objects::find(&host, &resources.signing, asked.objects).await;
+    }
     facts.errors.extend(refreshed.err().map(|error| error.to_string()));
     facts
 }

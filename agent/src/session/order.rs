@@ -44,7 +44,13 @@ pub(crate) fn preparations(message: Prepare) -> Result<(PlanId, Vec<Step>), Unre
 pub(crate) fn marks(message: &MarkNodes) -> Result<taint_requests::Order, Unreadable> {
     let nodes = message.nodes.iter().map(|name| name.parse()).collect::<Result<_, _>>();
     let nodes = nodes.map_err(|error: NameError| unreadable("a request to taint Nodes")(&error))?;
-    Ok(taint_requests::Order { id: message.id, nodes, pause: Duration::from_millis(message.pause_ms.into()) })
+    Ok(taint_requests::Order {
+        id: message.id,
+        nodes,
+        hold_kured_lock: message.hold_kured_lock,
+        stopped: message.stopped.clone(),
+        pause: Duration::from_millis(message.pause_ms.into()),
+    })
 }
 
 /// Parses a `Grant` message. Returns the lease with its steps, and the duration of the lease. The

@@ -18,6 +18,7 @@ use liftlock_agent_node::backup::verification::Verdict;
 use liftlock_agent_node::backup::workloads;
 use liftlock_agent_node::etcd::description::describe;
 use liftlock_agent_node::invitation::{self, NotInvited};
+use liftlock_agent_node::new_pod_first;
 use liftlock_agent_node::protect::report;
 use liftlock_proto::frozen::UNKNOWN_QUESTION;
 use liftlock_proto::name::{FencingToken, NameError, NodeName};
@@ -98,7 +99,7 @@ impl Questions {
     ) {
         let node = &place.node;
         let kind = question.asked.and_then(|asked| asked.kind);
-        let is_for_drain = matches!(kind, Some(Kind::DescribeReplicas(_)));
+        let is_for_drain = matches!(kind, Some(Kind::DescribeReplicas(_) | Kind::StartNewPods(_)));
         let limit = if is_for_drain { MAX_CONCURRENT_DRAINS } else { MAX_CONCURRENT_QUESTIONS };
         let open = self.0.iter().filter(|open| open.is_for_drain == is_for_drain).count();
         let asked = match kind {
@@ -176,6 +177,9 @@ async fn reply(
         Kind::DescribeWorkloads(_) => Ok(ReplyKind::Workloads(within_limit(host.kube.workloads().await?)?)),
         Kind::DescribeReplicas(wanted) => {
             Ok(ReplyKind::Replicas(within_limit(host.kube.replicas(&wanted).await?)?))
+        }
+        Kind::StartNewPods(wanted) => {
+            Ok(ReplyKind::Replicas(within_limit(new_pod_first::start(host.kube.as_ref(), &wanted).await?)?))
         }
         Kind::ListCommands(wanted) => commands(host, node, &wanted.step, lease).await,
         Kind::ReadOutput(wanted) => output(host, node, &wanted).await,

@@ -1,6 +1,8 @@
 //! Sets and removes the taint that marks Nodes as not upgraded yet. Each request from the
 //! coordinator lists the Nodes that must have the taint. The agent carries out one request at a
 //! time. So an older request never overrides a newer one, even after a reconnect.
+//!
+//! A request also settles the rollout's other marks in the cluster: kured's lock, and detached pods.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -24,6 +26,10 @@ pub(crate) struct Order {
     pub(crate) id: u64,
     /// The Nodes that must carry the taint.
     pub(crate) nodes: BTreeSet<NodeName>,
+    /// Whether Liftlock should hold kured's lock.
+    pub(crate) hold_kured_lock: bool,
+    /// The nodes whose detached pods go back to their Deployments.
+    pub(crate) stopped: Vec<String>,
     /// How long to wait before changing taints.
     pub(crate) pause: Duration,
 }
@@ -76,7 +82,14 @@ impl TaintRequests {
 async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
     host.clock.sleep(order.pause).await;
     let limit = host.clock.sleep(LIMIT);
-    let marked = match select(pin!(host.kube.mark_not_raised(&order.nodes)), pin!(limit)).await {
+    let work = async {
+        // One part that keeps failing must not prevent the others.
+        let locked = host.kube.hold_kured_locks(order.hold_kured_lock).await;
+        let reattached = host.kube.reattach_pods(&order.stopped, None).await;
+        let marked = host.kube.mark_not_raised(&order.nodes).await;
+        locked.and(reattached).and(marked)
+    };
+    let marked = match select(pin!(work), pin!(limit)).await {
         Either::Left((marked, _)) => marked?,
         Either::Right(((), _)) => {
             return Err(HostError::Timeout {

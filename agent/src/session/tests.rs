@@ -441,7 +441,7 @@ async fn new_request_to_taint_nodes_replaces_the_queued_request() {
     let (_bench, agent, mut stream, held) = leased().await;
     let order = |id, nodes: &[&str], pause_ms| {
         let nodes = nodes.iter().map(|&node| node.to_owned()).collect();
-        ToAgent::MarkNodes(v1::MarkNodes { id, nodes, pause_ms })
+        ToAgent::MarkNodes(v1::MarkNodes { id, nodes, pause_ms, ..v1::MarkNodes::default() })
     };
     stream.send(order(1, &["cp1"], 50)).await;
     stream.send(order(2, &["cp1", "w9"], 0)).await;
@@ -751,7 +751,7 @@ async fn damaged_journal_is_no_longer_reported_after_it_was_moved_away() {
 }
 
 fn facts_request(number: u64, pause_ms: u32) -> ToAgent {
-    ToAgent::FactsRequest(v1::FactsRequest { refresh_packages: false, pause_ms, number })
+    ToAgent::FactsRequest(v1::FactsRequest { pause_ms, number, ..v1::FactsRequest::default() })
 }
 
 // Invariant: PATH-1

@@ -16,8 +16,8 @@ use super::kubeadm::{self, Command};
 use super::mark::Mark;
 use super::static_pods::OldContainers;
 use super::{
-    etcd_folders, etcd_witness, kubeadm_addons, kubelet, late_edits, missing_manifests, missing_mirror_pods,
-    shortcuts, static_pods,
+    controllers, etcd_folders, etcd_witness, kubeadm_addons, kubelet, late_edits, missing_manifests,
+    missing_mirror_pods, out_of_service, shortcuts, static_pods,
 };
 
 /// How long a control plane may take to become Ready after a power cut.
@@ -52,7 +52,9 @@ pub(super) async fn upgrade(
 ) -> Result<(), StepFailure> {
     let backup = Backup::require(cx).await?;
     let mut command = command.clone();
-    if !command.is_there(cx).await? {
+    if command.is_there(cx).await? {
+        out_of_service::resume(cx).await?;
+    } else {
         missing_manifests::restore(cx, Some(&backup)).await?;
         static_pods::settle(cx, Some(&backup)).await?;
         kubeadm::require_space(cx, &backup).await?;
@@ -60,6 +62,14 @@ pub(super) async fn upgrade(
         let patches = late_edits::patches(cx, &backup).await?;
         command = kubeadm_addons::skip_absent(cx, version, command.patched(patches.as_deref())).await?;
         etcd_folders::require_kept_by_kubeadm(cx, &backup).await?;
+        if command.creates_job() {
+            // Before 1.36, kubeadm waits only 15 s for its Job. A leader on this node could take
+            // longer to watch the restarted API server again, so it must make way for another.
+            out_of_service::enter(cx, &controllers::LEADERS).await?;
+            controllers::wait_for_leaders(cx).await?;
+        } else {
+            out_of_service::enter(cx, &[]).await?;
+        }
         etcd_witness::write(cx).await?;
     }
     let ended = shortcuts::taken_during(cx, pre, &backup, command.run(cx)).await;
@@ -118,6 +128,7 @@ async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
 pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     static_pods::refuse_etcd_downgrade(cx, backup).await?;
     etcd_folders::require_kept_by_rollback(cx, backup).await?;
+    out_of_service::enter(cx, &[]).await?;
     etcd_witness::write_for_rollback(cx).await?;
     restore_files(cx, backup).await?;
     let expected = static_pods::expected(cx, Some(backup)).await?;

@@ -14,7 +14,7 @@ use super::static_pods::{self, Manifest};
 
 /// The components that elect a leader. Only the leader is active, and the other instances are on
 /// standby.
-const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
+pub(super) const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
 /// How long the agent watches the Kubernetes Lease object of a component, to find out whether the
 /// component has a leader. A leader renews its Lease every 2 s, and stops leading after 10 s

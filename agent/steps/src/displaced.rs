@@ -50,6 +50,18 @@ impl Displaced {
         Ok(serde_json::to_value((!plain).then_some(displaced))?)
     }
 
+    /// Why this node must stay in external load balancers; `None` if it may leave them.
+    pub(super) async fn needed_by_balancers(
+        &self,
+        cx: &Context,
+        local_traffic: Vec<String>,
+    ) -> HostResult<Option<String>> {
+        let advice = self.ask(cx, &AskForAdvice { local_traffic, ..asking(DrainPhase::Before) }).await?;
+        let why =
+            if advice.plain { "the drain is a plain one".to_owned() } else { advice.needed_by_balancers };
+        Ok(Some(why).filter(|why| !why.is_empty()))
+    }
+
     /// Which pods must stay for now. `drained` is how long the drain has run.
     pub(super) async fn turns(&self, cx: &Context, drained: Duration) -> HostResult<Advice> {
         let drain_s = drained.as_secs().try_into().unwrap_or(u32::MAX);

@@ -20,7 +20,7 @@ use super::api::retry_transient;
 use super::displaced::Displaced;
 use super::kubeadm_join::has_cluster_files;
 use super::waiting::{LOG_INTERVAL, NAMES, Progress, some_of};
-use super::{controllers, volumes};
+use super::{controllers, load_balancers, volumes};
 
 /// How many evictions run at the same time.
 const MAX_CONCURRENT_EVICTIONS: usize = 32;
@@ -477,6 +477,9 @@ impl StepRunner for Drain {
         going.retain(|pod| !pod.terminating);
         if !retry_transient(cx, || cx.host.kube.node()).await?.unschedulable {
             retry_transient(cx, || async { cx.host.kube.cordon(&cx.permit()?, &cx.plan).await }).await?;
+        }
+        if !pre.is_null() {
+            load_balancers::leave(cx, &self.displaced, half).await?;
         }
         if !going.is_empty() {
             controllers::wait_until_services_follow(cx, &going, half).await?;

@@ -7,7 +7,7 @@ use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::backup::packages::PackageState;
 
 use super::install_packages::{InstallPackages, kubernetes_version};
-use super::{etcd_witness, kubelet, static_pods};
+use super::{etcd_witness, kubelet, out_of_service, static_pods};
 
 /// Installs the packages of kubelet and kubectl. Undoing this step reinstalls the earlier packages
 /// and also starts the earlier kubelet.
@@ -24,7 +24,9 @@ impl StepRunner for InstallKubelet {
     }
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
+        Backup::require(cx).await?;
         // The package's scripts may restart the kubelet, and the new kubelet restarts etcd.
+        out_of_service::enter(cx, &[]).await?;
         etcd_witness::write_if_running(cx).await?;
         self.0.run(cx, pre).await
     }
@@ -37,6 +39,7 @@ impl StepRunner for InstallKubelet {
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let before: PackageState = serde_json::from_value(pre.clone())?;
+        out_of_service::enter(cx, &[]).await?;
         etcd_witness::write_for_rollback(cx).await?;
         self.0.undo(cx, pre).await?;
         kubelet::restore_files(cx, &backup).await?;

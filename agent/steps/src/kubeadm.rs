@@ -68,6 +68,13 @@ impl Command {
         Self { argv: with_patches(self.argv, folder.map(Utf8Path::as_str)), ..self }
     }
 
+    /// Whether kubeadm first checks the cluster's health with a Job, which needs the controllers.
+    /// The forced repair of a half-upgraded node ignores this check.
+    pub(super) fn creates_job(&self) -> bool {
+        self.argv.get(2).is_some_and(|verb| verb == "apply")
+            && !self.argv.iter().any(|word| word == "--force")
+    }
+
     /// Returns true if an earlier agent process started this command, and no agent has read the
     /// command's result yet.
     pub(super) async fn is_there(&self, cx: &Context) -> HostResult<bool> {

@@ -14,8 +14,8 @@ use liftlock_proto::plan::Role;
 
 use super::kubeadm::{Command, RETRY};
 use super::kubeadm_join::has_traces;
-use super::kubelet;
 use super::mark::Mark;
+use super::{kubelet, out_of_service};
 
 pub(super) struct KubeadmReset {
     pub(super) role: Role,
@@ -72,6 +72,8 @@ impl StepRunner for KubeadmReset {
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         if self.role.is_control_plane() {
+            // No detour: its connections would depend on a machine that is about to be turned off.
+            out_of_service::give_up_etcd_leadership(cx).await?;
             cx.reporter.line(cx.step, "kubeadm reset will begin by removing this node's etcd member");
         }
         reset(cx, self.role).await?;

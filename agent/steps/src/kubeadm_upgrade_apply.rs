@@ -12,9 +12,7 @@ use liftlock_proto::version::KubernetesVersion;
 use super::api::retry_transient;
 use super::kubeadm::{Command, RETRY};
 use super::mark::Mark;
-use super::{
-    control_plane, controllers, etcd_witness, install_packages, kubeadm_addons, late_edits, shortcuts,
-};
+use super::{control_plane, etcd_witness, install_packages, kubeadm_addons, late_edits, shortcuts};
 
 pub(super) struct KubeadmUpgradeApply {
     pub(super) version: KubernetesVersion,
@@ -77,10 +75,6 @@ impl StepRunner for KubeadmUpgradeApply {
         } else if again.is_there(cx).await? || self.check(cx).await? == Observed::Partial {
             again
         } else {
-            // kubeadm first creates a Job as a health check. The Job can run only if the
-            // controller-manager and the scheduler each have a leader. Before 1.36, kubeadm waits
-            // only 15 s for the Job.
-            controllers::wait_for_leaders(cx).await?;
             plain
         };
         control_plane::upgrade(cx, self.version, &command, pre).await?;

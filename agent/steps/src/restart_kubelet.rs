@@ -9,7 +9,7 @@ use liftlock_agent_host::UnitState;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::mark::Mark;
-use super::{etcd_witness, kubelet};
+use super::{etcd_witness, kubelet, out_of_service};
 
 pub(super) struct RestartKubelet {
     pub(super) version: KubernetesVersion,
@@ -47,6 +47,7 @@ impl StepRunner for RestartKubelet {
                 cx.node, self.version
             )));
         }
+        out_of_service::enter(cx, &[]).await?;
         etcd_witness::write_if_running(cx).await?;
         kubelet::restart(cx).await?;
         let seen = process(&kubelet::state(cx).await?);

@@ -20,7 +20,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::api::retry_transient;
 use super::static_pods::{self, OldContainers};
-use super::{controllers, etcd_witness, kubelet, service_forwarder};
+use super::{controllers, etcd_witness, kubelet, out_of_service, service_forwarder};
 
 pub(super) struct VerifyNode {
     pub(super) version: KubernetesVersion,
@@ -61,6 +61,9 @@ impl StepRunner for VerifyNode {
     /// Ready condition may be out of date. The step therefore waits for the leaders, and then waits
     /// for Ready a second time.
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
+        if cx.captured.contains_key("restart-kubelet") {
+            out_of_service::resume(cx).await?;
+        }
         let expected = expected(cx).await?;
         let version = Some(self.version);
         let settled = static_pods::wait_until_like_manifests(cx, &expected, version, OldContainers::Gone);

@@ -77,6 +77,8 @@ pub struct ClusterFindings {
     /// The number of stored objects for each resource kind that a Kubernetes release removes
     /// permanently, such as `podsecuritypolicies.policy`.
     pub stored: Fact<Vec<StoredKind>>,
+    /// The storage objects that lack a copy of their data. Empty if the agent does not check this.
+    pub degraded_storage: Fact<Vec<String>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
 }
@@ -115,6 +117,7 @@ impl Default for ClusterFindings {
             extra_arguments: not_reported(),
             etcd_pin: not_reported(),
             stored: not_reported(),
+            degraded_storage: Ok(Vec::new()),
             admission: None,
         }
     }

@@ -99,6 +99,7 @@ pub(super) fn cluster(control_planes: u32, workers: u32, present: KubernetesVers
                 unready_workloads: Ok(Vec::new()),
                 extra_arguments: Ok(Vec::new()),
                 etcd_pin: Ok(EtcdPin::default()),
+                degraded_storage: Ok(Vec::new()),
                 stored: Ok(Vec::new()),
                 admission: Some(Ok(Admission::default())),
             },

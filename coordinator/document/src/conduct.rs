@@ -1,9 +1,9 @@
-//! The maintenance windows and alert filters in an `UpgradePlan` document. Each value is validated
-//! while it is parsed.
+//! The maintenance windows, alert filters and health checks in an `UpgradePlan` document.
 
 use std::collections::BTreeMap;
 
 use liftlock_core::rollout::alerts::AlertFilter;
+use liftlock_core::rollout::health_checks::HealthCheck;
 use liftlock_core::rollout::window::{Day, TimeOfDay, Window, Zone};
 use liftlock_proto::same_fields;
 use schemars::JsonSchema;
@@ -44,6 +44,28 @@ pub struct AlertsSpec {
     #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "labels")]
     #[schemars(with = "BTreeMap<String, LabelValues>")]
     pub only_matching: BTreeMap<String, Vec<String>>,
+}
+
+/// A condition that some objects of the cluster must meet. It fails if it selects no object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct HealthCheckSpec {
+    /// The API version of the objects, such as `apps/v1`.
+    pub api_version: String,
+    /// The kind of the objects, such as `StatefulSet`.
+    pub kind: String,
+    /// Check only the objects in this namespace.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    /// Check only the objects with this name.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// Check only the objects with these labels, such as `tier=db`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub label_selector: String,
+    /// An expression in CEL that must be true for each object, such as `status.readyReplicas ==
+    /// object.spec.replicas`.
+    pub expr: String,
 }
 
 /// The values that an alert's label may have. Give at least one value, because an empty list would
@@ -90,4 +112,5 @@ unchecked!(Days: Vec<Day>);
 same_fields! {
     WindowSpec = Window { days, from, to, time_zone }
     AlertsSpec = AlertFilter { ignore, only_matching }
+    HealthCheckSpec = HealthCheck { api_version, kind, namespace, name, label_selector, expr }
 }

@@ -38,7 +38,7 @@ mod spec;
 mod values;
 mod workers;
 
-pub use conduct::{AlertsSpec, Days, WindowSpec};
+pub use conduct::{AlertsSpec, Days, HealthCheckSpec, WindowSpec};
 pub use control_planes::ControlPlanesSpec;
 pub use difference::{Difference, differences};
 pub use hooks_spec::{HookList, HookSpec, HooksSpec};
@@ -124,6 +124,7 @@ impl UpgradePlan {
                 workers,
                 windows: Vec::new(),
                 alerts: AlertsSpec::default(),
+                health_checks: Vec::new(),
                 hooks,
             },
             status: Unread,
@@ -134,7 +135,8 @@ impl UpgradePlan {
     /// `conduct`.
     #[must_use]
     pub fn with_conduct(mut self, conduct: Conduct) -> Self {
-        let Conduct { windows, alerts, hooks } = conduct;
+        let Conduct { windows, alerts, hooks, health_checks } = conduct;
+        self.spec.health_checks = health_checks.into_iter().map(Into::into).collect();
         self.spec.windows = windows.into_iter().map(Into::into).collect();
         self.spec.alerts = alerts.into();
         self.spec.hooks = HooksSpec::from(hooks).on_nodes(self.spec.hooks.of_nodes());
@@ -161,13 +163,23 @@ impl UpgradePlan {
         Conduct {
             windows: self.spec.windows.iter().cloned().map(Into::into).collect(),
             alerts: self.spec.alerts.clone().into(),
+            health_checks: self.spec.health_checks.iter().cloned().map(Into::into).collect(),
             hooks: self.spec.hooks.clone().into(),
         }
     }
 
     /// Returns the target version and the policy, from which the coordinator makes a plan.
     pub fn wanted(self) -> (KubernetesVersion, Policy) {
-        let Spec { to_version, policy, control_planes, workers, windows: _, alerts: _, hooks } = self.spec;
+        let Spec {
+            to_version,
+            policy,
+            control_planes,
+            workers,
+            windows: _,
+            alerts: _,
+            health_checks: _,
+            hooks,
+        } = self.spec;
         let (control_planes, workers) = (control_planes.into(), workers.into());
         (to_version, Policy { control_planes, workers, node_hooks: hooks.of_nodes(), ..policy.into() })
     }

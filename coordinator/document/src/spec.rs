@@ -8,7 +8,7 @@ use liftlock_proto::{general_options, same_fields};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::conduct::{AlertsSpec, WindowSpec};
+use super::conduct::{AlertsSpec, HealthCheckSpec, WindowSpec};
 use super::control_planes::ControlPlanesSpec;
 use super::hooks_spec::HooksSpec;
 use super::values::{self, Boolean, GateName, OnFailureName, PreflightCheck, Seconds, SelectorText};
@@ -42,6 +42,9 @@ pub struct Spec {
     /// configured to query Prometheus.
     #[serde(default, skip_serializing_if = "is_default")]
     pub alerts: AlertsSpec,
+    /// The upgrade of a node starts only while all of these conditions are true.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub health_checks: Vec<HealthCheckSpec>,
     /// Hooks that are called before and after each plan, pool and node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hooks: HooksSpec,

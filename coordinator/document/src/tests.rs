@@ -1,5 +1,6 @@
 use liftlock_core::plan::gates;
 use liftlock_core::rollout::alerts::AlertFilter;
+use liftlock_core::rollout::health_checks::HealthCheck;
 use liftlock_core::rollout::hooks::{Hook, Target};
 use liftlock_core::rollout::window::{Day, Window};
 use liftlock_proto::argv;
@@ -186,7 +187,7 @@ fn error_message_stays_short_if_the_invalid_value_is_long() {
     for (text, allowed) in [
         (PLAN.replace("v1.20.2", &long), "such as v1.36.2"),
         (format!("{PLAN}metadata: {{name: {long}}}\n"), "with a letter or a digit"),
-        (format!("{PLAN}  policy: {{accepted: [{long}]}}\n"), "workloads-worse"),
+        (format!("{PLAN}  policy: {{accepted: [{long}]}}\n"), "kured-lock"),
         (format!("{PLAN}  policy: {{onFailure: {long}}}\n"), "roll-back-cluster"),
         (format!("{{\"{long}\": 1}}"), ""),
     ] {
@@ -424,6 +425,7 @@ fn policies() -> impl Strategy<Value = Policy> {
             redeploy,
             workers_skip_stops: skip,
             plain_drain,
+            new_pod_first: jobs,
             wait_for_jobs: jobs.then(|| "app in (a,b)".to_owned()).into_iter().collect(),
             job_timeout_seconds: job_timeout.then_some(drain_timeout_seconds),
             no_drain: no_drain.then(|| "cp1".to_owned()).into_iter().collect(),
@@ -451,6 +453,10 @@ fn conducts() -> impl Strategy<Value = Conduct> {
     let matching = prop::collection::btree_map(text(), prop::collection::vec(text(), 1..3), 0..3);
     (prop::collection::vec(window, 0..3), prop::collection::vec(text(), 0..3), matching).prop_map(
         |(windows, ignore, only_matching)| Conduct {
+            health_checks: ignore
+                .iter()
+                .map(|expr: &String| HealthCheck { expr: expr.clone(), ..HealthCheck::default() })
+                .collect(),
             windows,
             alerts: AlertFilter { ignore, only_matching },
             ..Conduct::default()

@@ -12,7 +12,7 @@ use liftlock_core::plan::gates;
 use liftlock_core::plan::path::Path;
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::rollout::sparing::{Drain, Released};
-use liftlock_core::rollout::{NodeState, Rollout};
+use liftlock_core::rollout::{NodeState, Rollout, load_balancers};
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::PlannedNode;
 use liftlock_proto::step::Step;
@@ -42,15 +42,15 @@ impl State {
     /// Answers an agent's question, or asks a control plane for what the answer needs.
     pub(super) fn ask_for_advice(&mut self, node: &NodeName, asked: AskForAdvice, now_ms: u64) {
         let number = asked.number;
-        let outcome = match self.next_for(node, &asked) {
-            Ok(Next::Answer(advice)) => Advised::Advice(advice),
+        let advice = match self.next_for(node, &asked) {
+            Ok(Next::Answer(advice)) => Ok(advice),
             Ok(Next::Ask(kind)) => match self.ask_any_control_plane(node, asked, kind, now_ms) {
                 Ok(()) => return,
-                Err(why) => Advised::Failure(why),
+                Err(why) => Err(why),
             },
-            Err(why) => Advised::Failure(why),
+            Err(why) => Err(why),
         };
-        self.send(node, ToAgent::AdviceAnswer(v1::AdviceAnswer { number, outcome: Some(outcome) }));
+        self.send_advice(node, number, advice);
     }
 
     /// Answers the question `asked` of `node` from the `outcome` that a control plane has sent.
@@ -66,14 +66,13 @@ impl State {
             Outcome::Reply(_) => Err("a control plane sent an unexpected answer".to_owned()),
             Outcome::Refusal(why) | Outcome::Failure(why) => Err(clipped(&why)),
         };
-        let outcome = Some(advice.map_or_else(Advised::Failure, Advised::Advice));
-        self.send(node, ToAgent::AdviceAnswer(v1::AdviceAnswer { number: asked.number, outcome }));
+        self.send_advice(node, asked.number, advice);
     }
 
-    /// Tells `node` why its question has no answer. The agent asks again.
-    pub(super) fn withhold_advice(&mut self, node: &NodeName, asked: &AskForAdvice, why: String) {
-        let outcome = Some(Advised::Failure(why));
-        self.send(node, ToAgent::AdviceAnswer(v1::AdviceAnswer { number: asked.number, outcome }));
+    /// Answers the question with this `number`, or says why it has no answer. The agent then asks again.
+    pub(super) fn send_advice(&mut self, node: &NodeName, number: u64, advice: Result<Advice, String>) {
+        let outcome = Some(advice.map_or_else(Advised::Failure, Advised::Advice));
+        self.send(node, ToAgent::AdviceAnswer(v1::AdviceAnswer { number, outcome }));
     }
 
     /// Whether a drain that still runs was allowed to evict pods of this workload.
@@ -83,9 +82,9 @@ impl State {
             .any(|((node, token), pods)| pods.contains_key(workload) && self.holds(node, *token))
     }
 
-    /// Refuses `--wait-for-jobs` if an agent would ignore it.
-    pub(super) fn job_refusal(&self, path: &Path) -> Option<Refusal> {
-        if path.first.policy.wait_for_jobs.is_empty() {
+    /// Refuses `--wait-for-jobs` and `--new-pod-first` if an agent would ignore them.
+    pub(super) fn drain_option_refusal(&self, path: &Path) -> Option<Refusal> {
+        if path.first.policy.wait_for_jobs.is_empty() && !path.first.policy.new_pod_first {
             return None;
         }
         let has_describer = self.has_describer();
@@ -95,8 +94,8 @@ impl State {
             .filter(|node| !has_describer || !self.has_sparing_agent(node));
         let old = listed_if_any(old.collect::<BTreeSet<_>>())?;
         let why = format!(
-            "the drains of {old} cannot wait for Jobs. Cause: the agents there, or those of all control \
-             planes, are too old. Hint: Run `liftlock upgrade-agents`"
+            "the drains of {old} cannot wait for Jobs or new pods. Cause: the agents there, or those of all \
+             control planes, are too old. Hint: Run `liftlock upgrade-agents`"
         );
         Some(Refusal::of(&gates::request::DRAIN_OPTIONS, why))
     }
@@ -133,9 +132,15 @@ impl State {
             let workloads = asked.displaced.iter().filter_map(|one| one.workload.clone()).collect();
             Next::Ask(Asked::DescribeReplicas(v1::DescribeReplicas { node, workloads }))
         };
+        let released = self.released.get(&(node.clone(), FencingToken(asked.fencing_token)));
         let uncordons = planned.steps.contains(&Step::RestoreSchedulability {});
         Ok(match asked.phase() {
-            DrainPhase::Before | DrainPhase::Evicting => describe(node.to_string()),
+            DrainPhase::Before => describe(node.to_string()),
+            DrainPhase::Evicting => Next::Ask(Asked::StartNewPods(v1::StartNewPods {
+                node: node.to_string(),
+                by_plan: rollout.plan.policy.new_pod_first,
+                released: released.into_iter().flat_map(Released::values).flatten().cloned().collect(),
+            })),
             DrainPhase::Drained if uncordons => Next::Answer(Advice::default()),
             DrainPhase::Drained | DrainPhase::Upgraded => describe(String::new()),
             DrainPhase::Recovered if is_last_drain(rollout, node) => {
@@ -183,7 +188,14 @@ impl State {
         let others: Vec<&Released> = released.values().collect();
         let rollout_s = (now_ms.saturating_sub(rollout.started_at_ms) / 1000).try_into().unwrap_or(u32::MAX);
         let drain = Drain { node, policy, baseline: &rollout.baseline, rollout_s, others: &others };
-        let advice = drain.advise(asked, described, &mut own);
+        let mut advice = drain.advise(asked, described, &mut own);
+        if asked.phase() == DrainPhase::Before {
+            let leased: BTreeSet<&str> = rollout.leased().map(|(planned, _)| planned.name.as_str()).collect();
+            let nodes = self.cluster().into_iter().flat_map(|cluster| &cluster.nodes);
+            let staying = nodes.filter(|node| !leased.contains(node.name.as_str()));
+            advice.needed_by_balancers =
+                load_balancers::why_needed(staying, described, &asked.local_traffic).unwrap_or_default();
+        }
         let timeout_s =
             rollout.drain_options_of(node).timeout_seconds.unwrap_or(policy.drain_timeout_seconds);
         released.insert(lease, own);

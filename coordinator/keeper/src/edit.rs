@@ -1,5 +1,5 @@
-//! Edits an active rollout. Only maintenance windows, alerts and hooks can be edited. A setting
-//! cannot be edited if it is part of the plan's hash.
+//! Edits an active rollout. Only maintenance windows, alerts, health checks and hooks can be edited.
+//! A setting cannot be edited if it is part of the plan's hash.
 
 use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::plan::path::Path;
@@ -12,7 +12,7 @@ use super::{Followed, Keeper, KeeperError, Result, reasons};
 
 /// The fields of an `UpgradePlan` that an operator may change during a rollout. A change to these
 /// fields affects a node only if the node's upgrade has not started yet.
-const EDITABLE: [&str; 3] = ["spec.windows", "spec.alerts", HOOKS];
+const EDITABLE: [&str; 4] = ["spec.windows", "spec.alerts", "spec.healthChecks", HOOKS];
 
 /// The field of an `UpgradePlan` that lists the hooks. During a rollout, an operator may change the
 /// hooks that the coordinator calls, but not the hooks that run on nodes.
@@ -52,7 +52,7 @@ impl Keeper {
         };
         let (changed, sealed): (Vec<&Difference>, Vec<&Difference>) = found.iter().partition(editable);
         if !sealed.is_empty() {
-            let [windows, alerts, hooks] = EDITABLE;
+            let [windows, alerts, checks, hooks] = EDITABLE;
             let fields: Vec<String> = sealed
                 .iter()
                 .map(|Difference { field, one, other }| {
@@ -60,9 +60,9 @@ impl Keeper {
                 })
                 .collect();
             return Err(KeeperError::NotNow(format!(
-                "these fields cannot change during a rollout: {}. Note: Only `{windows}`, `{alerts}` and \
-                 the coordinator's hooks in `{hooks}` can change. Hint: To change other fields, run \
-                 `liftlock abort` and apply the new UpgradePlan",
+                "these fields cannot change during a rollout: {}. Note: Only `{windows}`, `{alerts}`, \
+                 `{checks}` and the coordinator's hooks in `{hooks}` can change. Hint: To change other fields, \
+                 run `liftlock abort` and apply the new UpgradePlan",
                 fields.join(", "),
             )));
         }

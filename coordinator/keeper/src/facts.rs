@@ -144,8 +144,10 @@ impl State {
     pub(super) fn ask(&mut self, nodes: &BTreeSet<NodeName>, refresh_packages: bool, pause_ms: u32) -> u64 {
         self.last_question += 1;
         let number = self.last_question;
+        let request =
+            v1::FactsRequest { refresh_packages, pause_ms, number, objects: self.checked_objects() };
         for node in nodes {
-            self.send(node, ToAgent::FactsRequest(v1::FactsRequest { refresh_packages, pause_ms, number }));
+            self.send(node, ToAgent::FactsRequest(request.clone()));
         }
         number
     }

@@ -104,6 +104,10 @@ pub(super) fn of_cluster(
         extra_arguments: fact!(facts.arguments, found => found.arguments.iter().map(argument).collect()),
         etcd_pin: fact!(facts.etcd_pin, found => etcd_pin(found)),
         stored: fact!(facts.stored, found => found.kinds.iter().map(stored).collect()),
+        degraded_storage: facts
+            .storage
+            .as_ref()
+            .map_or(Ok(Vec::new()), |found| fact_unless_unread(&found.unread, found.degraded.clone())),
         admission: facts.admission.as_ref().map(|found| fact_unless_unread(&found.unread, admission(found))),
     }
 }

@@ -162,6 +162,7 @@ fn pod_group(group: v1::PodGroup, names: &[Option<NodeName>]) -> PodGroup {
         memory_bytes: group.memory_bytes,
         empty_dir: group.empty_dir,
         safe_to_evict: group.safe_to_evict,
+        new_pod_first: group.new_pod_first(),
         node_labels: group.node_labels,
         only_on: group.bound_to_nodes.then(|| group.only_on.iter().filter_map(at).collect()),
         tolerates: group.tolerates.into_iter().collect(),

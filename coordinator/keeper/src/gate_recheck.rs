@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_core::cluster::edits::RewrittenFiles;
+use liftlock_core::plan::gates::request::KURED_LOCK;
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::replace::replacement;
 use liftlock_core::plan::situation::Situation;
@@ -36,6 +37,8 @@ pub(super) struct GateRecheck {
     /// The state of the leases when the keeper last requested facts: the newest fencing token, and
     /// how many nodes held a lease. `None` before the first request.
     after: Option<(FencingToken, usize)>,
+    /// When the keeper noticed that state, in milliseconds since the Unix epoch.
+    settled_at_ms: u64,
     /// The control planes that were asked for new facts.
     asked: PendingFactsRequest,
     /// The time at which the keeper requested the facts, in milliseconds on the steady clock.
@@ -73,6 +76,7 @@ impl State {
             self.ask_about_leases(rollout, clock);
             return Clearance::Awaited;
         }
+        let settled_at_ms = between.settled_at_ms;
         let late = clock.steady_ms().saturating_sub(between.asked_at_ms) >= LATE_MS;
         let awaits_worker = self.awaits_worker(rollout, planned);
         if let Some(silent) = self.silent_control_planes() {
@@ -89,6 +93,9 @@ impl State {
         let report = self.report();
         let situation =
             Situation::new(&report, rollout.plan.to_version).excusing(&rollout.unavailable_workers());
+        // A machine may join an unhealthy cluster, because that can be the cure.
+        let goes_down = !matches!(planned.part(), Part::Join | Part::End);
+        let by_health = || goes_down.then(|| self.held_by_health(rollout, &planned.name, settled_at_ms))?;
         let hold = match Membership::of(&rollout.plan) {
             Some(membership) if rollout.is_retrying_drain(&planned.name) => {
                 replacement::closed_before_retry(&report, planned, &membership).map(Hold::Replacement)
@@ -99,16 +106,19 @@ impl State {
                     joined.iter().find_map(|with| replacement::takes_no_pods(&report, with, &planned.name))
                 };
                 let closed = replacement::closed_before(&report, &rollout.plan, planned, &membership);
-                closed.or_else(counted_on).map(Hold::Replacement)
+                closed.or_else(counted_on).map(Hold::Replacement).or_else(by_health)
             }
             None => Hold::by_node(planned, &situation)
                 .or_else(|| Hold::by_gates(planned.role, &situation, &rollout.plan.policy))
-                .or_else(|| Hold::by_workloads(&planned.name, self.worse_workloads(rollout)))
+                .or_else(by_health)
                 .or_else(|| Hold::by_files(rollout, planned, &report))
                 .or_else(|| rollout.exceeds_max_unavailable(planned, &situation).map(Hold::Budget)),
         };
         let Some(hold) = hold else { return Clearance::Open };
         self.ask_control_planes(rollout, FACTS_INTERVAL_MS, clock);
+        if matches!(hold, Hold::Gate { name, .. } if name == KURED_LOCK.name) {
+            self.repeat_marks();
+        }
         let between = self.between.as_ref();
         let is_asked = between.is_some_and(|between| between.workers.contains_key(&planned.name));
         // If the worker waits because its agent cannot read some files, also ask this agent for a
@@ -190,6 +200,7 @@ impl State {
         let (asked, leases) = (self.ask_control_planes(rollout, 0, clock), self.leases(rollout));
         self.update_gate_recheck(|between| {
             between.after = Some(leases);
+            between.settled_at_ms = clock.unix_ms();
             between.workers.clear();
         });
         self.held = None;

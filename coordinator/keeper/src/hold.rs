@@ -45,7 +45,8 @@ impl State {
         let expected = Expected::of(&path.first.policy, self.saved.rollouts.values());
         let mut refusals = hold::refusals(path, conduct, clock.now(), &expected);
         refusals.extend(self.hook_refusals(path, conduct));
-        refusals.extend(self.job_refusal(path));
+        refusals.extend(self.drain_option_refusal(path));
+        refusals.extend(self.health_check_refusal(conduct));
         if !conduct.alerts.is_default() && self.alerts.is_none() {
             refusals.push(Refusal::of(
                 &gates::request::ALERTS_NOT_CONFIGURED,

@@ -6,10 +6,12 @@
 //! The taint is only a hint for the scheduler. So the next node's upgrade waits for only one
 //! attempt to update the taint, and starts even if that attempt fails. The wait lasts at most
 //! [`TAINT_UPDATE_TIMEOUT_MS`].
+//!
+//! The same orders carry the rollout's other [`Marks`].
 
 use std::collections::BTreeSet;
 
-use liftlock_core::rollout::marks::to_mark;
+use liftlock_core::rollout::marks::Marks;
 use liftlock_core::rollout::{NodeState, Rollout};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::not_raised;
@@ -42,7 +44,7 @@ pub(super) struct TaintState {
     last_id: u64,
     /// The nodes that have Liftlock's taint, according to the last taint update. `None` if that
     /// update failed, or if no update has run since the coordinator started.
-    confirmed: Option<BTreeSet<NodeName>>,
+    confirmed: Option<Marks>,
     /// Agents that may still be carrying out an earlier order to update the taint. An agent enters
     /// this set when it connects or gets such an order. It leaves the set when it answers.
     unsettled: BTreeSet<NodeName>,
@@ -55,7 +57,7 @@ pub(super) struct TaintState {
 struct Order {
     id: u64,
     node: NodeName,
-    wanted: BTreeSet<NodeName>,
+    wanted: Marks,
     /// When the order was sent, in milliseconds on the monotonic clock.
     at_ms: u64,
     /// True while the keeper waits for the agent's answer to this taint update. The wait lasts at
@@ -92,7 +94,7 @@ impl Keeper {
     pub(super) fn request_taint_update(&self, state: &mut State) {
         state.forget_taint_update_if_disconnected();
         let Some(marks) = &state.marks else { return };
-        let wanted = state.rollout().filter(|_| marks.wished).map(to_mark).unwrap_or_default();
+        let wanted = state.rollout().map(|rollout| Marks::of(rollout, marks.wished)).unwrap_or_default();
         if marks.pending.as_ref().is_some_and(|order| order.wanted == wanted) {
             return;
         }
@@ -106,13 +108,15 @@ impl Keeper {
         let Some(node) = node else { return };
         let (id, at_ms) = (self.clock.unix_ms().max(marks.last_id.saturating_add(1)), self.clock.steady_ms());
         let pause_ms = marks.pause_ms;
-        let nodes = wanted.iter().map(ToString::to_string).collect();
+        let [nodes, stopped] =
+            [&wanted.tainted, &wanted.stopped].map(|nodes| nodes.iter().map(ToString::to_string).collect());
+        let order = v1::MarkNodes { id, nodes, pause_ms, hold_kured_lock: wanted.kured_lock, stopped };
         if let Some(marks) = &mut state.marks {
             marks.last_id = id;
             marks.unsettled.insert(node.clone());
             marks.pending = Some(Order { id, node: node.clone(), wanted, at_ms, awaited: pause_ms == 0 });
         }
-        state.send(&node, ToAgent::MarkNodes(v1::MarkNodes { id, nodes, pause_ms }));
+        state.send(&node, ToAgent::MarkNodes(order));
     }
 }
 
@@ -123,6 +127,13 @@ impl State {
         let pending = self.marks.as_ref().and_then(|marks| marks.pending.as_ref());
         matches!(rollout.node(node), Some((_, NodeState::Prepared)))
             && pending.is_some_and(|order| order.awaited)
+    }
+
+    /// Makes the coordinator send its last order again, because the cluster no longer matches it.
+    pub(super) fn repeat_marks(&mut self) {
+        if let Some(marks) = &mut self.marks {
+            marks.confirmed = None;
+        }
     }
 
     /// Forgets any unanswered taint update when the node's agent starts a new session. The agent
@@ -145,11 +156,15 @@ impl State {
 
     /// Handles an agent's answer to a taint update. Ignores answers to all but the latest update.
     pub(super) fn handle_taint_answer(&mut self, node: &NodeName, answer: &v1::NodesMarked) {
+        // An old agent sets only the taints. So the newer agents must get the order too.
+        let mut newer = self.connected_control_planes();
+        newer.retain(|other| self.has_sparing_agent(other) && !self.has_sparing_agent(node));
         let Some(marks) = &mut self.marks else { return };
         let Some(order) = marks.pending.take_if(|order| order.id == answer.id && order.node == *node) else {
             return;
         };
         marks.unsettled.remove(node);
+        marks.unsettled.extend(newer);
         if answer.failure.is_empty() {
             let names = |names: &[String]| clipped(&names.join(", "));
             if !answer.added.is_empty() {
@@ -195,7 +210,7 @@ impl State {
         let rollout = self.rollout()?;
         let raised = |state: &NodeState| matches!(state, NodeState::Raised { .. });
         let may_be_there = match &marks.confirmed {
-            Some(confirmed) => !confirmed.is_empty(),
+            Some(confirmed) => !confirmed.tainted.is_empty(),
             None => marks.wished && !rollout.is_raised() && rollout.nodes.iter().any(raised),
         };
         let left = rollout.is_final() && may_be_there && self.choose_taint_updater(now_ms).is_none();
@@ -212,8 +227,8 @@ impl State {
     /// Chooses which connected control plane updates the taint next.
     ///
     /// The first choice is an agent that may still be working on an earlier update. The second
-    /// choice is an agent that holds no lease and is not about to get one. The agent whose update
-    /// failed most recently is always the last choice.
+    /// choice is an agent that is new enough for all marks, and then one that holds no lease and is
+    /// not about to get one. The agent whose update failed most recently is always the last choice.
     fn choose_taint_updater(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();
@@ -236,7 +251,12 @@ impl State {
         let control_planes = self.sessions.keys().filter(|node| planned.contains(node) || reported(node));
         control_planes
             .min_by_key(|node| {
-                (Some(*node) == failed, !marks.unsettled.contains(*node), busy.contains(*node))
+                (
+                    Some(*node) == failed,
+                    !marks.unsettled.contains(*node),
+                    !self.has_sparing_agent(node),
+                    busy.contains(*node),
+                )
             })
             .cloned()
     }

@@ -8,6 +8,7 @@ use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::plan::etcd_minors;
 use liftlock_core::plan::gates::ROLLOUT_ACTIVE;
 use liftlock_core::plan::gates::request::WORKLOADS_WORSE;
+use liftlock_core::plan::gates::storage::DEGRADED;
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::path::{Path, make_path};
 use liftlock_core::plan::refusal::Refusal;
@@ -262,7 +263,10 @@ impl Keeper {
         let after = rollout.after(&event)?;
         let warnings = if matches!(
             event,
-            Event::LossAccepted { .. } | Event::HarmAccepted { .. } | Event::RetriedWith { .. }
+            Event::LossAccepted { .. }
+                | Event::HarmAccepted { .. }
+                | Event::StorageAccepted { .. }
+                | Event::RetriedWith { .. }
         ) {
             vec![text]
         } else {
@@ -330,11 +334,18 @@ impl State {
     }
 
     /// The event and its text if `retry` of this node means that the operator accepts the workloads
-    /// as they are.
+    /// or the storage as they are.
     fn harm_to_accept(&self, node: &NodeName) -> Option<(Event, String)> {
-        let is_held = matches!(self.held, Some(Hold::Gate { name, .. }) if name == WORKLOADS_WORSE.name);
-        let waits = matches!(self.planned(node), Some((_, NodeState::Prepared)));
-        let worse = self.worse_workloads(self.rollout().filter(|_| is_held && waits)?).ok();
+        let (Some(Hold::Gate { name, .. }), Some((_, NodeState::Prepared))) =
+            (&self.held, self.planned(node))
+        else {
+            return None;
+        };
+        if *name == DEGRADED.name {
+            let text = format!("{node} may go down, although it could hold the last copy of some data");
+            return Some((Event::StorageAccepted { node: node.clone() }, text));
+        }
+        let worse = self.worse_workloads(self.rollout().filter(|_| *name == WORKLOADS_WORSE.name)?).ok();
         let text = match &worse {
             Some(worse) => format!("the rollout continues although {}", described(worse)),
             None => "the rollout continues, and no longer notices if it harms workloads".to_owned(),

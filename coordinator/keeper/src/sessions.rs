@@ -568,10 +568,10 @@ impl State {
         let session = self.sessions.remove(node)?;
         for waiting in session.unanswered.values() {
             if let Waiting::Draining(draining, asked) = waiting {
-                self.withhold_advice(
+                self.send_advice(
                     draining,
-                    asked,
-                    format!("{node}'s agent disconnected before it answered"),
+                    asked.number,
+                    Err(format!("{node}'s agent disconnected before it answered")),
                 );
             }
         }

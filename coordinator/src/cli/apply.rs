@@ -73,7 +73,7 @@ impl Planned {
         asked: MakePlanRequest,
         document: String,
     ) -> Result<Self, CliError> {
-        let mut answer = client.make_plan(asked.clone()).await?.into_inner();
+        let mut answer = plan::ask(client, &asked).await?;
         let (plan, onward, conduct) = (answer.plan.clone(), answer.onward.clone(), asked.conduct.clone());
         let (terms, signer_keys) = (answer.terms.take(), std::mem::take(&mut answer.signer_keys));
         let view = PlanAnswerView::new(answer, conduct.clone())?;

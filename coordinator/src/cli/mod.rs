@@ -171,7 +171,7 @@ pub enum OperatorVerb {
     /// The document is an `UpgradePlan`. If no rollout is running, this command compares the
     /// document's target version with the nodes' versions. The command changes nothing.
     Diff(diff::DiffArgs),
-    /// Change the maintenance windows, alerts and hooks of the current rollout.
+    /// Change the maintenance windows, alerts, health checks and hooks of the current rollout.
     ///
     /// The new values come from an `UpgradePlan` document and take effect immediately. All other
     /// fields of the document must be the same as in the current rollout. Hooks with `on: node`

@@ -29,8 +29,9 @@ pub struct ReplaceArgs {
     #[command(flatten)]
     start: StartArgs,
     /// Replace the node even if these gates are closed. Possible gates: api-outage,
-    /// drain-only-node, drain-will-halt, node-is-gone. Accept node-is-gone only if the node OLD is
-    /// switched off permanently. This option can be repeated.
+    /// drain-only-node, drain-will-halt, node-is-gone, kured-lock, storage-degraded,
+    /// workloads-worse. Accept node-is-gone only if the node OLD is switched off permanently. This
+    /// option can be repeated.
     #[arg(long, help_heading = "Policy", value_name = "NAME,…", value_delimiter = ',')]
     accept: Vec<String>,
     #[command(flatten)]

@@ -188,6 +188,8 @@ struct Head {
     document: Option<String>,
     #[serde(default, skip_serializing_if = "Baseline::is_empty")]
     baseline: Baseline,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    despite_storage: BTreeSet<NodeName>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     drain_options: BTreeMap<NodeName, DrainOptions>,
 }
@@ -566,6 +568,7 @@ impl Head {
             dismissed: rollout.dismissed.clone(),
             document: rollout.document.clone(),
             baseline: rollout.baseline.clone(),
+            despite_storage: rollout.despite_storage.clone(),
             drain_options: rollout.drain_options.clone(),
         }
     }
@@ -628,6 +631,7 @@ impl Entries {
             hooks: self.hooks(key)?,
             document: head.document,
             baseline: head.baseline,
+            despite_storage: head.despite_storage,
             drain_options: head.drain_options,
             known_files: Arc::new(known_files),
         })

@@ -292,6 +292,9 @@ impl PlanAnswerView {
         for window in &self.conduct.windows {
             let _ = writeln!(text, "Maintenance window for node upgrades: {window}");
         }
+        for check in &self.conduct.health_checks {
+            let _ = writeln!(text, "Health check of each {}: {}", check.selection(), check.expr);
+        }
         for (field, hooks) in self.conduct.hooks.lists().into_iter().filter(|(_, hooks)| !hooks.is_empty()) {
             let each: Vec<String> = hooks.iter().map(|hook| hook.target.to_string()).collect();
             let _ = writeln!(text, "The coordinator calls the `{field}` hooks: {}", each.join(", "));

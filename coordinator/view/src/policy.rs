@@ -102,6 +102,7 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
             format!("Drains of {nodes} override disruption budgets after {seconds} s")
         }),
         policy.plain_drain.then(|| "Drains evict all pods of a workload at once".to_owned()),
+        policy.new_pod_first.then(|| "A Deployment with one replica gets its new pod first".to_owned()),
         listed_if_any(undrained.map(|node| &node.name))
             .map(|nodes| format!("Upgraded without a drain: {nodes}")),
         listed_if_any(&policy.ignore_preflight_errors)

@@ -697,6 +697,7 @@ fn saturday_nights() -> Conduct {
     let time = |text: &str| text.to_owned().try_into().unwrap();
     let time_zone = "Europe/Berlin".to_owned().try_into().unwrap();
     Conduct {
+        health_checks: Vec::new(),
         hooks: Hooks::default(),
         alerts: AlertFilter::default(),
         windows: vec![Window {

@@ -5,6 +5,7 @@
 //! checks are free text from the operator, and [`preflight_check_name`] validates them.
 
 mod apt;
+mod detour;
 mod dnf;
 mod etcd;
 mod kubeadm;
@@ -13,6 +14,7 @@ mod systemd;
 mod zypper;
 
 pub use self::apt::*;
+pub use self::detour::*;
 pub use self::dnf::*;
 pub use self::etcd::*;
 pub use self::kubeadm::*;

@@ -152,6 +152,16 @@ async fn first_release_needs_a_manual_upgrade_of_its_agents() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+#[ignore = "it needs the programs of the last release: run tests/released/run"]
+async fn new_cli_refuses_an_option_that_an_old_coordinator_would_ignore() -> Result<()> {
+    let terms = Terms { coordinator: Some(released("liftlock")?), ..Terms::default() };
+    let fleet = Fleet::start_on(&Shape::new(1, 2), terms).await?;
+    let output = fleet.cli(&["plan", &TO.to_string(), "--accept", "api-outage", "--new-pod-first"]).await?;
+    ensure!(output.code == 3 && output.stderr.contains("the coordinator is too old"), "{}", output.stderr);
+    Ok(())
+}
+
 /// Runs the last release's `liftlock` CLI against the last release's coordinator, and then against
 /// the current coordinator. The CLI must print the same JSON fields both times, because users'
 /// programs read these fields.

@@ -125,6 +125,7 @@ fn run(mut messages: VecDeque<v1::CoordinatorMessage>, needs_signature: bool) ->
 
 async fn open(twin: &Twin, outside: &Outside, needs_signature: bool) -> Option<Agent> {
     let signing = Signing {
+        checked_kinds: Vec::new(),
         signers: needs_signature.then(|| Signers { keys: ["nobody".to_owned()].into(), required: 1 }),
         cluster_ca: vec![CLUSTER_CA.to_owned()],
     };

@@ -56,6 +56,8 @@ pub struct Pod {
     pub ready: bool,
     /// How long the pod needs to terminate.
     pub grace: Duration,
+    /// Whether the pod is detached from its controller, which has then started another one.
+    pub detached: bool,
 }
 
 /// A `PodDisruptionBudget`.
@@ -90,6 +92,8 @@ pub struct Cluster {
     pub budgets: BTreeMap<String, Budget>,
     /// The names of etcd's members. They are the names of the control planes.
     pub etcd_members: Vec<String>,
+    /// The id of etcd's leader: its position among the members, counted from 1.
+    pub etcd_leader: u64,
     /// The etcd image tag that is set in kubeadm-config.
     pub etcd_pin: Pin,
     /// The replicas of `CoreDNS`.
@@ -97,6 +101,12 @@ pub struct Cluster {
     /// The API objects by their API path. Kinds that have their own field in this struct, such as
     /// pods, are not included.
     pub stored: Stored,
+    /// The apps with one replica that ask for their new pod first.
+    pub new_pod_first: BTreeSet<String>,
+    /// Whether there is a Service of the type `LoadBalancer`.
+    pub has_load_balancer: bool,
+    /// Whether Liftlock holds kured's lock; `None` without kured.
+    pub kured_lock: Option<bool>,
     /// The bootstrap tokens.
     pub(super) tokens: Vec<String>,
 }
@@ -109,9 +119,13 @@ impl Cluster {
             pods: BTreeMap::new(),
             budgets: BTreeMap::new(),
             etcd_members: Vec::new(),
+            etcd_leader: 1,
             etcd_pin: Pin::default(),
             dns: Some(Replicas { wanted: 2, ready: 2 }),
             stored: Stored::default(),
+            new_pod_first: BTreeSet::new(),
+            has_load_balancer: false,
+            kured_lock: None,
             tokens: Vec::new(),
         }
     }
@@ -177,6 +191,7 @@ impl Cluster {
             app: app.to_owned(),
             ready: true,
             grace: Duration::from_secs(1),
+            detached: false,
         };
         self.pods.insert(name, pod);
     }

@@ -136,7 +136,7 @@ impl Etcd for NodeTwin {
                 status: version.ok_or_else(|| "connection refused".to_owned()).map(|version| EtcdStatus {
                     version,
                     db_size: 4096,
-                    leader: 1,
+                    leader: self.world(|world| world.cluster.etcd_leader),
                     errors: Vec::new(),
                 }),
             })
@@ -161,6 +161,11 @@ impl Etcd for NodeTwin {
             }
         };
         self.change("remove a member of etcd", refused, remove).await
+    }
+
+    async fn move_leader(&self, _: &Permit, id: u64) -> HostResult<()> {
+        let refused = || self.etcd_error("cannot move etcd's leadership", "etcdserver: request timed out");
+        self.change("move etcd's leadership", refused, |world| world.cluster.etcd_leader = id).await
     }
 
     async fn snapshot(&self, sink: &mut dyn ChunkSink) -> HostResult<()> {

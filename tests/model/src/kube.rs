@@ -8,14 +8,14 @@ use liftlock_agent_host::BootstrapToken;
 use liftlock_agent_host::idle::Idle;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
-    EtcdPin, Eviction, HostError, HostResult, Kube, Marked, MirrorPod, NodeCondition, NodeState,
-    OwnApiServer, PodState, Replicas,
+    BalancedService, EtcdPin, Eviction, HostError, HostResult, Kube, Marked, MirrorPod, NodeCondition,
+    NodeState, OwnApiServer, PodState, Replicas, Route,
 };
 use liftlock_agent_node::addons::difference::without_generated_fields;
 use liftlock_proto::name::{NodeName, PlanId};
-use liftlock_proto::v1::{DescribeReplicas, ReplicaDescription, WorkloadDescription};
+use liftlock_proto::v1::{DescribeReplicas, KuredLock, Replica, ReplicaDescription, WorkloadDescription};
 use liftlock_proto::version::KubernetesVersion;
-use liftlock_proto::workload::WorkloadHealth;
+use liftlock_proto::workload::{EXCLUDE_FROM_LOAD_BALANCERS, WorkloadHealth, WorkloadName};
 use secrecy::ExposeSecret;
 use serde_json::json;
 
@@ -116,10 +116,24 @@ impl Kube for NodeTwin {
         .await
     }
 
+    async fn balanced_services(&self) -> HostResult<Vec<BalancedService>> {
+        self.ask("cannot list the Services", |world| {
+            Some(world.cluster.has_load_balancer.then(BalancedService::default).into_iter().collect())
+        })
+    }
+
+    async fn leave_load_balancers(&self, _: &Permit) -> HostResult<()> {
+        self.api_write_node("leave the load balancers", &self.name, |node| {
+            node.labels.insert(EXCLUDE_FROM_LOAD_BALANCERS.to_owned(), "liftlock".to_owned());
+        })
+        .await
+    }
+
     async fn uncordon(&self, _: &Permit) -> HostResult<()> {
         self.api_write_node("uncordon", &self.name, |node| {
             node.unschedulable = false;
             node.cordoned_by = None;
+            node.labels.remove(EXCLUDE_FROM_LOAD_BALANCERS);
         })
         .await?;
         self.world(World::place_pods);
@@ -310,6 +324,16 @@ impl Kube for NodeTwin {
         Ok(OwnApiServer { address: api_server(&self.name), unready })
     }
 
+    async fn route_to_other_api_servers(&self) -> HostResult<Option<Route>> {
+        self.ask("cannot list the API servers", |world| {
+            let address = |number: u8| ([192, 0, 2, number], 6443).into();
+            let others =
+                world.machines().filter(|other| other.name != self.name && other.runs("kube-apiserver"));
+            let others: Vec<_> = (2..).zip(others).map(|(number, _)| address(number)).collect();
+            Some((!others.is_empty()).then(|| Route { own: address(1), bound: None, others }))
+        })
+    }
+
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>> {
         self.ask("cannot read which APIs are in use", |_| Some(Vec::new()))
     }
@@ -354,6 +378,55 @@ impl Kube for NodeTwin {
 
     async fn replicas(&self, wanted: &DescribeReplicas) -> HostResult<ReplicaDescription> {
         self.ask("cannot list the pods of the workloads", |world| Some(world.cluster.replicas(wanted)))
+    }
+
+    async fn detach_pod(&self, _: &WorkloadName, pod: &Replica) -> HostResult<()> {
+        if self
+            .world(|world| world.cluster.nodes.get(&pod.node).is_none_or(|node| node.cordoned_by.is_none()))
+        {
+            return Err(refusal("cannot detach a pod", API, "Liftlock has not cordoned its node", false));
+        }
+        self.api_write(&format!("mark {} as detached", pod.name), |world| {
+            let pod = world.cluster.pods.get_mut(&pod.uid)?;
+            pod.detached = true;
+            let old = pod.clone();
+            world.replace_pod(old);
+            Some(())
+        })
+        .await
+    }
+
+    async fn reattach_pods(&self, nodes: &[String], only: Option<&str>) -> HostResult<()> {
+        let uids: Vec<String> = self.ask("cannot list pods", |world| {
+            let detached = world.cluster.pods.values().filter(|pod| pod.detached && !pod.state.terminating);
+            let there = detached.filter(|pod| pod.node.as_ref().is_some_and(|node| nodes.contains(node)));
+            Some(there.map(|pod| pod.state.uid.clone()).collect())
+        })?;
+        for uid in uids.into_iter().filter(|uid| only.is_none_or(|only| only == uid)) {
+            self.api_write(&format!("mark {uid} as attached"), |world| world.cluster.reattach(&uid)).await?;
+        }
+        Ok(())
+    }
+
+    async fn kured_locks(&self) -> HostResult<Vec<KuredLock>> {
+        let lock = |held: bool| KuredLock {
+            daemon_set: "kube-system/kured".to_owned(),
+            holders: Vec::new(),
+            has_room: !held,
+        };
+        self.ask("cannot list DaemonSets", |world| {
+            Some(world.cluster.kured_lock.map(lock).into_iter().collect())
+        })
+    }
+
+    async fn hold_kured_locks(&self, hold: bool) -> HostResult<()> {
+        if self.ask("cannot list DaemonSets", |world| Some(world.cluster.kured_lock))? == Some(!hold) {
+            self.api_write(&format!("mark kured as locked: {hold}"), |world| {
+                world.cluster.kured_lock.replace(hold)
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked> {

@@ -32,6 +32,7 @@ pub mod bolt;
 mod children;
 mod clock;
 mod cluster;
+mod detour;
 mod disk;
 mod etcd;
 mod fault;
@@ -54,6 +55,7 @@ mod workloads;
 mod world;
 
 pub use cluster::{Budget, NodeObject, Pod};
+pub use detour::Clients;
 pub use disk::Disk;
 pub use fault::{Fault, SnapshotFault, Watch};
 pub use machine::Machine;
@@ -138,6 +140,7 @@ impl Twin {
             objects: Arc::clone(&twin) as Arc<_>,
             etcd: Arc::clone(&twin) as Arc<_>,
             runtime: Arc::clone(&twin) as Arc<_>,
+            detour: Some(Arc::clone(&twin) as Arc<_>),
             clock: twin,
             api_timeout: API_TIMEOUT,
             shortcuts: Shortcuts {

@@ -8,6 +8,7 @@ use liftlock_agent_host::Space;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::children::Op;
+use super::detour::Clients;
 use super::disk::Disk;
 use crate::rules::manifest::{self, image_of, pod_uid};
 use crate::rules::release::{Release, STATIC_PODS, version_of_package};
@@ -138,6 +139,10 @@ pub struct Machine {
     /// Simulates a disk that fills up: if this is set, the next download fails, and `/var` then has
     /// this much free space.
     pub left_by_download: Option<Space>,
+    /// Where the clients of the machine's API server are.
+    pub clients: Clients,
+    /// How often the kubelet has replaced etcd or the API server while the server had clients.
+    pub disturbances: u32,
     pub(super) units: BTreeMap<String, Unit>,
     pub(super) agent_is_dead: bool,
     pub(super) powered: bool,

@@ -6,11 +6,12 @@ use async_trait::async_trait;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{HostError, HostResult};
 use liftlock_agent_node::advice::Adviser;
+use liftlock_agent_node::new_pod_first;
 use liftlock_core::rollout::health::Baseline;
 use liftlock_core::rollout::sparing::{Drain, Released};
 use liftlock_proto::v1::{
-    Advice, AskForAdvice, DescribeReplicas, DrainPhase, Replica, ReplicaDescription, ReplicaState,
-    WorkloadReplicas,
+    Advice, AskForAdvice, DescribeReplicas, DrainPhase, NewPodFirst, Replica, ReplicaDescription,
+    ReplicaState, StartNewPods, WorkloadReplicas,
 };
 use liftlock_proto::workload::{WorkloadHealth, WorkloadName};
 
@@ -35,6 +36,7 @@ impl Pod {
             name: self.state.name.clone(),
             node: self.node.clone().unwrap_or_default(),
             state: state.into(),
+            detached: self.detached,
             labels: [("app".to_owned(), self.app.clone())].into(),
             ..Replica::default()
         }
@@ -42,7 +44,7 @@ impl Pod {
 }
 
 fn count(pods: &[Replica], counts: impl Fn(ReplicaState) -> bool) -> u32 {
-    pods.iter().filter(|pod| counts(pod.state())).count().try_into().unwrap_or(u32::MAX)
+    pods.iter().filter(|pod| !pod.detached && counts(pod.state())).count().try_into().unwrap_or(u32::MAX)
 }
 
 /// The simulated controllers replace a pod at once, so a workload wants the pods that are alive.
@@ -57,6 +59,15 @@ impl Cluster {
             workloads.entry(workload).or_default().push(pod.replica());
         }
         workloads
+    }
+
+    /// Gives a pod back to its controller, which then deletes the replacement.
+    pub(super) fn reattach(&mut self, uid: &str) -> Option<()> {
+        let pod = self.pods.get_mut(uid)?;
+        pod.detached = false;
+        let app = pod.app.clone();
+        self.pods.retain(|other, pod| pod.app != app || other == uid);
+        Some(())
     }
 
     pub(super) fn health(&self) -> Vec<WorkloadHealth> {
@@ -75,6 +86,12 @@ impl Cluster {
                 || (!asked.node.is_empty() && pods.iter().any(|pod| pod.node == asked.node))
         };
         let replicas = |(workload, pods): (WorkloadName, Vec<Replica>)| WorkloadReplicas {
+            new_pod_first: if self.new_pod_first.contains(&workload.name) {
+                NewPodFirst::Always
+            } else {
+                NewPodFirst::Never
+            }
+            .into(),
             workload: Some(workload.into()),
             wanted: Some(wanted(&pods)),
             pods,
@@ -95,6 +112,10 @@ pub(super) struct LoneAdviser {
 #[async_trait]
 impl Adviser for LoneAdviser {
     async fn advise(&self, _: &Permit, asked: AskForAdvice) -> HostResult<Advice> {
+        if asked.phase() == DrainPhase::Evicting && !self.twin.world().policy.plain_drain {
+            let wanted = StartNewPods { node: self.node.clone(), ..StartNewPods::default() };
+            new_pod_first::start(self.twin.host("cp1").kube.as_ref(), &wanted).await?;
+        }
         let world = self.twin.world();
         let policy = &world.policy;
         if policy.plain_drain || asked.phase() == DrainPhase::Drained {

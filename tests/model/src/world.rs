@@ -13,6 +13,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::Shape;
 use super::cluster::{Cluster, Pod};
+use super::detour::Clients;
 use super::fault::{Fault, Faults, SnapshotFault, Watch};
 use super::machine::{BACK_OFF, Machine, Package};
 use super::redeploy::Replacing;
@@ -345,8 +346,9 @@ impl World {
                     object.ready = false;
                 }
             }
-            Fault::Fails | Fault::ChildDies => {}
+            Fault::Fails | Fault::ChildDies => return,
         }
+        machine.clients = Clients::Here;
     }
 
     pub(super) fn restart(&mut self, node: &str) {
@@ -407,16 +409,20 @@ impl World {
         if successor.ready && others.peek().is_some() && others.all(|pod| !pod.ready) {
             self.outages.insert(successor.app.clone());
         }
-        if successor.state.controller.is_some() && !successor.state.finished {
-            self.numbers += 1;
-            let uid = format!("{}-{}", successor.app, self.numbers);
-            let mut pod = Pod { node: None, ready: false, ..successor };
-            pod.state.terminating = false;
-            pod.state.name.clone_from(&uid);
-            pod.state.uid.clone_from(&uid);
-            self.cluster.pods.insert(uid, pod);
-            self.place_pods();
+        if successor.state.controller.is_some() && !successor.state.finished && !successor.detached {
+            self.replace_pod(successor);
         }
+    }
+
+    /// Starts a pod like this one.
+    pub(super) fn replace_pod(&mut self, old: Pod) {
+        let uid = format!("{}-{}", old.app, self.numbered());
+        let mut pod = Pod { node: None, ready: false, detached: false, ..old };
+        pod.state.terminating = false;
+        pod.state.name.clone_from(&uid);
+        pod.state.uid.clone_from(&uid);
+        self.cluster.pods.insert(uid, pod);
+        self.place_pods();
     }
 
     /// Assigns pending pods to nodes.
@@ -449,6 +455,9 @@ impl World {
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);
+            if name == "kube-apiserver" && machine.clients == Clients::Leaving {
+                machine.clients = Clients::Elsewhere;
+            }
         }
         let waited = (name == "kube-apiserver").then_some("etcd");
         for name in std::iter::once(name).chain(waited) {
@@ -561,7 +570,9 @@ impl World {
         let mut changed = machine.out_of_date();
         changed.retain(|component| machine.container(component, Duration::ZERO).is_some());
         for component in &changed {
-            machine.containers.remove(*component);
+            let served =
+                machine.containers.remove(*component).is_some() && machine.clients != Clients::Elsewhere;
+            machine.disturbances += u32::from(served && ["etcd", "kube-apiserver"].contains(component));
         }
         let asks = machine.containers.contains_key("kube-apiserver");
         for component in changed {

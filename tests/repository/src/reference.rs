@@ -73,7 +73,7 @@ pub fn reference() -> String {
     );
     table(&mut page, "Files", "file", FILES.iter().map(|(name, meaning)| (format!("`{name}`"), *meaning)));
     page.push_str(GATES);
-    for gate in gates::all().chain([&gates::request::WORKLOADS_WORSE]) {
+    for gate in gates::all().chain(gates::request::OF_ROLLOUTS) {
         let accept = accept(gate.acceptable);
         let again = match gate.when {
             When::Before => "",

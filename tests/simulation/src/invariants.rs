@@ -507,8 +507,8 @@ impl NodeInvariants {
 
 impl Watch for Invariants {
     fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault> {
-        // Do not check image pulls or changes to Liftlock's taint. These actions disrupt nothing
-        // and need no lease.
+        // Do not check image pulls or changes to Liftlock's marks, such as the taint. These actions
+        // disrupt nothing and need no lease.
         if change.starts_with("pull ") || change.starts_with("mark ") {
             return None;
         }

@@ -14,12 +14,13 @@ use liftlock_document::UpgradePlan;
 use liftlock_identity::authority::Authority;
 use liftlock_identity::clock::Clock as CoordinatorClock;
 use liftlock_keeper::{Keeper, LEASE_TTL_MS, Order};
-use liftlock_model::{Budget, Fault, Meanwhile, Picture, Shape, Twin, World};
+use liftlock_model::{Budget, Clients, Fault, Meanwhile, Picture, Shape, Twin, World};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::retention::Retention;
 use liftlock_proto::v1;
 use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::coordinator_message::Message as ToAgent;
+use liftlock_proto::workload::EXCLUDE_FROM_LOAD_BALANCERS;
 use liftlock_trust::enrollment::Identity;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -224,6 +225,9 @@ impl<'a> Simulation<'a> {
                 if world.cluster.nodes.contains_key(&node) {
                     world.cluster.add_pod("app", &node, |_| {});
                 }
+            }
+            if schedule.seed.is_multiple_of(2) {
+                add_neighbours(&mut world);
             }
             set_up_pools(&mut world, schedule);
             schedule.around.lay(&mut world);
@@ -1038,12 +1042,11 @@ impl<'a> Simulation<'a> {
                 self.invariants.broken(Invariant::EndIsTrue, seen);
             }
         }
-        // Check that Liftlock's taint is gone from every node. This check is skipped during an API
-        // outage, because the agents can remove the taint only after the outage.
+        // Check that Liftlock's marks are gone. This check is skipped during an API outage,
+        // because the agents can remove them only after the outage.
         let marked = self.still_marked();
         if !marked.is_empty() {
-            let seen =
-                format!("the rollout has ended, but these nodes still have Liftlock's taint: {marked:?}");
+            let seen = format!("the rollout has ended, but has left these behind: {marked:?}");
             self.invariants.broken(Invariant::EndIsTrue, seen);
         }
         let leases = self.store.leases();
@@ -1085,8 +1088,22 @@ impl<'a> Simulation<'a> {
 
     fn still_marked(&self) -> Vec<String> {
         let world = self.twin.world();
-        let marked = world.cluster.nodes.iter().filter(|(_, node)| node.not_raised && world.api_is_up());
-        marked.map(|(name, _)| name.clone()).collect()
+        let nodes = world.cluster.nodes.iter();
+        let tainted =
+            nodes.clone().filter(|(_, node)| node.not_raised).map(|(name, _)| format!("the taint of {name}"));
+        let excluded = nodes
+            .clone()
+            .filter(|(_, node)| !node.unschedulable && node.labels.contains_key(EXCLUDE_FROM_LOAD_BALANCERS));
+        let detours = nodes
+            .filter(|(name, _)| world.machine(name).is_some_and(|machine| machine.clients != Clients::Here));
+        let detached = world.cluster.pods.values().filter(|pod| pod.detached && !pod.state.terminating);
+        tainted
+            .chain(excluded.map(|(name, _)| format!("the label of {name}")))
+            .chain(detours.map(|(name, _)| format!("the detour of {name}")))
+            .chain(detached.map(|pod| format!("the detached pod {}", pod.state.name)))
+            .chain((world.cluster.kured_lock == Some(true)).then(|| "kured's lock".to_owned()))
+            .filter(|_| world.api_is_up())
+            .collect()
     }
 
     /// Checks the final state of the node `name` in a rollout that replaces the node `old`. Returns
@@ -1170,6 +1187,16 @@ impl<'a> Simulation<'a> {
         let picture = world.picture(name);
         mark(&mut world, marked);
         picture
+    }
+}
+
+/// Adds kured, a load balancer, and an app that gets its new pod first.
+fn add_neighbours(world: &mut World) {
+    let cluster = &mut world.cluster;
+    (cluster.kured_lock, cluster.has_load_balancer) = (Some(false), true);
+    if cluster.nodes.contains_key("w1") {
+        cluster.add_pod("single", "w1", |_| {});
+        cluster.new_pod_first.insert("single".to_owned());
     }
 }
 

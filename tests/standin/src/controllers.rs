@@ -86,7 +86,14 @@ impl Controllers {
                 None if ready == workload.replicas => self.lowest.push((workload.name.clone(), ready)),
                 None => {}
             }
-            let alive = pods.iter().filter(|pod| !is_terminating(pod)).count();
+            let is_owned = |pod: &&Value| text(pod, "/metadata/labels/pod-template-hash").is_some();
+            let mut alive: Vec<&Value> =
+                pods.iter().filter(is_owned).filter(|pod| !is_terminating(pod)).collect();
+            alive.sort_by_key(|pod| !is_ready(pod));
+            for surplus in alive.iter().skip(workload.replicas) {
+                objects.remove(&Key::of("pods", surplus));
+            }
+            let alive = alive.len();
             let is_slow = self.starting_slowly.contains(&workload.name);
             for _ in alive..workload.replicas {
                 self.created += 1;
@@ -173,8 +180,10 @@ fn put_deployment(objects: &Objects, workload: &Workload, ready: usize) {
     let key = Key::new("deployments", &workload.namespace, &workload.name);
     let status = json!({"readyReplicas": ready, "updatedReplicas": workload.replicas});
     if objects.update(&key, |deployment| deployment["status"] = status.clone()).is_none() {
-        let spec =
-            json!({"replicas": workload.replicas, "selector": {"matchLabels": {"app": workload.name}}});
+        let spec = json!({
+            "replicas": workload.replicas, "selector": {"matchLabels": {"app": workload.name}},
+            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}},
+        });
         objects.put(
             &key,
             json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": spec, "status": status}),

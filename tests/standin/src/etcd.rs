@@ -14,8 +14,8 @@ use liftlock_proto::etcd::maintenance_server::{Maintenance, MaintenanceServer};
 use liftlock_proto::etcd::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, KeyValue, Member as MemberMessage, MemberAddRequest,
     MemberAddResponse, MemberListRequest, MemberListResponse, MemberRemoveRequest, MemberRemoveResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse,
+    MoveLeaderRequest, MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
@@ -50,6 +50,8 @@ pub struct Ensemble {
 #[derive(Debug, Default)]
 struct State {
     members: Vec<Member>,
+    /// The member to which the leadership was last moved. It leads whenever it runs.
+    chosen: u64,
     alarms: Vec<AlarmMember>,
     corrupt_snapshots: bool,
     /// Whether there has been a moment at which all etcd members were running.
@@ -138,7 +140,11 @@ impl Ensemble {
         let state = self.lock();
         let running = state.members.iter().filter(|member| member.running.is_some());
         let quorum = running.clone().count() > state.members.len() / 2;
-        running.map(|member| member.id).next().filter(|_| quorum).unwrap_or_default()
+        running
+            .map(|member| member.id)
+            .min_by_key(|id| *id != state.chosen)
+            .filter(|_| quorum)
+            .unwrap_or_default()
     }
 
     /// Returns etcd's database: the cluster's objects in bbolt's file format. The result is at
@@ -239,6 +245,17 @@ impl Maintenance for Service {
             errors: if leader == 0 { vec!["etcdserver: no leader".to_owned()] } else { Vec::new() },
             ..StatusResponse::default()
         }))
+    }
+
+    async fn move_leader(
+        &self,
+        request: Request<MoveLeaderRequest>,
+    ) -> Result<Response<MoveLeaderResponse>, Status> {
+        if self.ensemble.leader() != self.id {
+            return Err(Status::failed_precondition("etcdserver: not leader"));
+        }
+        self.ensemble.lock().chosen = request.get_ref().target_id;
+        Ok(Response::new(MoveLeaderResponse {}))
     }
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;

@@ -22,9 +22,11 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The credentials in a kubeconfig, and the API server to which they are sent.
 pub(super) struct Access {
     kubeconfig: Utf8PathBuf,
-    /// The address of this node's own API server. If set, it overrides the server in the
+    /// The address of one API server. If set, it overrides the server in the
     /// kubeconfig.
     server: Option<String>,
+    /// Whether the certificate of `server` must be valid for the server in the kubeconfig.
+    is_detour: bool,
     client: Mutex<Option<Client>>,
 }
 
@@ -39,13 +41,19 @@ pub(super) enum Refusal {
 
 impl Access {
     pub(super) fn new(kubeconfig: Utf8PathBuf) -> Self {
-        Self { kubeconfig, server: None, client: Mutex::new(None) }
+        Self { kubeconfig, server: None, is_detour: false, client: Mutex::new(None) }
     }
 
     /// Returns a copy that uses the same credentials but connects to `server`, such as
     /// `https://172.30.0.11:6443`.
     pub(super) fn to_server(&self, server: String) -> Self {
-        Self { kubeconfig: self.kubeconfig.clone(), server: Some(server), client: Mutex::new(None) }
+        Self { server: Some(server), ..Self::new(self.kubeconfig.clone()) }
+    }
+
+    /// Like [`Self::to_server`], but checks the certificate as a client would whose connection to
+    /// the kubeconfig's server ends up at `server`.
+    pub(super) fn by_detour_to(&self, server: String) -> Self {
+        Self { is_detour: true, ..self.to_server(server) }
     }
 
     /// Describes the API server for error messages. Returns the server's address if the address was
@@ -179,8 +187,9 @@ impl Access {
             .await
             .map_err(|error| unusable(&error))?;
         if let Some(server) = &self.server {
+            let host = config.cluster_url.host().map(|host| host.trim_matches(['[', ']']).to_owned());
+            config.tls_server_name = config.tls_server_name.or(host).filter(|_| self.is_detour);
             config.cluster_url = server.parse().map_err(|error| unusable(&error))?;
-            config.tls_server_name = None;
         }
         // This client never retries a request, because the drain must see every HTTP 429 that
         // refuses an eviction. The client also ignores the proxy in the agent's environment. That

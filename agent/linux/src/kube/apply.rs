@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::access::{Refusal, error_text};
 use super::objects::List;
-use super::{RealKube, get, with_body};
+use super::{PAGE_OF_PODS, RealKube, each_while, get, with_body};
 
 /// The resources that one version of an API group serves.
 #[derive(Deserialize)]
@@ -54,6 +54,13 @@ impl Objects for RealKube {
         let list: Option<List<Value>> =
             self.admin.json_opt(&format!("cannot list {path}"), &get(path)?).await?;
         Ok(list.map(|list| list.items).unwrap_or_default())
+    }
+
+    async fn scan(&self, path: &str, wants_more: &mut (dyn FnMut(Value) -> bool + Send)) -> HostResult<()> {
+        match each_while(&self.admin, path, PAGE_OF_PODS, wants_more).await {
+            Err(Refusal::Status(status)) if status.code == 404 => Ok(()),
+            read => read.map_err(|refusal| self.admin.error(&format!("cannot list {path}"), &refusal)),
+        }
     }
 
     async fn try_apply(

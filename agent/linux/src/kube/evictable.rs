@@ -11,6 +11,7 @@ use super::affinity::{AllowedNodes, HOSTNAME, NodeRule, VolumeObject};
 use super::objects::{Condition, Node, ObjectMeta, PodStatus, Taint, Volume};
 use super::quantity::Quantity;
 use super::selector::Selector;
+use super::workload::Workload;
 
 /// A `PodDisruptionBudget` of policy/v1 or policy/v1beta1.
 #[derive(Deserialize)]
@@ -266,6 +267,8 @@ pub(super) struct DrainForecastInput {
     /// For each persistent volume claim: the nodes where its volume is available. The key is the
     /// claim's namespace and name.
     volumes: BTreeMap<(String, String), AllowedNodes>,
+    /// Whether each Deployment can get its new pod first, by namespace and workload.
+    new_pod_first: BTreeMap<(String, String), v1::NewPodFirst>,
 }
 
 impl DrainForecastInput {
@@ -292,6 +295,12 @@ impl DrainForecastInput {
             lifted_on_cordon: false,
         };
         self.budgets.push((selector, budget));
+    }
+
+    pub(super) fn add_deployment(&mut self, deployment: &Workload) {
+        let of = deployment.health("Deployment").workload;
+        self.new_pod_first
+            .insert((of.namespace, format!("{} {}", of.kind, of.name)), deployment.new_pod_first());
     }
 
     pub(super) fn add_node(&mut self, node: Node) {
@@ -470,7 +479,9 @@ impl DrainForecastInput {
             let only_on = alike.only_on.take();
             let bound_to_nodes = only_on.is_some();
             let only_on = places(only_on.into_iter().flatten().collect());
-            v1::PodGroup { bound_to_nodes, only_on, ..alike.into_pod_group(places(on)) }
+            let new_pod_first = self.new_pod_first.get(&(alike.namespace.clone(), alike.workload.clone()));
+            let new_pod_first = new_pod_first.copied().unwrap_or_default().into();
+            v1::PodGroup { bound_to_nodes, only_on, new_pod_first, ..alike.into_pod_group(places(on)) }
         });
         v1::WorkloadDescription {
             nodes,

@@ -13,13 +13,15 @@ use liftlock_agent_host::BootstrapToken;
 use liftlock_agent_host::idle::Idle;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
-    CORDONED_BY, CRI_SOCKET, EtcdPin, Eviction, Files, HostError, HostResult, Kube, Layout, Marked,
-    MirrorPod, NodeCondition, NodeState, OwnApiServer, PodState, Replicas,
+    BalancedService, CORDONED_BY, CRI_SOCKET, EtcdPin, Eviction, Files, HostError, HostResult, Kube, Layout,
+    Marked, MirrorPod, NodeCondition, NodeState, OwnApiServer, PodState, Replicas, Route,
 };
 use liftlock_proto::name::{NodeName, PlanId};
-use liftlock_proto::v1::{DescribeReplicas, ReplicaDescription, WorkloadDescription};
+use liftlock_proto::v1::{DescribeReplicas, KuredLock, Replica, ReplicaDescription, WorkloadDescription};
 use liftlock_proto::version::KubernetesVersion;
-use liftlock_proto::workload::WorkloadHealth;
+use liftlock_proto::workload::{
+    EXCLUDE_FROM_LOAD_BALANCERS, EXCLUDED_BY_LIFTLOCK, WorkloadHealth, WorkloadName,
+};
 use secrecy::ExposeSecret;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -28,11 +30,14 @@ use serde_json::{Value, json};
 
 mod access;
 mod affinity;
+mod api_servers;
 mod apply;
 mod client;
+mod detached;
 mod evictable;
 mod eviction;
 mod kubeadm_config;
+mod kured;
 mod marks;
 mod metrics;
 mod objects;
@@ -197,10 +202,32 @@ impl Kube for RealKube {
         self.patch_node("cannot cordon the Node", &patch).await
     }
 
+    async fn balanced_services(&self) -> HostResult<Vec<BalancedService>> {
+        let mut balanced = Vec::new();
+        let read = each(&self.kubelet, "/api/v1/services", PAGE, |service: Value| {
+            let text = |at: &str| service.pointer(at).and_then(Value::as_str).unwrap_or_default();
+            balanced.extend((text("/spec/type") == "LoadBalancer").then(|| BalancedService {
+                namespace: text("/metadata/namespace").to_owned(),
+                local_traffic: text("/spec/externalTrafficPolicy") == "Local",
+            }));
+        });
+        read.await.map_err(|refusal| self.kubelet.error("cannot list the Services", &refusal))?;
+        Ok(balanced)
+    }
+
+    async fn leave_load_balancers(&self, _: &Permit) -> HostResult<()> {
+        let patch = json!({"metadata": {"labels": {EXCLUDE_FROM_LOAD_BALANCERS: EXCLUDED_BY_LIFTLOCK}}});
+        self.patch_node("cannot take the Node out of the load balancers", &patch).await
+    }
+
     async fn uncordon(&self, _: &Permit) -> HostResult<()> {
         // In a merge patch, null removes a field.
+        let labels = match self.node().await?.labels.get(EXCLUDE_FROM_LOAD_BALANCERS) {
+            Some(by) if by == EXCLUDED_BY_LIFTLOCK => json!({EXCLUDE_FROM_LOAD_BALANCERS: null}),
+            _ => json!({}),
+        };
         let patch = json!({
-            "metadata": {"annotations": {CORDONED_BY: null}},
+            "metadata": {"annotations": {CORDONED_BY: null}, "labels": labels},
             "spec": {"unschedulable": null},
         });
         self.patch_node("cannot uncordon the Node", &patch).await
@@ -238,7 +265,7 @@ impl Kube for RealKube {
         // kubelet has written since the pod was read.
         let patch =
             json!({"metadata": {"resourceVersion": resource_version}, "status": {"phase": "Running"}});
-        let request = with_body(Method::PATCH, &status, "application/merge-patch+json", &patch)?;
+        let request = merge_patch(&status, &patch)?;
         self.kubelet
             .if_unchanged(&format!("cannot set the phase of the pod kube-system/{name}"), &request)
             .await
@@ -314,7 +341,7 @@ impl Kube for RealKube {
         for _ in 0..CHANGE_ATTEMPTS {
             let map = self.kubeadm_config(&self.admin).await?;
             let Some(change) = kubeadm_config::pin_etcd(&map, tag)? else { return Ok(()) };
-            let request = with_body(Method::PATCH, KUBEADM_CONFIG, "application/merge-patch+json", &change)?;
+            let request = merge_patch(KUBEADM_CONFIG, &change)?;
             match self.admin.try_json::<IgnoredAny>(&request).await {
                 Ok(_) => return Ok(()),
                 // The `ConfigMap` was changed after it was read.
@@ -435,6 +462,10 @@ impl Kube for RealKube {
         Ok(OwnApiServer { address, unready })
     }
 
+    async fn route_to_other_api_servers(&self) -> HostResult<Option<Route>> {
+        api_servers::route(&self.admin, &self.own_server().await?).await
+    }
+
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>> {
         let access = self.admin.to_server(self.own_server().await?);
         let what = "cannot find out which deprecated APIs are in use";
@@ -500,6 +531,9 @@ impl Kube for RealKube {
             let volumes = each(&self.admin, path, PAGE, |volume| found.add_volume(volume)).await;
             volumes.map_err(error("PersistentVolumes"))?;
         }
+        let path = "/apis/apps/v1/deployments";
+        let deployments = each(&self.admin, path, PAGE_OF_PODS, |one| found.add_deployment(&one)).await;
+        deployments.map_err(error("Deployments"))?;
         Ok(found.description())
     }
 
@@ -511,6 +545,22 @@ impl Kube for RealKube {
     async fn replicas(&self, wanted: &DescribeReplicas) -> HostResult<ReplicaDescription> {
         let described = replicas::describe(&self.admin, wanted).await;
         described.map_err(|refusal| self.admin.error("cannot list the pods of the workloads", &refusal))
+    }
+
+    async fn detach_pod(&self, deployment: &WorkloadName, pod: &Replica) -> HostResult<()> {
+        detached::detach(&self.admin, deployment, pod).await
+    }
+
+    async fn reattach_pods(&self, nodes: &[String], only: Option<&str>) -> HostResult<()> {
+        detached::reattach(&self.admin, nodes, only).await
+    }
+
+    async fn kured_locks(&self) -> HostResult<Vec<KuredLock>> {
+        kured::locks(&self.admin).await
+    }
+
+    async fn hold_kured_locks(&self, hold: bool) -> HostResult<()> {
+        kured::hold(&self.admin, hold).await
     }
 
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked> {
@@ -558,7 +608,7 @@ impl RealKube {
         let what = format!("cannot change the taints of the Node {}", node.name());
         for _ in 0..CHANGE_ATTEMPTS {
             let Some(change) = node.patch(is) else { return Ok(()) };
-            let request = with_body(Method::PATCH, &path, "application/merge-patch+json", &change)?;
+            let request = merge_patch(&path, &change)?;
             match self.admin.try_json::<IgnoredAny>(&request).await {
                 Ok(_) => return Ok(()),
                 Err(Refusal::Status(status)) if status.code == 404 => return Ok(()),
@@ -582,7 +632,7 @@ impl RealKube {
 
     async fn patch_node(&self, what: &str, patch: &Value) -> HostResult<()> {
         let node = format!("/api/v1/nodes/{}", self.node);
-        let request = with_body(Method::PATCH, &node, "application/merge-patch+json", patch)?;
+        let request = merge_patch(&node, patch)?;
         self.kubelet.json::<IgnoredAny>(what, &request).await.map(drop)
     }
 
@@ -689,6 +739,20 @@ async fn each<T: DeserializeOwned>(
     page: u32,
     mut object: impl FnMut(T),
 ) -> Result<(), Refusal> {
+    each_while(access, path, page, |one| {
+        object(one);
+        true
+    })
+    .await
+}
+
+/// Like [`each`], but stops as soon as `wants_more` returns false.
+async fn each_while<T: DeserializeOwned>(
+    access: &Access,
+    path: &str,
+    page: u32,
+    mut wants_more: impl FnMut(T) -> bool,
+) -> Result<(), Refusal> {
     let (mut next, and) = (String::new(), if path.contains('?') { '&' } else { '?' });
     loop {
         let request = get(&format!("{path}{and}limit={page}&continue={next}"));
@@ -699,7 +763,9 @@ async fn each<T: DeserializeOwned>(
         let list: List<&RawValue> =
             serde_json::from_str(&text).map_err(|error| access::unreadable(&error))?;
         for item in list.items {
-            object(serde_json::from_str(item.get()).map_err(|error| access::unreadable(&error))?);
+            if !wants_more(serde_json::from_str(item.get()).map_err(|error| access::unreadable(&error))?) {
+                return Ok(());
+            }
         }
         if list.metadata.next.is_empty() {
             return Ok(());
@@ -710,6 +776,10 @@ async fn each<T: DeserializeOwned>(
 
 fn get(path: &str) -> HostResult<Request<Vec<u8>>> {
     Request::get(path).body(Vec::new()).map_err(|error| malformed_request(path, &error))
+}
+
+fn merge_patch(path: &str, change: &Value) -> HostResult<Request<Vec<u8>>> {
+    with_body(Method::PATCH, path, "application/merge-patch+json", change)
 }
 
 fn with_body(method: Method, path: &str, kind: &str, body: &Value) -> HostResult<Request<Vec<u8>>> {

@@ -59,11 +59,23 @@ impl ObjectMeta {
     /// The workload of a pod, such as the Deployment `shop` for a pod of the `ReplicaSet`
     /// `shop-66d5f5c67f`. `None` if the pod has no controller that would recreate it.
     pub(super) fn workload(&self) -> Option<WorkloadName> {
+        let named = |kind: &str, name: &str| WorkloadName {
+            kind: kind.to_owned(),
+            namespace: self.namespace.clone(),
+            name: name.to_owned(),
+        };
+        if let Some(deployment) = self.detached_from() {
+            return Some(named("Deployment", deployment));
+        }
         let owner = self.controller()?;
-        let template = self.labels.get("pod-template-hash").filter(|_| owner.kind == "ReplicaSet");
+        let template = self.labels.get(TEMPLATE_HASH).filter(|_| owner.kind == "ReplicaSet");
         let deployment = template.and_then(|hash| owner.name.strip_suffix(hash)?.strip_suffix('-'));
-        let (kind, name) = deployment.map_or((&*owner.kind, &*owner.name), |name| ("Deployment", name));
-        Some(WorkloadName { kind: kind.to_owned(), namespace: self.namespace.clone(), name: name.to_owned() })
+        Some(deployment.map_or_else(|| named(&owner.kind, &owner.name), |name| named("Deployment", name)))
+    }
+
+    /// The name of the Deployment from which Liftlock has detached this pod.
+    pub(super) fn detached_from(&self) -> Option<&str> {
+        self.labels.get(DETACHED).and(self.annotations.get(DETACHED_FROM)).map(String::as_str)
     }
 
     /// Whether the cluster autoscaler would evict a pod with this metadata and these volumes,
@@ -71,7 +83,7 @@ impl ObjectMeta {
     pub(super) fn is_safe_to_evict(&self, volumes: &[Volume]) -> bool {
         let disposable = |list: &String| {
             let is_listed = |volume: &Volume| list.split(',').any(|name| name.trim() == volume.name);
-            self.controller().is_some() && volumes.iter().filter(|one| one.is_empty_dir()).all(is_listed)
+            self.workload().is_some() && volumes.iter().filter(|one| one.is_empty_dir()).all(is_listed)
         };
         self.annotations.get(SAFE_TO_EVICT).is_some_and(|value| value == "true")
             || self.annotations.get(SAFE_TO_EVICT_VOLUMES).is_some_and(disposable)
@@ -196,6 +208,10 @@ pub(super) struct PodSpec {
 }
 
 impl PodSpec {
+    pub(super) fn has_claims(&self) -> bool {
+        self.volumes.iter().any(|volume| volume.claim().is_some())
+    }
+
     /// Whether a node cannot work without this pod: the pod says so, or it installs a network
     /// plug-in.
     pub(super) fn is_node_critical(&self) -> bool {
@@ -275,6 +291,12 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The kubelet sets this annotation on the mirror pod of a static pod. Its value is the uid of the
 /// static pod.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+/// The label by which a Deployment's `ReplicaSet` selects its pods.
+pub(super) const TEMPLATE_HASH: &str = "pod-template-hash";
+/// A detached pod has this label instead of [`TEMPLATE_HASH`], with the same value.
+pub(super) const DETACHED: &str = "liftlock.dev/detached";
+/// This annotation of a detached pod names its Deployment.
+pub(super) const DETACHED_FROM: &str = "liftlock.dev/detached-from";
 /// With `true`, the cluster autoscaler may evict the pod in any case. With `false`, it never does.
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
 /// The names of the volumes whose data the cluster autoscaler may discard, separated by commas.
@@ -322,11 +344,14 @@ impl Pod {
 impl From<Pod> for PodState {
     fn from(Pod { metadata, spec, status }: Pod) -> Self {
         Self {
-            controller: metadata.controller().map(|owner| owner.kind.clone()),
+            controller: match metadata.detached_from() {
+                Some(_) => Some("ReplicaSet".to_owned()),
+                None => metadata.controller().map(|owner| owner.kind.clone()),
+            },
             mirror: metadata.is_mirror(),
             empty_dir: spec.volumes.iter().any(Volume::is_empty_dir),
             safe_to_evict: metadata.is_safe_to_evict(&spec.volumes),
-            has_claims: spec.volumes.iter().any(|volume| volume.claim().is_some()),
+            has_claims: spec.has_claims(),
             finished: status.is_finished(),
             terminating: metadata.deletion_timestamp.is_some(),
             namespace: metadata.namespace,

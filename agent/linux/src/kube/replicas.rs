@@ -73,12 +73,15 @@ async fn replicas_of(access: &Access, name: WorkloadName) -> Result<WorkloadRepl
     })
     .await?;
     let cannot_create = owner.as_ref().and_then(Workload::cannot_create).unwrap_or_default().to_owned();
+    let new_pod_first = owner.as_ref().map(Workload::new_pod_first).unwrap_or_default().into();
     let health = owner.map(|owner| owner.health(&name.kind));
     Ok(WorkloadReplicas {
         workload: Some(name.into()),
         wanted: health.as_ref().map(|health| health.wanted),
         revision: health.map(|health| health.revision).unwrap_or_default(),
         cannot_create,
+        new_pod_first,
+        cannot_detach: String::new(),
         pods,
     })
 }
@@ -111,6 +114,7 @@ fn running(Pod { metadata, spec, status }: Pod) -> Option<(WorkloadName, Replica
     let replica = Replica {
         state: state.into(),
         age_s: age.and_then(|seconds| seconds.try_into().ok()).unwrap_or_default(),
+        detached: metadata.detached_from().is_some(),
         unsafe_to_evict: metadata.is_unsafe_to_evict(),
         labels: if workload.is_job() { metadata.labels } else { BTreeMap::new() },
         uid: metadata.uid,

@@ -298,15 +298,20 @@ async fn eviction_fails_permanently_if_the_pod_belongs_to_another_node() {
 
 #[tokio::test]
 async fn cordoning_and_uncordoning_each_send_one_patch_request() {
-    let server =
-        Server::start([replay(recorded!("api/cordon-self")), replay(recorded!("api/uncordon-self"))]).await;
+    let server = Server::start([
+        replay(recorded!("api/cordon-self")),
+        replay(recorded!("api/cordon-self")),
+        replay(recorded!("api/uncordon-self")),
+    ])
+    .await;
     let kube = server.kube();
     kube.cordon(&permit(), &"p-0123456789ab".parse().unwrap()).await.unwrap();
     kube.uncordon(&permit()).await.unwrap();
-    let asked = server.asked();
+    let mut asked = server.asked();
+    assert_eq!(asked.remove(1).line, "GET /api/v1/nodes/w1");
     assert!(asked.iter().all(|asked| asked.line == "PATCH /api/v1/nodes/w1"), "{asked:?}");
     let cordon = json!({"metadata": {"annotations": {"liftlock.dev/cordoned-by": "p-0123456789ab"}}, "spec": {"unschedulable": true}});
-    let uncordon = json!({"metadata": {"annotations": {"liftlock.dev/cordoned-by": null}}, "spec": {"unschedulable": null}});
+    let uncordon = json!({"metadata": {"annotations": {"liftlock.dev/cordoned-by": null}, "labels": {}}, "spec": {"unschedulable": null}});
     assert_eq!((asked[0].json(), asked[1].json()), (cordon, uncordon));
 }
 
@@ -550,7 +555,7 @@ fn budget_of(selector: &Value) -> Value {
 async fn workloads(
     answers: impl IntoIterator<Item = Answer>,
 ) -> (HostResult<WorkloadDescription>, Vec<Asked>) {
-    let server = Server::of_admin(answers).await;
+    let server = Server::of_admin(answers.into_iter().chain([list(&[])])).await;
     let description = server.kube().workloads().await;
     (description, server.asked())
 }
@@ -570,6 +575,7 @@ async fn workloads_are_read_from_recorded_responses_of_kubernetes_1_20() {
             "/apis/policy/v1beta1/poddisruptionbudgets?limit=250&continue=",
             "/api/v1/nodes?limit=250&continue=",
             "/api/v1/pods?limit=100&continue=",
+            "/apis/apps/v1/deployments?limit=100&continue=",
         ]
     );
     let [dns] = description.budgets.as_slice() else { panic!("{description:?}") };

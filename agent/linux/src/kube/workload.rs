@@ -2,8 +2,10 @@
 //! current pod template.
 
 use liftlock_agent_host::Replicas;
-use liftlock_proto::workload::{WorkloadHealth, WorkloadName};
+use liftlock_proto::v1::NewPodFirst;
+use liftlock_proto::workload::{NEW_POD_FIRST, WorkloadHealth, WorkloadName};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::objects::{Condition, ObjectMeta, PodSpec};
 use super::selector::Selector;
@@ -23,6 +25,8 @@ pub(super) struct Workload {
 struct Spec {
     replicas: u32,
     update_strategy: Strategy,
+    /// Only a Deployment has this field.
+    strategy: Value,
     selector: Selector,
     template: Template,
 }
@@ -69,6 +73,20 @@ impl Workload {
             revision,
             wanted: spec.replicas + status.desired_number_scheduled,
             ready: status.ready_replicas + status.number_ready,
+        }
+    }
+
+    /// Whether a Deployment can get its new pod first. A plan decides this only where a rolling
+    /// update would run two pods too, and where they need not share a volume.
+    pub(super) fn new_pod_first(&self) -> NewPodFirst {
+        let Spec { replicas, strategy, template, .. } = &self.spec;
+        let surges =
+            strategy.pointer("/rollingUpdate/maxSurge").is_some_and(|surge| surge != 0 && surge != "0%");
+        match self.metadata.annotations.get(NEW_POD_FIRST) {
+            _ if *replicas != 1 || strategy.is_null() => NewPodFirst::Never,
+            Some(wish) if wish.eq_ignore_ascii_case("true") => NewPodFirst::Always,
+            None if surges && !template.spec.has_claims() => NewPodFirst::ByPlan,
+            _ => NewPodFirst::Never,
         }
     }
 

@@ -5,6 +5,7 @@ mod beneath;
 mod clean_output;
 mod clock;
 mod commands;
+mod detour;
 pub(crate) mod files;
 #[cfg(test)]
 mod files_tests;
@@ -28,6 +29,7 @@ mod units;
 
 pub use clock::RealClock;
 pub use commands::RealCommands;
+pub use detour::RealDetour;
 pub use files::RealFiles;
 pub use instance_lock::{InstanceLock, lock_holder, lock_instance, lock_instance_within};
 pub use trees::RealTrees;

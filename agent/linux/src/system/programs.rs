@@ -64,14 +64,22 @@ impl Programs {
         })
     }
 
-    /// Runs a short command and returns its standard output.
+    /// A command with its arguments and its environment.
     #[expect(clippy::disallowed_methods, reason = "this is host::Commands")]
-    pub(super) async fn output(&self, argv: &Argv, limit: Duration) -> HostResult<String> {
-        let mut child = tokio::process::Command::new(self.find(argv)?)
+    pub(super) fn command(&self, argv: &Argv) -> HostResult<tokio::process::Command> {
+        let mut command = tokio::process::Command::new(self.find(argv)?);
+        command
             .args(argv.iter().skip(1))
             .env_clear()
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
-            .current_dir("/")
+            .current_dir("/");
+        Ok(command)
+    }
+
+    /// Runs a short command and returns its standard output.
+    pub(super) async fn output(&self, argv: &Argv, limit: Duration) -> HostResult<String> {
+        let mut child = self
+            .command(argv)?
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -113,7 +121,7 @@ fn executable(path: &Utf8Path) -> bool {
     path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
-fn not_started(argv: &Argv, why: &str) -> HostError {
+pub(super) fn not_started(argv: &Argv, why: &str) -> HostError {
     HostError::Command {
         argv: argv.clone(),
         status: format!("it could not be started. Cause: {why}"),

@@ -143,3 +143,19 @@ fn drain_keeps_its_time_limit_and_is_never_silent_if_pods_do_not_terminate() {
     leased.reported("waiting up to 300 s for the new kube-proxy");
     assert_eq!(leased.log.lines().iter().filter(|line| line.contains("still terminating")).count(), 20);
 }
+
+// Invariant: DRAIN-8
+#[test]
+fn only_pod_stays_until_its_new_pod_is_ready_unless_there_is_no_room() {
+    for (workers, still_ready) in [(2, 1), (1, 0)] {
+        let mut leased = with_app(workers, 1, Duration::from_secs(40));
+        leased.twin.world().cluster.new_pod_first.insert("app".to_owned());
+        assert_eq!(leased.carry(&drain_step()), End::Done);
+        assert_eq!(ready(&leased), still_ready);
+        leased.reported(if workers == 2 {
+            "must first get its new pod ready"
+        } else {
+            "cannot get its new pod first"
+        });
+    }
+}

@@ -5,11 +5,13 @@ use liftlock_proto::{same_fields, v1};
 
 use crate::rollout::alerts::AlertFilter;
 use crate::rollout::conduct::Conduct;
+use crate::rollout::health_checks::HealthCheck;
 use crate::rollout::hooks::{Hook, Hooks, Target};
 use crate::rollout::window::{Day, Window, WindowError};
 
 same_fields! {
-    Conduct { windows: list, alerts: nested, hooks: nested }
+    Conduct { windows: list, alerts: nested, hooks: nested, health_checks: list }
+    HealthCheck { api_version, kind, namespace, name, label_selector, expr }
     Hooks {
         before_plan: list, after_plan: list, before_pool: list, after_pool: list, before_node: list, after_node: list
     }

@@ -122,6 +122,11 @@ pub(super) fn option_rules(policy: &Policy) -> Vec<Refusal> {
              --wait-for-jobs (`waitForJobs`) and --job-timeout (`jobTimeoutSeconds`)",
         ),
         (
+            policy.plain_drain && policy.new_pod_first,
+            "a plain drain does not wait for new pods. Hint: Remove either --plain-drain (`plainDrain`) or \
+             --new-pod-first (`newPodFirst`)",
+        ),
+        (
             policy.job_timeout_seconds == Some(0),
             "the time limit for Jobs is 0 s. Hint: Set --job-timeout to at least 1s",
         ),

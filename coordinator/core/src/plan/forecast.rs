@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};
+use liftlock_proto::v1::NewPodFirst;
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::plan::batches::batches;
@@ -132,6 +133,8 @@ pub struct PodGroup {
     pub empty_dir: bool,
     /// Whether annotations allow the eviction even without a controller, or with an `emptyDir`.
     pub safe_to_evict: bool,
+    /// Whether the workload's only pod can stay until its replacement is ready.
+    pub new_pod_first: NewPodFirst,
     /// The labels that a node must have to run these pods, such as `disk=ssd`.
     pub node_labels: Vec<String>,
     /// The only nodes on which the pods can run, because of a local volume or a scheduling rule;
@@ -219,6 +222,8 @@ pub enum Forbidden {
 pub enum Cause {
     /// The workload has only one ready pod.
     OneReplica,
+    /// Like [`Self::OneReplica`], but the workload could get its new pod first.
+    OldPodFirst,
     /// All ready pods of the workload are on the drained node and are evicted together.
     AllOnOneNode,
     /// The workload is a Job. An evicted pod of a Job loses its progress, even if the Job has pods

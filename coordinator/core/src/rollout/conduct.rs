@@ -1,5 +1,5 @@
-//! The maintenance windows, alerts and hooks of a rollout. These settings decide when a node's
-//! upgrade may start.
+//! The maintenance windows, alerts, health checks and hooks of a rollout. These settings decide
+//! when a node's upgrade may start.
 //!
 //! The settings are not part of the plan or its hash, so an operator may change them during the
 //! rollout. This is safe because they can only delay a node's upgrade. They cannot change the steps
@@ -8,6 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::rollout::alerts::AlertFilter;
+use crate::rollout::health_checks::HealthCheck;
 use crate::rollout::hooks::Hooks;
 use crate::rollout::window::Window;
 
@@ -28,10 +29,13 @@ pub struct Conduct {
     /// a pool or all nodes of the plan.
     #[serde(skip_serializing_if = "Hooks::is_default")]
     pub hooks: Hooks,
+    /// The conditions that objects of the cluster must meet before each node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub health_checks: Vec<HealthCheck>,
 }
 
 impl Conduct {
-    /// Whether no windows, alerts or hooks are set.
+    /// Whether nothing is set.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

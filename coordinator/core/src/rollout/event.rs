@@ -144,6 +144,11 @@ pub enum Event {
         /// longer compares any workload.
         worse: Option<Vec<WorkloadHealth>>,
     },
+    /// An operator has agreed that a node goes down although storage is degraded.
+    StorageAccepted {
+        /// The node's name.
+        node: NodeName,
+    },
     /// Settings were changed on a node after the rollout started. An operator has agreed that the
     /// node's upgrade may overwrite these changes.
     LossAccepted {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use liftlock_proto::name::NodeName;
+use liftlock_proto::strategy::Part;
 use liftlock_proto::workload::{WorkloadHealth, WorkloadName};
 use serde::{Deserialize, Serialize};
 
@@ -100,7 +101,12 @@ impl Rollout {
         now: impl IntoIterator<Item = WorkloadHealth>,
         is_moving: impl Fn(&WorkloadName) -> bool,
     ) -> Vec<WorkloadHealth> {
-        let away = self.unavailable_workers().len().try_into().unwrap_or(u32::MAX);
+        // A machine that has left keeps its Node until the end of the plan.
+        let left =
+            self.nodes().filter(|(planned, state)| planned.part() == Part::Leave && state.is_started());
+        let mut away = self.unavailable_workers();
+        away.extend(left.map(|(planned, _)| planned.name.clone()));
+        let away = away.len().try_into().unwrap_or(u32::MAX);
         // A plain drain does not wait for the pods that it has evicted.
         let counts =
             |name: &WorkloadName| name.is_daemon_set() || !(self.plan.policy.plain_drain || is_moving(name));

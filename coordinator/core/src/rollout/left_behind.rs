@@ -6,6 +6,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Purpose, Role};
 use liftlock_proto::step::Step;
 use liftlock_proto::strategy::Part;
+use liftlock_proto::workload::EXCLUDE_FROM_LOAD_BALANCERS;
 
 use crate::etcdctl::etcdctl;
 use crate::lists::listed_if_any;
@@ -223,7 +224,10 @@ impl Rollout {
 }
 
 fn uncordon(names: &str) -> String {
-    format!("Hint: To allow scheduling again, run `kubectl uncordon {names}`")
+    format!(
+        "Hint: To allow scheduling again, run `kubectl uncordon {names}`. Hint: If you use load balancers, also \
+         run `kubectl label nodes -l {EXCLUDE_FROM_LOAD_BALANCERS}=liftlock {EXCLUDE_FROM_LOAD_BALANCERS}-`"
+    )
 }
 
 /// Whether a new machine may have started `kubeadm join`. Always true during a rollback, because

@@ -19,6 +19,33 @@ use crate::plan::membership::Membership;
 use crate::rollout::path_progress::Stop;
 use crate::rollout::{NodeState, Phase, Rollout};
 
+/// Everything that a rollout sets in the cluster outside of leases. The default leaves no trace.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Marks {
+    /// The nodes that have the taint.
+    pub tainted: BTreeSet<NodeName>,
+    /// Whether Liftlock holds kured's lock.
+    pub kured_lock: bool,
+    /// The nodes whose drain may have stopped half way. No pod on them stays detached from its
+    /// Deployment.
+    pub stopped: BTreeSet<NodeName>,
+}
+
+impl Marks {
+    /// The marks that the cluster should have now. `taints` is whether the taint is turned on.
+    pub fn of(rollout: &Rollout, taints: bool) -> Self {
+        let has_stopped = |state: &NodeState| {
+            state.is_started() && !state.is_raised() && !matches!(state, NodeState::Leased { .. })
+        };
+        let stopped = rollout.nodes().filter(|(_, state)| has_stopped(state));
+        Self {
+            tainted: if taints { to_mark(rollout) } else { BTreeSet::new() },
+            kured_lock: rollout.wants_kured_lock(),
+            stopped: stopped.map(|(planned, _)| planned.name.clone()).collect(),
+        }
+    }
+}
+
 /// Returns the nodes that the scheduler should avoid: those that are not upgraded yet. Liftlock
 /// taints these nodes. The list is empty until the first node is upgraded, because a taint on every
 /// node would have no effect. The list is also empty after the rollout has ended, and during a

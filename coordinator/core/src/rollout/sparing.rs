@@ -134,6 +134,20 @@ impl Drain<'_> {
             return;
         }
         let released = released.entry(name.clone()).or_default();
+        let applies = workload.replicas.new_pod_first().applies(self.policy.new_pod_first);
+        if let ([only], 1) = (serving.as_slice(), ready)
+            && (applies || only.detached)
+            && !released.contains(&only.uid)
+        {
+            let refused = Some(workload.replicas.cannot_detach.as_str()).filter(|why| !why.is_empty());
+            if let Some(why) = refused.or(workload.hindrance()) {
+                advice.warnings.push(format!("{name} cannot get its new pod first. Cause: {why}"));
+            } else if workload.replicas.wanted.is_some_and(|wanted| wanted > 0) {
+                let why = format!("{name} must first get its new pod ready");
+                advice.spared.push(SparedPod { uid: only.uid.clone(), why, finishing: false, turns: 0 });
+                return;
+            }
+        }
         // A disruption budget may have delayed a pod whose turn it was. It keeps its turn.
         serving.sort_by_key(|pod| (!released.contains(&pod.uid), &pod.name));
         let (wanted, mut coming) = (workload.wanted(), self.on_their_way(workload, ready));

@@ -72,6 +72,9 @@ pub struct Rollout {
     /// The health of the workloads when the rollout started. It is dropped when the rollout ends.
     #[serde(default, skip_serializing_if = "Baseline::is_empty")]
     pub baseline: Baseline,
+    /// The nodes that an operator lets go down although storage is degraded.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub despite_storage: BTreeSet<NodeName>,
     /// The options that operators have added to the drains of single nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub drain_options: BTreeMap<NodeName, DrainOptions>,
@@ -341,6 +344,7 @@ impl Rollout {
             document: None,
             known_files: Arc::default(),
             baseline: Baseline::default(),
+            despite_storage: BTreeSet::new(),
             drain_options: BTreeMap::new(),
         }
     }

@@ -113,6 +113,10 @@ impl Rollout {
                     None => next.baseline = Baseline::default(),
                 }
             }
+            Event::StorageAccepted { node } => {
+                next.refuse_final()?;
+                next.despite_storage.insert(node.clone());
+            }
             Event::LossAccepted { node } => {
                 next.refuse_final()?;
                 Arc::make_mut(&mut next.known_files).remove(node);

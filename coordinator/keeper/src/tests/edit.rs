@@ -53,7 +53,7 @@ fn running_rollout_refuses_edits_that_would_change_its_plan() {
         (document("  policy: {drainTimeoutSeconds: 5}\n"), "spec.policy.drainTimeoutSeconds", "5"),
         (document("  policy: {accepted: [swap]}\n"), "spec.policy.accepted", "swap"),
     ] {
-        let allowed = "Only `spec.windows`, `spec.alerts` and the coordinator's hooks in `spec.hooks` can";
+        let allowed = "Only `spec.windows`, `spec.alerts`, `spec.healthChecks` and the coordinator's hooks";
         refused(&document, &[field, value, allowed, "liftlock abort"]);
     }
     refused(&document("  alerts: {ignore: [A]}\n"), &["no Prometheus is configured"]);

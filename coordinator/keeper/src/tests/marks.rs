@@ -39,6 +39,7 @@ fn running_with_marks() -> (Coordinator, Vec<Agent>) {
         agents.push(agent);
     }
     coordinator.apply();
+    assert_eq!(agents[0].marked(&coordinator, ""), (vec![], 0), "this order only takes kured's lock");
     prepare_all(&coordinator, &agents);
     assert_eq!(agents[0].grants().len(), 1);
     (coordinator, agents)
@@ -130,6 +131,7 @@ fn all_nodes_are_untainted_if_the_operator_disables_tainting() {
         assert_eq!(agent.marked(&coordinator, ""), (vec![], 0), "{}", agent.node);
     }
     coordinator.apply();
+    assert_eq!(agents[0].marked(&coordinator, ""), (vec![], 0), "this order only takes kured's lock");
     prepare_all(&coordinator, &agents);
     assert_eq!(agents[0].grants().len(), 1);
     agents[0].ends(&coordinator, 1, "");

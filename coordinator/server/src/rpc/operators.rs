@@ -188,6 +188,7 @@ impl OperatorService for Operators {
             raised_by_hand,
             terms: terms.map(Into::into),
             signer_keys: signer_keys.unwrap_or_default(),
+            knows_sparing: true,
         }))
     }
 
@@ -470,6 +471,9 @@ impl OperatorService for Operators {
                     credentials with which a node joins the cluster",
                 ));
             }
+            Kind::StartNewPods(_) => {
+                return Err(Status::permission_denied("only a drain may ask for new pods"));
+            }
             kind if starts_work(kind) => operator(&self.keeper, &request, [Right::Rollouts])?,
             _ => caller(&self.keeper, &request, READERS)?.subject.name,
         };
@@ -569,6 +573,7 @@ fn starts_work(asked: &Kind) -> bool {
         Kind::VerifyBackups(_)
         | Kind::CompareProtectedPaths(_)
         | Kind::RehearseSnapshot(_)
+        | Kind::StartNewPods(_)
         | Kind::Invite(_)
         | Kind::UpgradeAgent(_) => true,
     }

@@ -146,7 +146,7 @@ fn orders(proposal: v1::Proposal) -> Vec<u8> {
     let others = [
         Order::JoinAnswer(v1::JoinAnswer { fencing_token, outcome: invitation }),
         Order::CertificatePem("certificate".to_owned()),
-        Order::MarkNodes(v1::MarkNodes { id: 1, nodes: vec!["w1".to_owned()], pause_ms: 0 }),
+        Order::MarkNodes(v1::MarkNodes { id: 1, nodes: vec!["w1".to_owned()], ..v1::MarkNodes::default() }),
         Order::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token }),
         Order::LeaseRefused(v1::LeaseRefused { fencing_token, reason: "ended".to_owned() }),
         Order::TidyBackups(v1::TidyBackups::default()),

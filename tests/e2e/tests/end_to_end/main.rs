@@ -16,6 +16,7 @@ mod documents;
 mod forecast;
 mod fuzzed;
 mod gates;
+mod health;
 mod holds;
 mod hooks;
 mod install;

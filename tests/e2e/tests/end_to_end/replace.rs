@@ -6,9 +6,10 @@ use liftlock_standin::cluster::{Cluster, Shape};
 use liftlock_standin::fault::{Action, Fault, Point};
 use liftlock_standin::objects::text;
 
+use crate::health::set_volume;
 use crate::{
     LIMIT, PLAN, Printed, accepting, add_shop, below, ends, history, members, pause_at, reached, run,
-    shops_on, tree, until_connected,
+    shops_on, tree, until_connected, until_reason,
 };
 
 /// A cluster, and one machine that has not joined it.
@@ -167,4 +168,16 @@ async fn upgrade_plan_omits_a_machine_that_has_not_joined() {
         .await
         .must_contain(&["n1 takes the place of w1"]);
     assert_eq!(refused(&fleet, "cp1").await, ["no-other-control-plane"]);
+}
+
+// Invariant: HOLD-9
+#[tokio::test]
+async fn machine_joins_but_no_node_leaves_while_storage_is_degraded() {
+    let fleet = fleet(1, 2).await;
+    set_volume(&fleet, "degraded");
+    replace(&fleet, "w1", &[]).await;
+    until_reason(&fleet, "storage-degraded").await;
+    assert!(!fleet.cluster.node("n1").is_null() && !fleet.cluster.is_cordoned("w1"));
+    run(&fleet, &["retry", "w1"]).await;
+    replaced(&fleet, "w1").await;
 }

@@ -2,6 +2,7 @@
 
 use liftlock_fleet::Fleet;
 use liftlock_proto::v1::{NodePhase, OutputKind, Policy, Rollout, RolloutPhase};
+use liftlock_proto::workload::EXCLUDE_FROM_LOAD_BALANCERS;
 use liftlock_standin::cluster::Shape;
 use liftlock_standin::fault::Point;
 use liftlock_standin::objects::{Key, merge};
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     APPLY, LIMIT, PLAN, Printed, TO, add_shop, apply, despite_halts, ends, events, fails, is_at, leases_of,
-    node, policy, raised, restart_coordinator, run, shops_on, small_fleet, until, until_reason,
+    node, policy, raised, restart_coordinator, run, see, shops_on, small_fleet, until, until_reason,
     upgrade_until,
 };
 
@@ -224,4 +225,43 @@ async fn plan_shows_the_options_for_drains() {
         .must_contain(&["up to 300 s for Jobs with the labels \"app=backup\"", "without a drain: cp1"]);
     let forced = [&plan[..], &["--on-blocked", "cp1=force"]].concat();
     fails(&fleet, 3, &forced).await.must_contain(&["cp1, which is upgraded without a drain"]);
+}
+
+// Invariant: DRAIN-8
+#[tokio::test]
+async fn single_replica_gets_its_pod_back_after_an_abort_and_is_never_down() {
+    let mut fleet = shop_on_w1(1).await;
+    run(&fleet, &PLAN).await.must_contain(&["Deployment default/shop", "--new-pod-first"]);
+    fleet.cluster.set_starting_slowly("shop", true);
+    apply(&fleet, Policy { new_pod_first: true, drain_timeout_seconds: 10, ..policy() }).await;
+    until(&fleet, "w1 to wait", |rollout| waits_for_shop(rollout, "w1", "drain")).await;
+    let pods = |fleet: &Fleet| fleet.cluster.objects.list("pods", Some("default")).len();
+    see("the new pod", || pods(&fleet) == 2).await;
+    restart_coordinator(&mut fleet).await;
+    ends(&fleet, RolloutPhase::Halted).await;
+    run(&fleet, &["abort"]).await;
+    see("the end of the new pod", || pods(&fleet) == 1).await;
+    fleet.cluster.set_starting_slowly("shop", false);
+    fleet.cluster.cordon("w1", false);
+    apply(&fleet, Policy { new_pod_first: true, ..policy() }).await;
+    raised(&fleet, TO).await;
+    assert_eq!(fleet.cluster.lowest_ready("shop"), Some(1));
+}
+
+// Invariant: DRAIN-9
+#[tokio::test]
+async fn node_leaves_load_balancers_first_and_keeps_an_operators_label() {
+    let fleet = shop_on_w1(2).await;
+    fleet
+        .cluster
+        .apply("{kind: Service, metadata: {namespace: a, name: b}, spec: {type: LoadBalancer}}")
+        .unwrap();
+    fleet.cluster.label("cp1", EXCLUDE_FROM_LOAD_BALANCERS, "");
+    let label = |name| fleet.cluster.node(name)["metadata"]["labels"][EXCLUDE_FROM_LOAD_BALANCERS].clone();
+    apply(&fleet, policy()).await;
+    see("w1 to leave the balancers", || label("w1") == "liftlock").await;
+    fleet.cluster.label("w2", EXCLUDE_FROM_LOAD_BALANCERS, "");
+    assert_eq!(shops_on(&fleet, "w1"), 2);
+    raised(&fleet, TO).await;
+    assert_eq!([label("w1"), label("w2")], [Value::Null, json!("")]);
 }

@@ -79,7 +79,7 @@ pub fn authorize(
         "nodes" if reads && own_only && !own => {
             Err(refusal(user, request, ": node can only read its own Node object"))
         }
-        "nodes" if reads => Ok(()),
+        "nodes" | "services" if reads => Ok(()),
         "nodes" if request.name != node => Err(Failure::forbidden(format!(
             "nodes \"{}\" is forbidden: node \"{node}\" is not allowed to modify node \"{}\"",
             request.name, request.name

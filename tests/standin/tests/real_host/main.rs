@@ -71,6 +71,7 @@ impl Place {
         let tree = &machine.tree;
         fs::create_dir_all(tree.agent_state()).unwrap();
         let config = RealConfig {
+            api_detour: true,
             shortcuts: Shortcuts {
                 end_useless_api_server: true,
                 delete_outdated_mirror_pods: true,

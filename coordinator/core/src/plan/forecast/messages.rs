@@ -3,6 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use liftlock_proto::blocked::OnBlocked;
+use liftlock_proto::workload::NEW_POD_FIRST;
 
 use super::{Budget, Cause, Finding, FindingKind, Forbidden, UnschedulableReason};
 use crate::lists::counted;
@@ -76,6 +77,12 @@ impl Display for Finding {
                 f,
                 "{workload} will be down while its only ready pod moves to another node. This first happens \
                  when {node} is drained. Hint: To avoid the downtime, run a second pod"
+            ),
+            FindingKind::Downtime(Cause::OldPodFirst) => write!(
+                f,
+                "{workload} will be down while its only pod moves to another node. This first happens when \
+                 {node} is drained. Hint: If two pods may run for a moment, use --new-pod-first, or annotate the \
+                 Deployment with {NEW_POD_FIRST}=true"
             ),
             FindingKind::Downtime(Cause::AllOnOneNode) => write!(
                 f,

@@ -7,6 +7,7 @@ use std::mem::discriminant;
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
+use liftlock_proto::v1::NewPodFirst;
 
 use super::{Budget, Cause, FindingKind, Forbidden, PodGroup, Room, UnschedulableReason, Workloads};
 
@@ -87,6 +88,10 @@ impl<'a> SimulatedNode<'a> {
 
     fn of_workload(&self, group: &PodGroup) -> u32 {
         self.hosts.get(group.workload.as_str()).copied().unwrap_or_default()
+    }
+
+    fn fits(&self, node: &NodeName, group: &PodGroup) -> bool {
+        self.may_take(node, group) && self.satisfies_anti_affinity(group) && self.has_room(group)
     }
 
     fn may_take(&self, node: &NodeName, group: &PodGroup) -> bool {
@@ -258,6 +263,9 @@ impl<'a> Simulation<'a> {
             return met;
         }
         let (in_turn, at_first) = (!is_old && !policy.plain_drain, self.ready_before(&left));
+        if in_turn {
+            left.retain(|&id| !self.move_new_pod_first(id, policy));
+        }
         while !left.is_empty() {
             let before = if in_turn { at_first.clone() } else { self.ready_before(&left) };
             let mut had_turn = BTreeSet::new();
@@ -288,6 +296,30 @@ impl<'a> Simulation<'a> {
             self.reschedule_all(&mut met, left);
         }
         met
+    }
+
+    fn has_place_for(&self, group: &PodGroup) -> bool {
+        self.sites.iter().any(|(node, site)| site.fits(node, group))
+    }
+
+    /// Moves a pod without downtime, if its new pod comes first. Returns whether the pod has moved.
+    fn move_new_pod_first(&mut self, id: usize, policy: &Policy) -> bool {
+        let Some(group) = self.group(id) else { return false };
+        // The new pod counts as healthy too, so a budget that is just met allows one eviction.
+        let is_allowed = match group.budgets.as_slice() {
+            [] => true,
+            [only] => self.budgets.get(*only).is_some_and(|budget| budget.healthy >= budget.needed),
+            _ => false,
+        };
+        let moves = group.ready
+            && group.new_pod_first.applies(policy.new_pod_first)
+            && is_allowed
+            && self.has_place_for(group);
+        if moves {
+            self.force_delete(id);
+            self.reschedule(id);
+        }
+        moves
     }
 
     fn reschedule_all(&mut self, met: &mut Vec<DrainFinding>, gone: Vec<usize>) {
@@ -382,9 +414,7 @@ impl<'a> Simulation<'a> {
         if pod.place == Place::Gone {
             return None;
         }
-        let suits = self.sites.iter_mut().filter(|(node, site)| {
-            site.may_take(node, group) && site.satisfies_anti_affinity(group) && site.has_room(group)
-        });
+        let suits = self.sites.iter_mut().filter(|(node, site)| site.fits(node, group));
         // Like the default scheduler, prefer the nodes that are not `avoided`. Among them, choose
         // the node with the fewest pods of this workload. On a tie, choose the node with the most
         // free memory.
@@ -458,7 +488,13 @@ impl<'a> Simulation<'a> {
                 record_problem(met, group, FindingKind::Downtime(Cause::Interrupted));
             } else if group.ready && self.ready_of(&group.workload) == 0 {
                 let had = before.get(group.workload.as_str()).copied().unwrap_or_default();
-                let cause = if had == 1 { Cause::OneReplica } else { Cause::AllOnOneNode };
+                let cause = match had {
+                    1 if group.new_pod_first == NewPodFirst::ByPlan && self.has_place_for(group) => {
+                        Cause::OldPodFirst
+                    }
+                    1 => Cause::OneReplica,
+                    _ => Cause::AllOnOneNode,
+                };
                 let finding = (group.workload.clone(), had, FindingKind::Downtime(cause));
                 if !met.contains(&finding) {
                     met.push(finding);

@@ -342,6 +342,26 @@ fn forecast_reports_an_evicted_pod_that_fits_nowhere_because_of_anti_affinity() 
 }
 
 #[test]
+fn forecast_names_a_single_replica_that_could_get_its_new_pod_first() {
+    let single = |new_pod_first| PodGroup { new_pod_first, ..shop(&["w1"]) };
+    let could = on_two_workers(Vec::new(), vec![single(NewPodFirst::ByPlan)]);
+    assert_eq!(findings(&could), [(node("w1"), 1, FindingKind::Downtime(Cause::OldPodFirst))]);
+    let policy = Policy { new_pod_first: true, ..Policy::default() };
+    assert_eq!(met(&Path { first: plan(&["w1", "w2"], TO, &policy), onward: Vec::new() }, &could), []);
+    let guarded = PodGroup { budgets: vec![0], ..single(NewPodFirst::Always) };
+    assert_eq!(
+        findings(&on_two_workers(vec![budget(1, 1)], vec![guarded])),
+        [],
+        "the new pod meets the budget"
+    );
+    let tied = PodGroup { only_on: Some([node("w1")].into()), ..single(NewPodFirst::Always) };
+    assert_eq!(
+        findings(&on_two_workers(Vec::new(), vec![tied]))[0].2,
+        FindingKind::Downtime(Cause::OneReplica)
+    );
+}
+
+#[test]
 fn forecast_reports_downtime_if_a_drain_evicts_all_pods_of_a_workload_at_once() {
     let together = || shop(&["w1", "w1"]);
     let policy = Policy { plain_drain: true, ..Policy::default() };

@@ -36,6 +36,7 @@ mod planning;
 pub mod refusal;
 mod removed;
 pub mod request;
+pub mod storage;
 mod system;
 
 #[cfg(test)]
@@ -210,7 +211,7 @@ pub enum Verdict {
 
 /// All gates except [`LAST`]. The list follows the course of an upgrade: a gate comes first if its
 /// problem would make the upgrade fail first.
-pub static GATES: [&Gate; 51] = [
+pub static GATES: [&Gate; 52] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
     &planning::ON_BLOCKED,
@@ -241,6 +242,7 @@ pub static GATES: [&Gate; 51] = [
     &system::COREDNS_DEGRADED,
     &system::PODS,
     &system::KUBE_PROXIES,
+    &storage::DEGRADED,
     &admission::JOB,
     &admission::LONE_WEBHOOK,
     &certificates::EXPIRING,
@@ -274,7 +276,7 @@ pub fn all() -> impl Iterator<Item = &'static Gate> {
 
 /// Every gate that can refuse a plan or delay a node. The reference lists exactly these.
 pub fn listed() -> impl Iterator<Item = &'static Gate> {
-    all().chain(request::ALL.iter().copied()).chain([&request::WORKLOADS_WORSE])
+    all().chain(request::ALL.iter().copied()).chain(request::OF_ROLLOUTS)
 }
 
 /// The names of all gates that an operator can accept for an upgrade.
@@ -425,7 +427,8 @@ pub fn closed_before(
     situation: &Situation<'_>,
     policy: &Policy,
 ) -> Option<(&'static str, String)> {
-    let asked = all().filter(|gate| gate.when.is_before(role));
+    // `Hold::by_storage` checks storage, because it also knows the age of the report.
+    let asked = all().filter(|gate| gate.when.is_before(role) && gate.name != storage::DEGRADED.name);
     let mut refusals = asked.flat_map(|gate| gate.refusals(situation, policy, &mut Causes::new()));
     let closed = refusals.find(|refusal| !refusal.is_accepted(policy))?;
     Some((closed.rule, closed.message))

@@ -100,3 +100,24 @@ pub static WORKLOADS_WORSE: Gate = Gate {
     when: When::Between,
     check: GateCheck::Elsewhere,
 };
+
+/// The gate `health-checks`. It refuses a plan only if a check could never pass.
+pub static HEALTH_CHECKS: Gate = Gate {
+    name: "health-checks",
+    about: "the checks in `spec.healthChecks` pass (not shown by `liftlock gates`)",
+    acceptable: Acceptable::Never,
+    when: When::Between,
+    check: GateCheck::Elsewhere,
+};
+
+/// The gate `kured-lock`. It never refuses a plan.
+pub static KURED_LOCK: Gate = Gate {
+    name: "kured-lock",
+    about: "kured reboots no node, and cannot start to (not shown by `liftlock gates`)",
+    acceptable: Acceptable::Always,
+    when: When::Between,
+    check: GateCheck::Elsewhere,
+};
+
+/// The gates that have a state only during a rollout.
+pub static OF_ROLLOUTS: [&Gate; 3] = [&WORKLOADS_WORSE, &HEALTH_CHECKS, &KURED_LOCK];

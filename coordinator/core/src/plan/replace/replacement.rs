@@ -32,8 +32,15 @@ use crate::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE, end_memberships, join, 
 pub const NODE_IS_GONE: &str = gates::request::NODE_IS_GONE.name;
 
 /// The gates whose findings an operator can accept when a node is replaced.
-pub const ACCEPTABLE_GATES: [&str; 4] =
-    [API_OUTAGE, DRAIN_ONLY_NODE, gates::request::DRAIN_WILL_HALT.name, NODE_IS_GONE];
+pub const ACCEPTABLE_GATES: [&str; 7] = [
+    API_OUTAGE,
+    DRAIN_ONLY_NODE,
+    gates::request::DRAIN_WILL_HALT.name,
+    NODE_IS_GONE,
+    gates::request::KURED_LOCK.name,
+    gates::storage::DEGRADED.name,
+    gates::request::WORKLOADS_WORSE.name,
+];
 
 /// Makes a plan that replaces one node with another machine. The machine joins at the Kubernetes
 /// version that the cluster runs.
