@@ -11,6 +11,8 @@
 . "$HERE/lib/image-store.sh"
 . "$HERE/lib/sources.sh"
 . "$HERE/lib/rpm.sh"
+. "$HERE/lib/balancer.sh"
+. "$HERE/lib/registry.sh"
 . "$HERE/lib/kubeadm.sh"
 . "$HERE/lib/app.sh"
 . "$HERE/lib/checks.sh"

@@ -1,6 +1,16 @@
 # shellcheck shell=bash
-# The app that must answer during the whole upgrade, and its client, which runs in its own
-# container.
+# The apps that must answer during the whole upgrade, and the client of the apps, the API and DNS.
+
+# SLOW_APPS adds the apps `pair` and `single`. MUST_ANSWER lists the kinds of requests, besides those
+# to `app`, of which none may fail.
+SLOW_APPS='' MUST_ANSWER=()
+
+slow_app() { sed "s/NAME/$1/; s/REPLICAS/$2/; s/PORT/$3/" "$HERE/app/slow.yaml" | kubectl_ apply -f -; } # NAME REPLICAS PORT
+
+apps_ready() {
+  local name
+  for name in app ${SLOW_APPS:+pair single}; do kubectl_ rollout status deployment "$name" --timeout=180s; done
+}
 
 # app_manifest: prints the manifest of the app. If there is only one worker, the app may also run on
 # control planes
@@ -12,23 +22,31 @@ app_manifest() {
 
 app_start() {
   app_manifest | kubectl_ apply -f -
-  kubectl_ rollout status deployment app --timeout=120s
+  [ -z "$SLOW_APPS" ] || { slow_app pair 2 30081; slow_app single 1 30082; }
+  apps_ready
   within 60 "two healthy pods in the app's disruption budget" app_has_budget
 }
 
 app_has_budget() { [ "$(kubectl_ get poddisruptionbudget app -o 'jsonpath={.status.disruptionsAllowed}')" = 1 ]; }
 
-# client_start: starts the client after the app has answered through every node
+# client_start: starts the client in its own container. It counts only after everything has answered
+# once. It reaches the addresses of Services through the last node.
 client_start() {
-  local node ways=()
+  local node ways=() options=(--api "$(api_endpoint)" ${SLOW_APPS:+--slow-apps})
   # shellcheck disable=SC2046 # one word a node
-  for node in $(joined $(nodes)); do ways+=("$(node_address "$node"):30080"); done
-  container client --volume "$HERE/app:/srv/app:ro" --entrypoint sleep "$NODE_IMAGE" infinity
-  for node in "${ways[@]}"; do
-    within 60 "the app's answer through $node" on client curl --silent --fail --max-time 2 --output /dev/null "http://$node/"
-  done
-  docker rm --force --volumes "${PREFIX}client" > /dev/null
-  container client --volume "$HERE/app:/srv/app:ro" --entrypoint /srv/app/ask "$NODE_IMAGE" "${ways[@]}"
+  for node in $(joined $(nodes)); do ways+=("$(node_address "$node")"); done
+  ! has_coredns || options+=(--dns)
+  ((${#MUST_ANSWER[@]} == 0)) || options+=(--rate 4)
+  mkdir -p "$STATE/keys"
+  on cp1 cat "$CERTIFICATES/ca.crt" > "$STATE/keys/ca.crt"
+  on cp1 sed -nE 's/^ *client-(certificate|key)-data: //p' /etc/kubernetes/admin.conf | base64 --decode > "$STATE/keys/admin.pem"
+  # shellcheck disable=SC2016 # the shell in the container expands this
+  container client --cap-add NET_ADMIN --volume "$HERE/app:/srv/app:ro" --volume "$STATE/keys:/srv/keys:ro" --entrypoint sh "$NODE_IMAGE" -c '
+    ip route add 10.96.0.0/16 via "$0"
+    until /srv/app/ask --once "$@" > /run/last; do sleep 1; done
+    touch /run/counting
+    exec /srv/app/ask "$@"' "${ways[-1]}" "${options[@]}" "${ways[@]}"
+  (within 90 "the first answers to the client" on client test -e /run/counting) || die "$(on client cat /run/last)"
 }
 
 # client_stop: prints the failed requests to stderr, and the totals to stdout as a JSON object

@@ -1,18 +1,20 @@
 # shellcheck shell=bash
-# Makes the container images as archives for `ctr images import`, because the nodes cannot reach a
-# registry. No image builder is needed. Each version has one archive. It contains the app's image
-# and all images that `kubeadm config images list` prints.
+# Makes the container images as archives for `ctr images import`. No image builder is needed. Each
+# version has one archive. It contains the app's image and all images that
+# `kubeadm config images list` prints.
 #
 # Each image has two layers: the base (a static busybox) and the image's own files. The etcd image
-# has either the release that kubeadm asks for, or Debian's etcd. CoreDNS is a stand-in that answers
-# its health and readiness probes and exits on SIGTERM. So the cluster has no working DNS.
+# has either the release that kubeadm asks for, or Debian's etcd.
 
 APP_IMAGE=liftlock.test/app:1
 IMAGES_KEY=$(digest "${BASH_SOURCE[0]}" "$HERE"/images/*)
 SOMETIME=2021-01-13T13:20:00Z
+# Dozens of Go programs share a few processors. With these settings, they spend less time on waking
+# threads and collecting garbage.
+GO_SETTINGS=(GOMAXPROCS=1 GOGC=300)
 
 image_archive() { echo "$CACHE/$(image_archive_name "$1")"; } # VERSION
-image_archive_name() { echo "images-$IMAGES_KEY-$(made_from "$1" $(etcds "$1"))/$1.tar"; } # VERSION
+image_archive_name() { echo "images-$IMAGES_KEY-$(made_from "$1" $(etcds "$1") $(! has_coredns || echo coredns))/$1.tar"; } # VERSION
 
 images() { # VERSION...
   local version
@@ -57,8 +59,8 @@ image() {
   base=$added
   add_layer "$own"
   own=$added
-  config=$(printf '{"architecture":"amd64","os":"linux","created":"%s","config":{"Env":["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]%s},"rootfs":{"type":"layers","diff_ids":["sha256:%s","sha256:%s"]},"history":[{"created":"%s"},{"created":"%s"}]}' \
-    "$SOMETIME" "${entry:+,\"Entrypoint\":[\"$entry\"]}" "$base" "$own" "$SOMETIME" "$SOMETIME")
+  config=$(printf '{"architecture":"amd64","os":"linux","created":"%s","config":{"Env":[%s"PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]%s},"rootfs":{"type":"layers","diff_ids":["sha256:%s","sha256:%s"]},"history":[{"created":"%s"},{"created":"%s"}]}' \
+    "$SOMETIME" "$(printf '"%s",' "${GO_SETTINGS[@]}")" "${entry:+,\"Entrypoint\":[\"$entry\"]}" "$base" "$own" "$SOMETIME" "$SOMETIME")
   added=$(printf %s "$config" | sha256sum | cut -d' ' -f1)
   printf %s "$config" > "$work/archive/$added.json"
   printf '{"Config":"%s.json","RepoTags":["%s"],"Layers":["%s.tar","%s.tar"]}\n' "$added" "$ref" "$base" "$own" >> "$work/manifest"
@@ -123,7 +125,14 @@ debians_etcd_files() {
 }
 
 pause_files() { gcc -Os -static -o "$1/usr/local/bin/pause" "$HERE/images/pause.c"; }
-coredns_files() { install -m 755 "$HERE/images/coredns" "$1/usr/local/bin/"; mkdir "$1/www"; echo OK | tee "$1/www/health" > "$1/www/ready"; }
+coredns_files() {
+  install -m 755 "$HERE/images/coredns" "$1/usr/local/bin/"
+  mkdir "$1/www"
+  echo OK | tee "$1/www/health" > "$1/www/ready"
+  has_coredns || return 0
+  cp "$RELEASES/coredns" "$1/"
+  with_libraries "$1" "$1/coredns"
+}
 app_files() { install -m 755 "$HERE/images/app" "$1/usr/local/bin/"; }
 
 kube_proxy_files() {

@@ -49,9 +49,7 @@ kind: ClusterConfiguration
 kubernetesVersion: "$FROM"
 certificatesDir: "$CERTIFICATES"
 etcd: $(etcd_config)
-# The endpoint is the first control plane, without a load balancer. While this control plane is
-# upgraded, the other nodes cannot reach an API server.
-controlPlaneEndpoint: "$(node_address cp1):6443"
+controlPlaneEndpoint: "$(api_endpoint)"
 networking: {podSubnet: 10.244.0.0/16, serviceSubnet: 10.96.0.0/16}
 # The script node-boot gives each node its pod subnet, so the controller manager must not allocate
 # one.
@@ -60,6 +58,7 @@ controllerManager: {extraArgs: $(extra_arguments allocate-node-cidrs false)}
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 cgroupDriver: cgroupfs
+resolvConf: /run/pods-resolv.conf
 # Swap and the cgroup version are settings of the host. The nodes cannot change them.
 failSwapOn: false
 $(if cgroup_v1 && since 31 "$FROM"; then echo "failCgroupV1: false"; fi)
@@ -118,6 +117,8 @@ cluster_up() {
   say "starting $CONTROL_PLANES control planes and $WORKERS workers at $FROM"
   # shellcheck disable=SC2046 # one word a node
   together node_prepare $(nodes)
+  logged balancer-start balancer_start
+  [ -z "${REGISTRY:-}" ] || logged registry-start registry_start
   say "kubeadm init on cp1"
   logged kubeadm-init cluster_init "$key"
   JOIN=$(on cp1 kubeadm token create --print-join-command 2> "$LOGS/token.log")

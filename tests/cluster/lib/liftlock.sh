@@ -121,5 +121,6 @@ liftlock_logs() {
   for node in $(nodes); do
     on "$node" journalctl --no-pager --unit liftlock-agent --unit liftlock-agent-network > "$LOGS/agent-$node.log" 2>&1 || true
     on "$node" journalctl --no-pager --unit kubelet --lines 500 > "$LOGS/kubelet-$node.log" 2>&1 || true
+    on "$node" sh -c 'tail --lines 200 /var/log/pods/kube-system_*/*/*.log' > "$LOGS/pods-$node.log" 2>&1 || true
   done
 }

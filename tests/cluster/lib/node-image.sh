@@ -3,7 +3,8 @@
 # the kubelet calls, and the files in node/rootfs.
 
 NODE_PACKAGES=(systemd systemd-sysv dbus containerd runc containernetworking-plugins iptables iproute2 ethtool socat conntrack ebtables
-  kmod procps util-linux mount ca-certificates curl netbase etcd-client openssl)
+  kmod procps util-linux mount ca-certificates curl netbase etcd-client openssl
+  nftables haproxy keepalived docker-registry python3)
 NODE_KEY=$(find "$HERE/node" "${BASH_SOURCE[0]}" -type f -print0 | LC_ALL=C sort -z | xargs -0 cat | sha256sum | cut -c1-12)
 NODE_IMAGE=liftlock-cluster/node:$NODE_KEY
 

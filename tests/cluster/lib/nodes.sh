@@ -15,6 +15,8 @@ node_number() {
     repository) echo 6 ;;
     etcd) echo 7 ;;
     importer) echo 8 ;;
+    registry) echo 9 ;;
+    balancer) echo 10 ;;
     *) die "there is no node $1" ;;
   esac
 }
@@ -69,6 +71,7 @@ machine() {
   container "$name" --cap-add ALL --cap-drop SYS_RESOURCE \
     --security-opt seccomp=unconfined --security-opt apparmor=unconfined --security-opt systempaths=unconfined \
     --device-cgroup-rule 'a *:* rwm' --cgroupns private --stop-signal SIGRTMIN+3 \
+    "${GO_SETTINGS[@]/#/--env=}" --env "SYSTEMD_PROC_CMDLINE=${GO_SETTINGS[*]/#/systemd.setenv=}" \
     --tmpfs /run:exec --tmpfs /tmp:exec --volume /var --env "NODE_PODS=$(node_pods "$name")" "$@" "$NODE_IMAGE"
   within 60 "systemd on $name" on "$name" systemctl is-active --quiet dbus.socket
 }

@@ -70,6 +70,9 @@ etcd_of() {
 # etcd_programs RELEASE: prints the folder in which this release of etcd is unpacked
 etcd_programs() { echo "$RELEASES/etcd-$1-linux-amd64"; }
 
+# has_coredns: whether the cluster runs the real CoreDNS instead of a stand-in
+has_coredns() { [ -n "$RELEASES" ] && [ -x "$RELEASES/coredns" ]; }
+
 # releases_check VERSION...: dies unless the folder has everything for a cluster of these versions
 releases_check() {
   local version file

@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2034
-ABOUT="one of three etcd members is down: the plan is refused until this member runs again, so that no second member stops"
-CONTROL_PLANES=3
+ABOUT="one of three etcd members is down: the plan is refused until this member runs again, so that no second member stops. There is no load balancer, and the agent of cp1 dies while its clients take the detour"
+CONTROL_PLANES=3 BALANCER=none
 
 before() {
   on cp3 mv /etc/kubernetes/manifests/etcd.yaml /srv/etcd.yaml
@@ -17,3 +17,11 @@ before() {
 # Looks for the etcd process instead of sending a request, because etcd still answers connected
 # clients while it shuts down.
 member_is_down() { ! on cp3 pidof etcd; }
+
+fault() {
+  reaches cp1 drain
+  [[ $(answered_by cp1) =~ \.1[23]$ ]] || die "no other control plane answers for cp1"
+  on cp1 sh -c 'systemctl kill --signal=KILL liftlock-agent; systemctl stop liftlock-agent'
+  within 10 "cp1 to answer by itself" answers_itself cp1
+  on cp1 systemctl start liftlock-agent
+}
