@@ -244,7 +244,7 @@ async fn single_replica_gets_its_pod_back_after_an_abort_and_is_never_down() {
     fleet.cluster.set_starting_slowly("shop", false);
     fleet.cluster.cordon("w1", false);
     apply(&fleet, Policy { new_pod_first: true, ..policy() }).await;
-    raised(&fleet, TO).await;
+    ends(&fleet, RolloutPhase::Raised).await;
     assert_eq!(fleet.cluster.lowest_ready("shop"), Some(1));
 }
 
