@@ -1,6 +1,6 @@
 //! Tests what an upgrade does to workloads that have no disruption budget.
 
-use liftlock_fleet::Fleet;
+use liftlock_fleet::{Fleet, proofs};
 use liftlock_proto::v1::{NodePhase, OutputKind, Policy, Rollout, RolloutPhase};
 use liftlock_proto::workload::EXCLUDE_FROM_LOAD_BALANCERS;
 use liftlock_standin::cluster::Shape;
@@ -9,9 +9,9 @@ use liftlock_standin::objects::{Key, merge};
 use serde_json::{Value, json};
 
 use crate::{
-    APPLY, LIMIT, PLAN, Printed, TO, add_shop, apply, despite_halts, ends, events, fails, is_at, leases_of,
-    node, policy, raised, restart_coordinator, run, see, shops_on, small_fleet, until, until_reason,
-    upgrade_until,
+    APPLY, LIMIT, PLAN, Printed, TO, add_shop, apply, despite_halts, ends, events, fails, history, is_at,
+    leases_of, node, policy, raised, restart_coordinator, run, see, shops_on, small_fleet, until,
+    until_reason, upgrade_until,
 };
 
 async fn shop_on_w1(replicas: usize) -> Fleet {
@@ -245,6 +245,17 @@ async fn single_replica_gets_its_pod_back_after_an_abort_and_is_never_down() {
     fleet.cluster.cordon("w1", false);
     apply(&fleet, Policy { new_pod_first: true, ..policy() }).await;
     ends(&fleet, RolloutPhase::Raised).await;
+    proofs::everything_runs(&fleet, TO).unwrap();
+    proofs::holds_are_back(&fleet).unwrap();
+    proofs::one_lease_at_a_time(&history(&fleet).await).unwrap();
+    proofs::nobody_is_marked(&fleet).await.unwrap();
+    for (name, plans) in [("cp1", 1), ("w1", 2), ("w2", 1)] {
+        let backups = proofs::backups_of(&fleet, name).unwrap();
+        assert_eq!(backups.len(), plans, "{name}");
+        for backup in backups {
+            proofs::backup_is_whole(&backup, name == "cp1").unwrap();
+        }
+    }
     assert_eq!(fleet.cluster.lowest_ready("shop"), Some(1));
 }
 
