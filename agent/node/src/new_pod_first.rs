@@ -1,8 +1,8 @@
-//! Makes a Deployment with one replica start its new pod while the old one still serves. A control
-//! plane does this for the node that is drained, because a worker may not change pods.
+//! Makes a Deployment replace its last ready pod while this pod still serves. A control plane does
+//! this for the node that is drained, because a worker may not change pods.
 
 use liftlock_agent_host::{HostError, HostResult, Kube};
-use liftlock_proto::v1::{DescribeReplicas, ReplicaDescription, ReplicaState, StartNewPods};
+use liftlock_proto::v1::{DescribeReplicas, Replica, ReplicaDescription, ReplicaState, StartNewPods};
 
 /// Describes the node's workloads, and detaches the pods that are due. It is safe to repeat.
 ///
@@ -13,9 +13,7 @@ pub async fn start(kube: &dyn Kube, wanted: &StartNewPods) -> HostResult<Replica
     let mut described =
         kube.replicas(&DescribeReplicas { node: wanted.node.clone(), workloads: Vec::new() }).await?;
     for replicas in described.workloads.iter_mut().filter(|one| one.new_pod_first().applies(wanted.by_plan)) {
-        // If there is a second pod, the Deployment is already replacing the first one.
-        let mut alive = replicas.pods.iter_mut().filter(|pod| pod.state() != ReplicaState::Terminating);
-        let (Some(pod), None) = (alive.next(), alive.next()) else { continue };
+        let Some(pod) = last_pod(&mut replicas.pods, replicas.wanted.unwrap_or_default()) else { continue };
         let is_futile = !replicas.cannot_create.is_empty();
         if pod.detached && is_futile {
             // A budget with `maxUnavailable` allows no eviction while none of its pods has an owner.
@@ -32,4 +30,19 @@ pub async fn start(kube: &dyn Kube, wanted: &StartNewPods) -> HostResult<Replica
         }
     }
     Ok(described)
+}
+
+/// The only pod, or the ready one of two whose other pod is starting. `None` if there are more pods
+/// than `wanted`, because the Deployment is then replacing one already.
+fn last_pod(pods: &mut [Replica], wanted: u32) -> Option<&mut Replica> {
+    let mut alive = pods.iter_mut().filter(|pod| pod.state() != ReplicaState::Terminating);
+    match (wanted, alive.next(), alive.next(), alive.next()) {
+        (1, only, None, _) => only,
+        (2, Some(last), Some(other), None) | (2, Some(other), Some(last), None)
+            if other.state() == ReplicaState::Starting =>
+        {
+            Some(last)
+        }
+        _ => None,
+    }
 }

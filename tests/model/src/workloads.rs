@@ -66,7 +66,9 @@ impl Cluster {
         let pod = self.pods.get_mut(uid)?;
         pod.detached = false;
         let app = pod.app.clone();
-        self.pods.retain(|other, pod| pod.app != app || other == uid);
+        let others = self.pods.iter().filter(|(other, pod)| pod.app == app && *other != uid);
+        let surplus = others.min_by_key(|(_, pod)| (pod.state.terminating, pod.ready)).map(|(uid, _)| uid.clone());
+        self.pods.retain(|uid, _| Some(uid) != surplus.as_ref());
         Some(())
     }
 

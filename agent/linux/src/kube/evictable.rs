@@ -298,9 +298,12 @@ impl DrainForecastInput {
     }
 
     pub(super) fn add_deployment(&mut self, deployment: &Workload) {
-        let of = deployment.health("Deployment").workload;
-        self.new_pod_first
-            .insert((of.namespace, format!("{} {}", of.kind, of.name)), deployment.new_pod_first());
+        let health = deployment.health("Deployment");
+        // With more replicas, the new pod only saves time. It changes nothing that a forecast says.
+        if let (of, 1) = (health.workload, health.wanted) {
+            self.new_pod_first
+                .insert((of.namespace, format!("{} {}", of.kind, of.name)), deployment.new_pod_first());
+        }
     }
 
     pub(super) fn add_node(&mut self, node: Node) {

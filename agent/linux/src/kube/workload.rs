@@ -83,9 +83,9 @@ impl Workload {
         let surges =
             strategy.pointer("/rollingUpdate/maxSurge").is_some_and(|surge| surge != 0 && surge != "0%");
         match self.metadata.annotations.get(NEW_POD_FIRST) {
-            _ if *replicas != 1 || strategy.is_null() => NewPodFirst::Never,
+            _ if !(1..=2).contains(replicas) || strategy.is_null() => NewPodFirst::Never,
             Some(wish) if wish.eq_ignore_ascii_case("true") => NewPodFirst::Always,
-            None if surges && !template.spec.has_claims() => NewPodFirst::ByPlan,
+            None if *replicas == 1 && surges && !template.spec.has_claims() => NewPodFirst::ByPlan,
             _ => NewPodFirst::Never,
         }
     }

@@ -159,3 +159,16 @@ fn only_pod_stays_until_its_new_pod_is_ready_unless_there_is_no_room() {
         });
     }
 }
+
+#[test]
+fn two_replicas_on_one_node_move_in_the_time_of_one_if_an_extra_pod_is_allowed() {
+    for (allowed, starts) in [(false, 2), (true, 1)] {
+        let mut leased = with_app(2, 2, Duration::from_mins(1));
+        leased.twin.world().cluster.new_pod_first.extend(allowed.then(|| "app".to_owned()));
+        let started = leased.twin.world().now();
+        assert_eq!(leased.carry(&drain_step()), End::Done);
+        assert!(ready(&leased) >= 1);
+        assert_eq!(leased.carry(&UNCORDON), End::Done);
+        assert_eq!((ready(&leased), leased.since(started).as_secs() / 60), (2, starts));
+    }
+}

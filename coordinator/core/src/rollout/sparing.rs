@@ -135,7 +135,9 @@ impl Drain<'_> {
         }
         let released = released.entry(name.clone()).or_default();
         let applies = workload.replicas.new_pod_first().applies(self.policy.new_pod_first);
+        // Several replicas take turns, whether or not the last one's new pod has started early.
         if let ([only], 1) = (serving.as_slice(), ready)
+            && workload.wanted() <= 1
             && (applies || only.detached)
             && !released.contains(&only.uid)
         {
