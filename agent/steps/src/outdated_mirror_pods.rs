@@ -1,13 +1,12 @@
-//! Speeds up the start of the new kube-controller-manager and kube-scheduler by deleting their old
-//! mirror pods.
+//! Speeds up the start of new static pods by deleting their old mirror pods.
 //!
 //! When kubeadm replaces the manifest of a static pod, the kubelet stops the old pod at once. The
 //! kubelet then waits 10 to 15 s before it tries to start the new pod (`allowPodStart` in
 //! `pkg/kubelet/pod_workers.go`). At that time it also deletes the old mirror pod. If the agent
 //! deletes the mirror pod first, the kubelet skips the rest of this wait.
 //!
-//! The agent cannot speed up etcd and the API server in this way, because the API server is down
-//! while either of them restarts.
+//! For etcd and the API server, this works only if the kubelet uses a load balancer. The node's own
+//! API server does not answer while either of them restarts.
 //!
 //! A restart of the API server interrupts the kubelet's watch on pods. The agent deletes the mirror
 //! pods only after this watch works again. Otherwise the kubelet would not notice the deletion, and
@@ -18,15 +17,13 @@
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::{HostResult, PodState};
 
+use super::pending_mirror_pods::COMPONENTS;
 use super::static_pods::{has_changed, name_of, path_of};
-
-/// The components whose outdated mirror pods the agent deletes. They are listed in the order in
-/// which kubeadm upgrades them.
-const COMPONENTS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
 /// How long the kubelet may need to clean up after the old container stops. The agent waits this
 /// long before it deletes the mirror pod. Deleting it earlier would not make the new pod start
@@ -46,12 +43,12 @@ struct Old {
     mirror: PodState,
 }
 
-/// Deletes the mirror pods of the old kube-controller-manager and the old kube-scheduler. Each
-/// mirror pod is deleted only once, after kubeadm has replaced the component's manifest and the old
+/// Deletes each old mirror pod once, after kubeadm has replaced the component's manifest and the old
 /// container has stopped. A component is skipped if kubeadm replaced it before this function was
 /// called.
 pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
-    for old in find(cx).await? {
+    // No component waits for the one before it, because kubeadm may skip etcd.
+    let deletions = find(cx).await?.into_iter().map(|old| async move {
         if old.wait_until_stopped(cx).await? {
             let text = format!(
                 "deleting the mirror pod of the old {}, so that the new pod can start",
@@ -63,8 +60,9 @@ pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
             // `NodeDeclaredFeatures` is enabled.
             cx.host.kube.delete_pod(&cx.permit()?, &old.mirror, Some(Duration::ZERO)).await?;
         }
-    }
-    Ok(())
+        Ok(())
+    });
+    try_join_all(deletions).await.map(drop)
 }
 
 /// Records the state of the running static pods before kubeadm replaces their manifests.

@@ -29,7 +29,8 @@ use liftlock_agent_host::{HostError, MirrorPod, RunningContainer};
 use super::static_pods::name_of;
 
 /// The components for which kubeadm waits.
-const COMPONENTS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+pub(super) const COMPONENTS: [&str; 4] =
+    ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
 /// How often the agent asks the container runtime which containers run. The runtime has no call
 /// that waits for the start of a container.

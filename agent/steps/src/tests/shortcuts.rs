@@ -40,6 +40,15 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_the_static_pod_manifest() {
 }
 
 #[test]
+fn mirror_pod_of_etcd_is_deleted_only_if_the_kubelet_reaches_another_api_server() {
+    for (control_planes, deletions) in [(1, 0), (3, 1)] {
+        let twin = Twin::new(shape(control_planes, 1));
+        let (leased, _) = upgrade(Leased::new(&twin, "cp1", Role::FirstControlPlane));
+        assert_eq!(leased.count("delete kube-system/etcd-cp1"), deletions);
+    }
+}
+
+#[test]
 fn agent_leaves_mirror_pods_in_place_if_the_kubelet_is_not_watching_pods() {
     let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let much_later = leased.twin.world().now() + Duration::from_mins(10);
