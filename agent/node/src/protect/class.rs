@@ -27,6 +27,9 @@ pub enum Class {
 /// The folder with kubeadm's files.
 pub const KUBERNETES: &str = "/etc/kubernetes";
 
+/// The folder with the files of the network plug-in.
+pub const CNI: &str = "/etc/cni";
+
 /// The folder for logs. The agent treats a file of the class `live` as a log if the file is below
 /// this folder.
 pub const LOGS: &str = "/var/log";
@@ -38,7 +41,7 @@ pub const LOGS: &str = "/var/log";
 /// in as root.
 pub const DEFAULTS: [(&str, Class); 27] = [
     ("/data", Class::Live),
-    ("/etc/cni", Class::Sealed),
+    (CNI, Class::Sealed),
     ("/etc/default/kubelet", Class::Sealed),
     (KUBERNETES, Class::Managed),
     ("/etc/machine-id", Class::Sealed),

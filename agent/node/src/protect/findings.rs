@@ -9,7 +9,7 @@ use liftlock_agent_host::trees::{Entry, Hash, Kind, Name, PART, Place, Tree};
 use liftlock_agent_host::{Host, HostResult};
 use liftlock_proto::name::PlanId;
 
-use super::class::Class;
+use super::class::{CNI, Class};
 use super::compare::{self, Difference, Differences};
 use super::manifest::{Manifest, Protected, Slice, scan_path};
 use super::rules::{Rules, below, is_in_package_folder};
@@ -49,7 +49,7 @@ pub enum RepairAction {
     Follows,
     /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
-    /// Do not restore the file. The upgrade has no write access to this file, so somebody else must
+    /// Do not restore the file. The upgrade does not write this file, so somebody else must
     /// have changed the file on purpose.
     Left,
 }
@@ -129,12 +129,7 @@ pub async fn find(
         match rules.class_of(&tree.path).unwrap_or(tree.class) {
             Class::Except => {}
             Class::Sealed | Class::Managed if tree.class.is_compared() => {
-                // `written` says whether the upgrade may have written to this path. If the node's
-                // whole system was replaced, `written` is true for every path, because the new
-                // image may have files anywhere.
-                let written =
-                    came_back.is_some() || tree.class == Class::Managed || is_in_package_folder(&tree.path);
-                findings.extend(sealed(host, rules, manifest, tree, written).await?);
+                findings.extend(sealed(host, rules, manifest, tree, came_back.is_some()).await?);
             }
             // If a path's class changed to `sealed` or `managed` after its state was recorded, its
             // earlier content is unknown. So such a path is checked like a `live` path.
@@ -148,13 +143,13 @@ pub async fn find(
 }
 
 /// Finds the changes below a protected path that is classified as [`Class::Sealed`] or
-/// [`Class::Managed`]. `written` is true if the upgrade may write to this path.
+/// [`Class::Managed`]. `redeployed` is true if the node's whole system was replaced.
 async fn sealed(
     host: &Host,
     rules: &Rules,
     manifest: &Manifest,
     tree: &Protected,
-    written: bool,
+    redeployed: bool,
 ) -> HostResult<Vec<Finding>> {
     let now = scan_path(host, rules, &tree.path, tree.class, Some(Arc::clone(&tree.tree))).await?;
     // The comparison below skips nested paths that have their own protection rules. Collect these
@@ -171,9 +166,19 @@ async fn sealed(
         path: Place { root: tree.path.clone(), path: path.clone() }.display(),
         place: Place { root: host.layout.at(tree.path.as_str()), path: path.clone() },
         differences: found.clone(),
-        cure: if written { cures.of(path, found) } else { RepairAction::Left },
+        cure: if may_be_ours(tree, found, redeployed) { cures.of(path, found) } else { RepairAction::Left },
     };
     Ok(differences.iter().map(finding).collect())
+}
+
+/// Whether the upgrade may have caused these differences. A new system may have files anywhere.
+fn may_be_ours(tree: &Protected, found: &BTreeSet<Difference>, redeployed: bool) -> bool {
+    if tree.path.starts_with(CNI) {
+        // The network plug-in rewrites its files at any time, for example to renew its token. The
+        // import has already overwritten those that the new system brought along.
+        return redeployed && found.contains(&Difference::New);
+    }
+    redeployed || tree.class == Class::Managed || is_in_package_folder(&tree.path)
 }
 
 async fn check_live(

@@ -66,8 +66,8 @@ fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
     }
     let kept = if restored.iter().any(Finding::is_kept_aside) {
         format!(
-            ". Note: The changed versions are kept in {aside} on {}. Hint: If the changes were intended \
-             (made by you or your CNI plugin, for example), copy these versions back",
+            ". Note: The changed versions are kept in {aside} on {}. Hint: If the changes were intended, \
+             copy these versions back",
             cx.node
         )
     } else {

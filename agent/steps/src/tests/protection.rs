@@ -10,7 +10,7 @@ use liftlock_proto::step::Step;
 use super::every_step::same;
 use super::harness::{End, Leased, assert_contains_all, shape};
 
-const CNI: &str = "/etc/cni/net.d/10-flannel.conflist";
+const NETWORK: &str = "/etc/default/net.d/10-flannel.conflist";
 const CA: &str = "/etc/kubernetes/pki/ca.crt";
 const RULES: &str = "/etc/liftlock/protect.d/shop.conf";
 
@@ -19,9 +19,10 @@ fn worker() -> Leased {
     let leased = Leased::new(&Twin::new(shape(3, 2)), "w1", Role::Worker);
     leased.meddle(|machine| {
         machine.disk.put("/etc/machine-id", "0123456789abcdef\n", 0o444);
-        machine.disk.put(CNI, "{\"name\": \"cbr0\"}", 0o644);
+        machine.disk.put(NETWORK, "{\"name\": \"cbr0\"}", 0o644);
         machine.disk.put("/root/.ssh/authorized_keys", "ssh-ed25519 AAAA", 0o600);
         machine.disk.put(RULES, "/etc/default/shop\n", 0o644);
+        machine.disk.put("/etc/liftlock/protect.d/net.conf", "/etc/default/net.d\n", 0o644);
         machine.disk.put("/data/queue/offset", "1", 0o600);
         machine.disk.put("/etc/default/shop/large", vec![7; usize::try_from(TREE_LIMIT).unwrap()], 0o600);
         machine.disk.put("/etc/default/shop/small", "of the shop", 0o640);
@@ -56,8 +57,8 @@ fn remove(leased: &Leased, path: &str) {
 fn changed_protected_file_is_restored() {
     let mut leased = sealed();
     let before = leased.picture();
-    put(&leased, CNI, "{\"name\": \"other\"}", 0o666);
-    put(&leased, "/etc/cni/net.d/00-stray.conf", "{}", 0o644);
+    put(&leased, NETWORK, "{\"name\": \"other\"}", 0o666);
+    put(&leased, "/etc/default/net.d/00-stray.conf", "{}", 0o644);
     put(&leased, CA, "another authority", 0o644);
     assert_eq!(verify(&mut leased), End::Done);
     same(&leased, &before, "protected paths");
@@ -68,7 +69,7 @@ fn changed_protected_file_is_restored() {
         found.map(|(_, file)| String::from_utf8_lossy(&file.content).into_owned()).collect()
     });
     assert_eq!(found, ["{}", "{\"name\": \"other\"}", "another authority"]);
-    leased.reported(&format!("restored {CNI} (content changed, mode changed)"));
+    leased.reported(&format!("restored {NETWORK} (content changed, mode changed)"));
     let report = leased
         .log
         .lines()
@@ -76,7 +77,14 @@ fn changed_protected_file_is_restored() {
         .find(|line| line.contains("the agent has restored their earlier state"));
     assert_contains_all(
         &report.unwrap(),
-        &[backup.as_str(), "/found-", "copy these versions back", CNI, "00-stray.conf (newly created)", CA],
+        &[
+            backup.as_str(),
+            "/found-",
+            "copy these versions back",
+            NETWORK,
+            "00-stray.conf (newly created)",
+            CA,
+        ],
     );
 }
 
@@ -109,7 +117,7 @@ fn verification_fails_if_a_protected_file_cannot_be_restored() {
     let mut leased = sealed();
     put(&leased, "/etc/default/shop/small", "of another shop", 0o640);
     put(&leased, "/etc/default/shop/new", "", 0o640);
-    put(&leased, CNI, "{}", 0o644);
+    put(&leased, NETWORK, "{}", 0o644);
     let why = leased.fail("verify-protected-paths");
     assert_contains_all(
         &why,
@@ -119,9 +127,9 @@ fn verification_fails_if_a_protected_file_cannot_be_restored() {
             "`liftlock retry w1`",
         ],
     );
-    assert!(!why.contains(CNI), "{why}");
-    let cni = leased.read(CNI);
-    assert_eq!(cni.as_deref(), Some("{\"name\": \"cbr0\"}"), "restorable files must be restored");
+    assert!(!why.contains(NETWORK), "{why}");
+    let network = leased.read(NETWORK);
+    assert_eq!(network.as_deref(), Some("{\"name\": \"cbr0\"}"), "restorable files must be restored");
     put(&leased, RULES, "except /etc/default/shop/small\nexcept /etc/default/shop/new\n", 0o644);
     assert_eq!(verify(&mut leased), End::Done);
     put(&leased, "/etc/default/shop/large", "less", 0o600);
@@ -170,7 +178,7 @@ fn rollback_restores_a_protected_file_that_another_program_changed() {
     let before = leased.picture();
     let mut leased = leased.fork();
     leased.carry_until("kubeadm-upgrade-node");
-    put(&leased, CNI, "{}", 0o644);
+    put(&leased, NETWORK, "{}", 0o644);
     assert_eq!(leased.unwind_from(leased.position("install-kubeadm")), Ok(()));
     same(&leased, &before, "protected paths");
 }
@@ -222,4 +230,20 @@ fn failure_explains_five_changed_paths_and_counts_the_others() {
     assert_eq!(why.matches("(newly created)").count(), 5, "{why}");
     assert_contains_all(&why, &["the agent's log lists 2 more", "`liftlock retry w1`"]);
     leased.reported("/etc/default/shop/new7");
+}
+
+// Invariant: PROTECT-1
+#[test]
+fn network_plug_in_keeps_its_renewed_token_and_its_new_file() {
+    let files = ["/etc/cni/net.d/calico-kubeconfig", "/etc/cni/net.d/00-multus.conf"];
+    let mut leased = worker();
+    put(&leased, files[0], "old", 0o600);
+    leased.carry_until("install-kubeadm");
+    for file in files {
+        put(&leased, file, "new", 0o600);
+    }
+    assert_eq!(verify(&mut leased), End::Done);
+    leased.reported(files[0]);
+    assert_eq!(leased.unwind_from(leased.position("seal-protected-paths")), Ok(()));
+    assert_eq!(files.map(|file| leased.read(file).unwrap()), ["new", "new"]);
 }

@@ -9,7 +9,7 @@ use liftlock_standin::fault::{Fault, Point};
 
 use crate::{Printed, TO, ends, leases_of, node, raised, run, small_fleet, tree, upgrade_until};
 
-const CNI: &str = "/etc/cni/net.d/10-flannel.conflist";
+const FIREWALL: &str = "/etc/sysconfig/iptables";
 /// A file that the operator protects with a rule in [`RULES`]. The file is in a folder to which
 /// packages may write.
 const DATA: &str = "/etc/default/shop/orders";
@@ -19,7 +19,7 @@ const RULES: &str = "/etc/liftlock/protect.d/shop.conf";
 async fn in_the_middle(fleet: &Fleet) -> Fault {
     let tree = tree(fleet, "w1");
     for (path, content) in [
-        (CNI, "{}".to_owned()),
+        (FIREWALL, "{}".to_owned()),
         (DATA, "one\n".repeat(5 << 20)),
         (RULES, "/etc/default/shop\n".to_owned()),
         ("/root/notes", "before".to_owned()),
@@ -32,24 +32,24 @@ async fn in_the_middle(fleet: &Fleet) -> Fault {
 }
 
 // Invariant: PROTECT-1
-/// Three protected files change during the lease. The agent restores the CNI configuration. It
+/// Three protected files change during the lease. The agent restores the firewall's rules. It
 /// leaves the other two files as they are, because their changes cannot have come from the upgrade.
 #[tokio::test]
 async fn agent_restores_only_the_protected_files_that_the_upgrade_could_have_changed() {
     let fleet = small_fleet().await;
     let fault = in_the_middle(&fleet).await;
     let tree = tree(&fleet, "w1");
-    fs::write(tree.at(CNI), "{\"name\": \"another\"}").unwrap();
+    fs::write(tree.at(FIREWALL), "{\"name\": \"another\"}").unwrap();
     fs::write(tree.at("/root/notes"), "after").unwrap();
     fs::write(tree.at("/data/queue/offset"), "2").unwrap();
     fault.disarm().unwrap();
     raised(&fleet, TO).await;
-    assert_eq!(fs::read_to_string(tree.at(CNI)).unwrap(), "{}");
+    assert_eq!(fs::read_to_string(tree.at(FIREWALL)).unwrap(), "{}");
     assert_eq!(fs::read_to_string(tree.at("/root/notes")).unwrap(), "after");
     assert_eq!(fs::read_to_string(tree.at("/data/queue/offset")).unwrap(), "2");
     let history = run(&fleet, &["history"]).await;
     assert!(history.contains("/root/notes (content") && !history.contains("/data/queue"), "{history}");
-    run(&fleet, &["status"]).await.must_contain(&["Warning: w1 verify-protected-paths", CNI, "/found-"]);
+    run(&fleet, &["status"]).await.must_contain(&["Warning: w1 verify-protected-paths", FIREWALL, "/found-"]);
 }
 
 // Invariant: PROTECT-1

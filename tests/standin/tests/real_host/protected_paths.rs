@@ -86,7 +86,7 @@ impl Sealed {
     /// The description leaves out properties that no program can set, such as inode numbers.
     fn picture(&self) -> BTreeMap<Utf8PathBuf, String> {
         let mut picture = BTreeMap::new();
-        for path in ["/etc/cni", "/etc/default/shop"] {
+        for path in ["/etc/default/cni", "/etc/default/shop"] {
             describe(&self.at(path), &mut picture);
         }
         picture
@@ -136,7 +136,8 @@ fn set_xattr(path: &Utf8Path, name: &str, value: &[u8]) {
 /// and a sparse file. They also have different modes, an extended attribute and an old modification
 /// time.
 fn everything(node: &NodeTree) {
-    let cni = node.at("/etc/cni/net.d");
+    put(&node.at("/etc/liftlock/protect.d/cni.conf"), b"/etc/default/cni\n", 0o644);
+    let cni = node.at("/etc/default/cni/net.d");
     put(&cni.join("10-flannel.conflist"), b"{}", 0o640);
     put(&cni.join("a"), b"two names", 0o644);
     fs::hard_link(cni.join("a"), cni.join("b")).unwrap();
@@ -144,12 +145,12 @@ fn everything(node: &NodeTree) {
     let pipe = rustix::fs::FileType::Fifo;
     rustix::fs::mknodat(rustix::fs::CWD, cni.join("pipe").as_str(), pipe, rustix::fs::Mode::RUSR, 0).unwrap();
     set_xattr(&cni.join("10-flannel.conflist"), "user.note", b"ours");
-    let sparse = node.at("/etc/cni/root/sparse");
+    let sparse = node.at("/etc/default/cni/root/sparse");
     put(&sparse, b"", 0o600);
     let file = fs::File::options().write(true).open(&sparse).unwrap();
     std::os::unix::fs::FileExt::write_at(&file, b"end", 3 << 20).unwrap();
     file.set_modified(UNIX_EPOCH + Duration::from_secs(1_000_000_000)).unwrap();
-    put(&node.at("/etc/cni/root/.ssh/authorized_keys"), b"ssh-ed25519 AAAA", 0o600);
+    put(&node.at("/etc/default/cni/root/.ssh/authorized_keys"), b"ssh-ed25519 AAAA", 0o600);
     seal_shop(node);
     put(&node.at("/etc/default/shop/order"), b"1", 0o600);
 }
@@ -179,37 +180,42 @@ async fn agent_does_not_revert_user_edits_in_folders_that_are_read_only_for_the_
 async fn protected_files_are_restored_with_all_their_properties() {
     type Change = fn(&Sealed);
     let changes: [(&str, Change); 12] = [
-        ("content", |node| fs::write(node.at("/etc/cni/net.d/10-flannel.conflist"), "{...}").unwrap()),
+        ("content", |node| {
+            fs::write(node.at("/etc/default/cni/net.d/10-flannel.conflist"), "{...}").unwrap();
+        }),
         ("an editor's rename", |node| {
-            let file = node.at("/etc/cni/net.d/10-flannel.conflist");
+            let file = node.at("/etc/default/cni/net.d/10-flannel.conflist");
             put(&file.with_extension("new"), b"{}", 0o640);
             fs::rename(file.with_extension("new"), file).unwrap();
         }),
-        ("both hard links", |node| fs::write(node.at("/etc/cni/net.d/b"), "other").unwrap()),
+        ("both hard links", |node| fs::write(node.at("/etc/default/cni/net.d/b"), "other").unwrap()),
         ("one hard link replaced", |node| {
-            fs::remove_file(node.at("/etc/cni/net.d/a")).unwrap();
-            put(&node.at("/etc/cni/net.d/a"), b"other", 0o644);
+            fs::remove_file(node.at("/etc/default/cni/net.d/a")).unwrap();
+            put(&node.at("/etc/default/cni/net.d/a"), b"other", 0o644);
         }),
-        ("one hard link removed", |node| fs::remove_file(node.at("/etc/cni/net.d/b")).unwrap()),
+        ("one hard link removed", |node| fs::remove_file(node.at("/etc/default/cni/net.d/b")).unwrap()),
         ("a symbolic link", |node| {
-            fs::remove_file(node.at("/etc/cni/net.d/link")).unwrap();
-            symlink("/etc/shadow", node.at("/etc/cni/net.d/link")).unwrap();
+            fs::remove_file(node.at("/etc/default/cni/net.d/link")).unwrap();
+            symlink("/etc/shadow", node.at("/etc/default/cni/net.d/link")).unwrap();
         }),
         ("a file instead of a folder", |node| {
-            fs::remove_dir_all(node.at("/etc/cni/root/.ssh")).unwrap();
-            fs::write(node.at("/etc/cni/root/.ssh"), "").unwrap();
+            fs::remove_dir_all(node.at("/etc/default/cni/root/.ssh")).unwrap();
+            fs::write(node.at("/etc/default/cni/root/.ssh"), "").unwrap();
         }),
         ("a folder instead of a file", |node| {
-            fs::remove_file(node.at("/etc/cni/root/sparse")).unwrap();
-            put(&node.at("/etc/cni/root/sparse/x"), b"", 0o600);
+            fs::remove_file(node.at("/etc/default/cni/root/sparse")).unwrap();
+            put(&node.at("/etc/default/cni/root/sparse/x"), b"", 0o600);
         }),
-        ("a new file", |node| put(&node.at("/etc/cni/net.d/new/00.conf"), b"{}", 0o600)),
-        ("an attribute", |node| set_xattr(&node.at("/etc/cni/root/.ssh/authorized_keys"), "user.x", b"y")),
+        ("a new file", |node| put(&node.at("/etc/default/cni/net.d/new/00.conf"), b"{}", 0o600)),
+        ("an attribute", |node| {
+            set_xattr(&node.at("/etc/default/cni/root/.ssh/authorized_keys"), "user.x", b"y");
+        }),
         ("a mode", |node| {
-            fs::set_permissions(node.at("/etc/cni/root/.ssh"), fs::Permissions::from_mode(0o777)).unwrap();
+            fs::set_permissions(node.at("/etc/default/cni/root/.ssh"), fs::Permissions::from_mode(0o777))
+                .unwrap();
         }),
         ("everything removed", |node| {
-            for path in ["/etc/cni", "/etc/default/shop"] {
+            for path in ["/etc/default/cni", "/etc/default/shop"] {
                 fs::remove_dir_all(node.at(path)).unwrap();
             }
         }),
@@ -233,7 +239,7 @@ async fn protected_files_are_restored_with_all_their_properties() {
 #[ignore = "only root can change the owner of a file; .ci/run runs this test"]
 async fn protected_file_gets_its_original_owner_back() {
     let node = Sealed::new(everything).await;
-    let (before, key) = (node.picture(), node.at("/etc/cni/root/.ssh/authorized_keys"));
+    let (before, key) = (node.picture(), node.at("/etc/default/cni/root/.ssh/authorized_keys"));
     std::os::unix::fs::chown(&key, Some(1), Some(1)).unwrap();
     assert!(!node.is_as_sealed().await);
     node.verify().await.unwrap();
