@@ -76,6 +76,9 @@ pub enum Verb {
     /// Restores this node's saved files after its operating system was replaced.
     #[command(subcommand)]
     Redeploy(RedeployVerb),
+    /// Talks to this node's container runtime. `liftlock etcd restore` prints these commands.
+    #[command(subcommand)]
+    Runtime(RuntimeVerb),
     /// Writes the manual pages.
     Man {
         /// The folder for the manual pages. The folder is created if it does not exist.
@@ -100,6 +103,28 @@ pub enum RedeployVerb {
         /// command uses the setting `key-file` under [redeploy] in the configuration file.
         #[arg(long, value_name = "FILE")]
         key_file: Option<Utf8PathBuf>,
+        /// Options of every subcommand that works on this node.
+        #[command(flatten)]
+        node: NodeArgs,
+    },
+}
+
+/// The subcommands of `runtime`.
+#[derive(Debug, Subcommand)]
+pub enum RuntimeVerb {
+    /// Prints the IDs of the running containers in kube-system that have one of these names.
+    Running {
+        /// The name of a container, such as `etcd`.
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+        /// Options of every subcommand that works on this node.
+        #[command(flatten)]
+        node: NodeArgs,
+    },
+    /// Pulls an image, unless the node has it.
+    Pull {
+        /// The image's name with its tag.
+        image: String,
         /// Options of every subcommand that works on this node.
         #[command(flatten)]
         node: NodeArgs,

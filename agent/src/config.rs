@@ -88,9 +88,8 @@ pub struct Settings {
     /// longer answer requests. This saves about a minute. The default is true.
     #[arg(long, value_name = "BOOL")]
     pub end_useless_api_server: Option<bool>,
-    /// During an upgrade, delete the mirror pods of the old kube-controller-manager and the old
-    /// kube-scheduler. The kubelet then starts the new versions of both components about 10 s
-    /// earlier. The default is true.
+    /// During an upgrade, delete the mirror pods of the old static pods. The kubelet then starts
+    /// each new pod up to 10 s earlier. The default is true.
     #[arg(long, value_name = "BOOL")]
     pub delete_outdated_mirror_pods: Option<bool>,
     /// During an upgrade, set the phase of a new static pod to Running as soon as its containers

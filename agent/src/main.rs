@@ -10,7 +10,9 @@ use anyhow::{Context, Result, anyhow, bail};
 use camino::{Utf8Path, Utf8PathBuf};
 use clap::Parser;
 use clap_mangen::Man;
-use liftlock_agent::command_line::{Cli, JoinArgs, LogFormat, NodeArgs, RedeployVerb, Verb, command};
+use liftlock_agent::command_line::{
+    Cli, JoinArgs, LogFormat, NodeArgs, RedeployVerb, RuntimeVerb, Verb, command,
+};
 use liftlock_agent::config::{Config, Settings};
 use liftlock_agent::identity::{Enrolled, IdentityError, IdentityStore};
 use liftlock_agent::metrics;
@@ -64,6 +66,8 @@ fn main() -> ExitCode {
         Verb::Redeploy(RedeployVerb::Import { store, key_file, node }) => {
             with_runtime(import(store, key_file, node))
         }
+        Verb::Runtime(RuntimeVerb::Running { names, node }) => with_runtime(running(&names, node)),
+        Verb::Runtime(RuntimeVerb::Pull { image, node }) => with_runtime(pull(&image, node)),
         Verb::Man { dir } => manual(&dir),
     };
     if let Err(error) = result {
@@ -143,6 +147,15 @@ impl Start {
         let token_file = args.token_file.unwrap_or_else(|| config.token_file());
         let store = IdentityStore::new(Arc::clone(&disk), config.layout().state_dir.join("identity"));
         Ok(Self { config, disk, store, token_file })
+    }
+
+    /// This machine, whether or not it is enrolled.
+    fn host(&self) -> Result<liftlock_agent_host::Host> {
+        let node = match self.store.load()? {
+            Some(enrolled) => enrolled.node,
+            None => self.config.node_name(self.disk.as_ref())?,
+        };
+        Ok(liftlock_agent_linux::real_host::host(&self.config.host(node))?)
     }
 
     async fn enroll(&self, transport: &dyn Transport, clock: &dyn Clock) -> Result<Enrolled> {
@@ -377,13 +390,24 @@ fn read_token() -> Result<JoinToken> {
     Ok(line.parse()?)
 }
 
+async fn running(names: &[String], args: NodeArgs) -> Result<()> {
+    let mut running = Start::new(args)?.host()?.runtime.running().await?;
+    running.retain(|container| container.namespace == "kube-system" && names.contains(&container.name));
+    let printed = running.iter().try_for_each(|container| writeln!(io::stdout(), "{}", container.id));
+    printed.context("cannot write to the standard output")
+}
+
+async fn pull(image: &str, args: NodeArgs) -> Result<()> {
+    let runtime = Start::new(args)?.host()?.runtime;
+    if !runtime.has_image(image).await? {
+        runtime.pull(image).await?;
+    }
+    Ok(())
+}
+
 async fn facts(args: NodeArgs) -> Result<()> {
     let start = Start::new(args)?;
-    let node = match start.store.load()? {
-        Some(enrolled) => enrolled.node,
-        None => start.config.node_name(start.disk.as_ref())?,
-    };
-    let host = liftlock_agent_linux::real_host::host(&start.config.host(node))?;
+    let host = start.host()?;
     let facts = liftlock_agent::facts::as_json(
         &liftlock_agent::facts::gather(&host, &start.config.resources()).await,
     );

@@ -386,6 +386,7 @@ spec:
                       - container-runtime
                       - cgroup-v1
                       - swap
+                      - kubelet-state
                       - kubelet-ahead
                       - drift
                       - alerts-firing

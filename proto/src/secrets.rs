@@ -222,7 +222,8 @@ fn announces_value(before: &str, after: &str) -> bool {
     !is_file && (is_value || is_secret(name)) && !is_fencing_token(name, after)
 }
 
-fn is_secret(name: &str) -> bool {
+/// Whether the name of a flag or a variable says that its value is a secret.
+pub fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let has_secret = SECRETS.iter().any(|part| name.contains(part)) || name.ends_with("authorization");
     let has_key = name.contains("key") && name != "key" && name != "keys";
@@ -270,7 +271,7 @@ fn without_paths_of_urls(text: &str) -> String {
 
 /// Masks words that look random, such as API tokens. Image digests are not masked, because they are
 /// not secrets.
-fn without_random_words(text: &str) -> String {
+pub fn without_random_words(text: &str) -> String {
     let is_code = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '=' | '_' | '-');
     let mut shown = String::with_capacity(text.len());
     for part in text.split_inclusive(|c: char| !is_code(c)) {

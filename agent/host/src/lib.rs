@@ -50,7 +50,7 @@ pub use kube::{
 };
 pub use layout::Layout;
 pub use objects::Objects;
-pub use packages::Packages;
+pub use packages::{Packages, RefreshErrors};
 pub use runtime::{ContainerRuntime, ImageStore, RunningContainer, RuntimeEndpoint};
 pub use trees::Trees;
 
@@ -111,8 +111,7 @@ pub struct Shortcuts {
     /// Whether the agent may stop the old API server early, once that server can no longer answer
     /// requests.
     pub end_useless_api_server: bool,
-    /// Whether the agent may delete the mirror pod of the old controller-manager or scheduler after
-    /// that component has stopped.
+    /// Whether the agent may delete the mirror pod of an old static pod after it has stopped.
     pub delete_outdated_mirror_pods: bool,
     /// Whether the agent may report a new static pod as `Running`, instead of waiting for the
     /// kubelet to do so. The agent sets the mirror pod's phase as soon as all containers of the

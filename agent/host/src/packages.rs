@@ -10,6 +10,15 @@ use liftlock_proto::version::KubernetesVersion;
 use crate::lease::Permit;
 use crate::{HostResult, Lines};
 
+/// What went wrong when this agent process last refreshed the package lists.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RefreshErrors {
+    /// Why the package manager failed. A lock that another process holds does not count.
+    pub lists: Option<String>,
+    /// Why the search for repositories of later minor versions ended.
+    pub next_minor: Option<String>,
+}
+
 /// Downloads and installs kubeadm, kubelet and kubectl, and reports their versions.
 #[async_trait]
 pub trait Packages: Send + Sync {
@@ -32,6 +41,10 @@ pub trait Packages: Send + Sync {
     async fn held(&self) -> HostResult<Vec<String>>;
     /// Updates all package lists.
     async fn refresh(&self, lines: &dyn Lines) -> HostResult<()>;
+    /// The errors of the last [`Self::refresh`].
+    fn refresh_errors(&self) -> RefreshErrors {
+        RefreshErrors::default()
+    }
     /// Downloads the packages of kubeadm, kubelet and kubectl without installing them.
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()>;
     /// Returns the container images that kubeadm needs for `version`. To get this list, the method

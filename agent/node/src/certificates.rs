@@ -61,6 +61,17 @@ pub async fn leaves(host: &Host) -> HostResult<Vec<Certificate>> {
     Ok(found)
 }
 
+/// The certificates that expire over 30 days before that of the API server, although kubeadm could
+/// renew them. If kubeadm skips etcd, it also skips etcd's certificates.
+pub fn left_behind(leaves: &[Certificate]) -> impl Iterator<Item = &Certificate> {
+    const MARGIN_S: i64 = 30 * 24 * 3600;
+    let renewable = leaves.iter().filter(|leaf| leaf.missing_key.is_none());
+    let renewed = renewable.clone().find(|leaf| leaf.path.file_name() == Some("apiserver.crt"));
+    renewable.filter(move |leaf| {
+        renewed.is_some_and(|new| leaf.ends.timestamp() + MARGIN_S < new.ends.timestamp())
+    })
+}
+
 /// The CAs on this node, and when they expire.
 pub async fn authorities(host: &Host) -> HostResult<Vec<(Utf8PathBuf, ASN1Time)>> {
     let folder = control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?;
@@ -90,4 +101,22 @@ pub async fn read_expiry(host: &Host, path: &Utf8Path) -> HostResult<Option<ASN1
 fn not_after(pem: &[u8]) -> Option<ASN1Time> {
     let pem = Pem::iter_from_buffer(pem).next()?.ok()?;
     Some(pem.parse_x509().ok()?.validity().not_after)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_is_left_behind_if_it_ends_long_before_that_of_the_api_server() {
+        let leaves =
+            [("apiserver.crt", 365), ("admin.conf", 364), ("etcd/peer.crt", 20)].map(|(path, days)| {
+                let ends = ASN1Time::from_timestamp(days * 24 * 3600).unwrap();
+                Certificate { path: path.into(), ends, missing_key: None }
+            });
+        assert_eq!(
+            left_behind(&leaves).map(|leaf| leaf.path.as_str()).collect::<Vec<_>>(),
+            ["etcd/peer.crt"]
+        );
+    }
 }

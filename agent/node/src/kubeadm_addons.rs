@@ -22,7 +22,36 @@ pub const KUBE_PROXY: Addon = Addon { name: "kube-proxy", kind: "DaemonSet", plu
 /// The two add-ons that kubeadm installs.
 pub const ADDONS: [Addon; 2] = [COREDNS, KUBE_PROXY];
 
+/// The labels with which other tools mark their objects. `None` stands for every value. Kubespray
+/// sets the label of the add-on manager.
+const OWNER_LABELS: [(&str, Option<&str>); 2] =
+    [("app.kubernetes.io/managed-by", Some("Helm")), ("addonmanager.kubernetes.io/mode", None)];
+
+/// The name of the Service that kubeadm creates for `CoreDNS`.
+const DNS_SERVICE: &str = "kube-dns";
+
+/// Who has installed an add-on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Installed {
+    /// The cluster does not have the add-on.
+    Not,
+    /// The add-on is kubeadm's. This is its workload.
+    ByKubeadm(Value),
+    /// Another tool owns the add-on. The text is what shows this, such as a label.
+    ByOther(String),
+}
+
 impl Addon {
+    /// Finds out who owns the add-on. Fails if the API server does not answer.
+    pub async fn installed(&self, host: &Host) -> HostResult<Installed> {
+        let Some(workload) = self.read(host).await? else { return Ok(Installed::Not) };
+        let mut sign = owner_label(&workload);
+        if sign.is_none() && self.name == COREDNS.name {
+            sign = other_dns_service(&host.objects.list("/api/v1/namespaces/kube-system/services").await?);
+        }
+        Ok(sign.map_or(Installed::ByKubeadm(workload), Installed::ByOther))
+    }
+
     /// Reads the add-on's workload from the cluster. `None` if the workload does not exist, for
     /// example because the network plugin replaces kube-proxy.
     pub async fn read(&self, host: &Host) -> HostResult<Option<Value>> {
@@ -50,4 +79,23 @@ impl Addon {
             name: self.name.to_owned(),
         }
     }
+}
+
+fn owner_label(workload: &Value) -> Option<String> {
+    OWNER_LABELS.into_iter().find_map(|(label, wanted)| {
+        let value = workload.pointer("/metadata/labels")?.get(label)?.as_str()?;
+        wanted.is_none_or(|wanted| wanted == value).then(|| format!("it has the label {label}={value}"))
+    })
+}
+
+/// kubeadm would create its own Service, and fail because the address is taken.
+fn other_dns_service(services: &[Value]) -> Option<String> {
+    let serves_dns = |service: &&Value| {
+        let ports = service.pointer("/spec/ports").and_then(Value::as_array);
+        ports.into_iter().flatten().any(|port| port["port"] == 53)
+    };
+    let names = services.iter().filter(serves_dns).filter_map(|one| one.pointer("/metadata/name")?.as_str());
+    let names: Vec<&str> = names.collect();
+    let other = names.first().filter(|_| !names.contains(&DNS_SERVICE))?;
+    Some(format!("its Service is {other} instead of {DNS_SERVICE}"))
 }

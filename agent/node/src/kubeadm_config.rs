@@ -28,6 +28,8 @@ pub struct ClusterConfiguration {
     controller_manager: Component,
     scheduler: Component,
     etcd: Etcd,
+    dns: Addon,
+    proxy: Addon,
     image_repository: Option<String>,
     certificates_dir: Option<String>,
 }
@@ -45,6 +47,13 @@ struct Component {
     extra_envs: Vec<Named>,
     /// Only etcd has this field.
     data_dir: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Addon {
+    disabled: bool,
+    image_repository: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -100,6 +109,16 @@ impl ClusterConfiguration {
     /// The registry for Kubernetes' images.
     pub fn image_repository(&self) -> &str {
         self.image_repository.as_deref().unwrap_or("registry.k8s.io")
+    }
+
+    /// Whether kubeadm never writes this add-on: `coredns` or `kube-proxy`.
+    pub fn disables(&self, addon: &str) -> bool {
+        if addon == "coredns" { self.dns.disabled } else { self.proxy.disabled }
+    }
+
+    /// The registry for the image of `CoreDNS`.
+    pub fn dns_image_repository(&self) -> &str {
+        self.dns.image_repository.as_deref().filter(|own| !own.is_empty()).unwrap_or(self.image_repository())
     }
 
     /// The folder of the certificates, if the configuration names one.

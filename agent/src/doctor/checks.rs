@@ -135,6 +135,14 @@ async fn program(host: &Host, program: &str, node: &NodeName) -> Check {
 
 async fn packages(host: &Host) -> Check {
     const NAME: &str = "packages";
+    if let Some(why) = host.packages.refresh_errors().lists {
+        let fix = "repair the repositories. `liftlock versions` then refreshes the lists again";
+        return Check::failed(
+            NAME,
+            format!("the last refresh of the package lists failed. Cause: {why}"),
+            fix,
+        );
+    }
     let read = async {
         let source = host.packages.source().await?;
         host.packages.installed().await?;

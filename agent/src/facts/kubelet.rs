@@ -46,22 +46,57 @@ struct Flag {
     file: Utf8PathBuf,
 }
 
-async fn read(host: &Host) -> HostResult<KubeletFacts> {
-    let mut flags = Vec::new();
-    for file in flag_files(host).await? {
-        // Ignore a missing file, as the kubelet's systemd unit does.
-        let Some(text) = host.files.read(&host.layout.at(file.as_str())).await? else {
-            continue;
-        };
-        let given = flags_in(&String::from_utf8_lossy(&text));
-        flags.extend(given.into_iter().map(|(name, value)| Flag { name, value, file: file.clone() }));
+/// What the kubelet starts with after the upgrade.
+pub(super) struct Settings {
+    flags: Vec<Flag>,
+    layers: Vec<Layer>,
+}
+
+impl Settings {
+    pub(super) async fn read(host: &Host) -> HostResult<Self> {
+        let mut settings = Self { flags: Vec::new(), layers: Vec::new() };
+        let mut files = flag_files(host).await?;
+        for next in 0.. {
+            let Some(file) = files.get(next).cloned() else { break };
+            // Ignore a missing file, as the kubelet's systemd unit does.
+            let text = host.files.read(&host.layout.at(file.as_str())).await?.unwrap_or_default();
+            let text = String::from_utf8_lossy(&text);
+            let given = flags_in(&text).into_iter();
+            settings.flags.extend(given.map(|(name, value)| Flag { name, value, file: file.clone() }));
+            for named in text.lines().filter_map(|line| line.trim().strip_prefix("EnvironmentFile=")) {
+                let named = Utf8PathBuf::from(named.trim_start_matches('-'));
+                if named.is_absolute() && !files.contains(&named) {
+                    files.push(named);
+                }
+            }
+        }
+        let path =
+            settings.flag("--config").filter(|path| path.starts_with('/')).unwrap_or(KUBELET_CONFIGURATION);
+        settings.layers = layers(host, path.into(), settings.flag("--config-dir")).await?;
+        Ok(settings)
     }
-    let value =
-        |name: &str| flags.iter().rev().find(|flag| flag.name == name).map(|flag| flag.value.as_str());
-    let path = Utf8Path::new(
-        value("--config").filter(|path| path.starts_with('/')).unwrap_or(KUBELET_CONFIGURATION),
-    );
-    let layers = layers(host, path, value("--config-dir")).await?;
+
+    /// The last value of a flag.
+    pub(super) fn flag(&self, name: &str) -> Option<&str> {
+        self.flags.iter().rfind(|flag| flag.name == name).map(|flag| flag.value.as_str())
+    }
+
+    /// The value of a setting that is both a flag and a text field, and where it comes from.
+    pub(super) fn text(&self, flag: &str, field: &str) -> Option<(&str, &Utf8Path)> {
+        let by_flag = self.flags.iter().rfind(|one| one.name == flag).map(|one| (&*one.value, &*one.file));
+        by_flag.or_else(|| {
+            self.layers.iter().rev().find_map(|layer| {
+                let value =
+                    layer.configuration.others.get(field)?.as_str().filter(|text| !text.is_empty())?;
+                Some((value, &*layer.source))
+            })
+        })
+    }
+}
+
+async fn read(host: &Host) -> HostResult<KubeletFacts> {
+    let settings = Settings::read(host).await?;
+    let (Settings { flags, layers }, value) = (&settings, |name: &str| settings.flag(name));
     let setting = |name: &str, file: &Utf8Path| FileSetting { name: name.to_owned(), file: file.to_string() };
     let gates_of = |layer: &Layer| {
         let gates = layer.configuration.feature_gates.keys();
@@ -144,6 +179,8 @@ struct Configuration {
     feature_gates: BTreeMap<String, bool>,
     fail_swap_on: Option<bool>,
     fail_cgroup_v1: Option<bool>,
+    #[serde(flatten)]
+    others: BTreeMap<String, Value>,
 }
 
 /// A part of the kubelet's configuration. Later layers override earlier ones.

@@ -19,6 +19,7 @@ pub(crate) mod certificates;
 mod cluster;
 mod json;
 mod kubelet;
+mod kubelet_state;
 mod labels;
 mod machine;
 pub(crate) mod objects;
@@ -156,6 +157,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         hooks,
         not_joined,
         spares_workloads: true,
+        next_repository_unread: host.packages.refresh_errors().next_minor.unwrap_or_default(),
         room: Some(room),
     }
 }

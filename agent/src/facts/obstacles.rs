@@ -17,7 +17,7 @@ use serde_json::Value;
 const STATIC_PODS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
 /// Finds these obstacles to an upgrade of this node: stray manifests, expired certificates,
-/// unreadable files and full disks.
+/// unreadable files, full disks, outdated package lists and conflicts with the kubelet's state.
 ///
 /// # Errors
 ///
@@ -31,6 +31,11 @@ pub(crate) async fn find(host: &Host) -> HostResult<Vec<Obstacle>> {
         .map(|error| Obstacle { kind: ObstacleKind::UnreadableFile.into(), message: error.to_string() });
     obstacles.extend(unreadable);
     obstacles.extend(full_disks(host).await);
+    let unrefreshed = host.packages.refresh_errors().lists;
+    obstacles
+        .extend(unrefreshed.map(|message| Obstacle { kind: ObstacleKind::PackageLists.into(), message }));
+    // The facts about the kubelet already say why its settings cannot be read.
+    obstacles.extend(super::kubelet_state::conflicts(host).await.unwrap_or_default());
     Ok(obstacles)
 }
 

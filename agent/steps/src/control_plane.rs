@@ -9,6 +9,7 @@ use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure};
 use liftlock_agent_host::{HostError, HostResult};
 use liftlock_agent_node::backup::{Backup, KUBELET_FILES};
+use liftlock_agent_node::certificates;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::api::{RETRY_INTERVAL, retry_transient};
@@ -60,7 +61,7 @@ pub(super) async fn upgrade(
         kubeadm::require_space(cx, &backup).await?;
         wait_until_kubeadm_can_run(cx, &backup).await?;
         let patches = late_edits::patches(cx, &backup).await?;
-        command = kubeadm_addons::skip_absent(cx, version, command.patched(patches.as_deref())).await?;
+        command = kubeadm_addons::skip_unowned(cx, version, command.patched(patches.as_deref())).await?;
         etcd_folders::require_kept_by_kubeadm(cx, &backup).await?;
         if command.creates_job() {
             // Before 1.36, kubeadm waits only 15 s for its Job. A leader on this node could take
@@ -78,7 +79,24 @@ pub(super) async fn upgrade(
     static_pods::wait_until_like_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;
     static_pods::wait_for_own_api_server(cx).await?;
     etcd_witness::verify(cx).await?;
+    warn_of_old_certificates(cx).await?;
     Ok(Mark { version, seen: [].into() }.write(cx).await?)
+}
+
+async fn warn_of_old_certificates(cx: &Context) -> HostResult<()> {
+    let leaves = certificates::leaves(&cx.host).await?;
+    let old =
+        certificates::left_behind(&leaves).map(|leaf| format!("{} (expires on {})", leaf.path, leaf.ends));
+    let old = old.collect::<Vec<_>>().join(", ");
+    if !old.is_empty() {
+        let text = format!(
+            "kubeadm has not renewed these certificates: {old}. Hint: After the upgrade, run `kubeadm certs renew \
+             all` on {} and restart its static pods",
+            cx.node
+        );
+        cx.reporter.warn(cx.step, &text);
+    }
+    Ok(())
 }
 
 /// Waits until `kubeadm upgrade` can run: all control planes must be Ready, and the mirror pods of

@@ -12,9 +12,9 @@ use liftlock_agent_node::addons::difference::SERVER_SET_FIELDS;
 use liftlock_agent_node::backup::digest::FileDigest;
 use liftlock_agent_node::backup::index::Entry;
 use liftlock_agent_node::backup::{Backup, Folder, workloads};
-use liftlock_agent_node::kubeadm_addons::{ADDONS, Addon, KUBE_PROXY};
+use liftlock_agent_node::kubeadm_addons::{ADDONS, Addon, COREDNS, Installed, KUBE_PROXY};
 use liftlock_agent_node::yaml;
-use liftlock_proto::argv::{SKIP_PHASES_MIN_MINOR, without_addons};
+use liftlock_proto::argv::{SKIP_PHASES_MIN_MINOR, without_addons, without_coredns_checks};
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
@@ -47,26 +47,31 @@ pub(super) async fn is_absent(cx: &Context, addon: &Addon) -> HostResult<bool> {
     Ok(retry_transient(cx, || addon.read(&cx.host)).await?.is_none())
 }
 
-/// Prevents kubeadm from installing an add-on that the cluster does not have. For example, a
-/// cluster may have no kube-proxy because its network plugin does that work. Installing kube-proxy
-/// there would break the traffic to Services.
-pub(super) async fn skip_absent(
+/// Keeps kubeadm from writing an add-on that the cluster does not have, or that another tool owns.
+/// For example, a cluster may have no kube-proxy because its network plugin does that work.
+/// Installing kube-proxy there would break the traffic to Services.
+pub(super) async fn skip_unowned(
     cx: &Context,
     version: KubernetesVersion,
     command: Command,
 ) -> HostResult<Command> {
-    let mut absent = Vec::new();
+    let mut argv = command.argv;
     for addon in ADDONS {
-        if is_absent(cx, &addon).await? {
-            let (_, name) = addon.workload();
-            cx.reporter.line(
-                cx.step,
-                &format!("the cluster has no {name}, so the agent tells kubeadm not to add one"),
-            );
-            absent.push(addon.name);
+        let (_, name) = addon.workload();
+        let why = match retry_transient(cx, || addon.installed(&cx.host)).await? {
+            Installed::ByKubeadm(_) => continue,
+            Installed::Not => format!("the cluster has no {name}, so the agent tells kubeadm not to add one"),
+            Installed::ByOther(sign) => {
+                format!("the agent tells kubeadm to leave the {name} alone, because {sign}")
+            }
+        };
+        cx.reporter.line(cx.step, &why);
+        if addon.name == COREDNS.name {
+            argv = without_coredns_checks(argv);
         }
+        argv = without_addons(argv, version, &[addon.name]);
     }
-    Ok(Command { argv: without_addons(command.argv, version, &absent), ..command })
+    Ok(Command { argv, ..command })
 }
 
 /// Changes the kubeadm command of a rollback so that it skips kube-proxy. [`restore`] has already
@@ -94,10 +99,16 @@ pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFai
     let written_again = Mark::read(cx).await?.is_some_and(|mark| {
         Some(mark.version) == backup.index.cluster_version && mark.version.minor < SKIP_PHASES_MIN_MINOR
     });
+    // A change to another tool's add-on is that tool's own, unless kubeadm could not skip the add-on.
+    let can_skip = backup.index.cluster_version.is_some_and(|old| old.minor >= SKIP_PHASES_MIN_MINOR);
     for addon in ADDONS {
         let Some(json) = backup.read(cx, &workloads::file(&addon)).await? else { continue };
         let before: Value = serde_json::from_slice(&json)?;
-        let Some(now) = retry_transient(cx, || addon.read(&cx.host)).await? else { continue };
+        let now = match retry_transient(cx, || addon.installed(&cx.host)).await? {
+            Installed::ByOther(_) if can_skip => continue,
+            _ => retry_transient(cx, || addon.read(&cx.host)).await?,
+        };
+        let Some(now) = now else { continue };
         let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
         // Restore the add-on only if kubeadm has replaced it: either its images have changed, or
         // the rollback has rewritten the add-ons. In all other cases, keep any differences from the

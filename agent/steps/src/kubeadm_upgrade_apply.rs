@@ -123,7 +123,7 @@ impl StepRunner for KubeadmUpgradeApply {
             let back = self.rollback_command(earlier).patched(patches.as_deref());
             let back = kubeadm_addons::without_restored(cx, &backup, earlier, back).await?;
             etcd_witness::write_for_rollback(cx).await?;
-            kubeadm_addons::skip_absent(cx, earlier, back).await?.run(cx).await?;
+            kubeadm_addons::skip_unowned(cx, earlier, back).await?.run(cx).await?;
             control_plane::restore(cx, &backup).await?;
         }
         Ok(Mark::remove(cx).await?)

@@ -324,6 +324,12 @@ impl AgentReport {
         found.map(|one| one.message.as_str())
     }
 
+    /// Why the agent has found no repository for the minor of `version`, if it has looked for one.
+    pub fn repository_error(&self, version: KubernetesVersion) -> Option<&str> {
+        let is_later = self.offered.iter().all(|offered| offered.minor < version.minor);
+        self.findings.next_repository_unread.as_deref().filter(|_| is_later)
+    }
+
     /// Describes the package repository that the node needs in order to install `version`. Messages
     /// use this phrase. For v1.36.2, the phrase is `a repository that offers v1.36.2`. If the
     /// node's repositories have no v1.36 release at all, the phrase is `the repository of v1.36`.
@@ -361,6 +367,8 @@ pub struct NodeFindings {
     pub rewritten: RewrittenFiles,
     /// Why kubeadm cannot upgrade etcd in the folders that etcd uses now. `None` if it can.
     pub etcd_folder_refusal: Option<String>,
+    /// Why the agent could not read the repository of the next minor after those that it offers.
+    pub next_repository_unread: Option<String>,
 }
 
 impl Default for NodeFindings {
@@ -376,6 +384,7 @@ impl Default for NodeFindings {
             edits: None,
             rewritten: RewrittenFiles::new(),
             etcd_folder_refusal: None,
+            next_repository_unread: None,
         }
     }
 }
@@ -465,6 +474,12 @@ pub const UNREADABLE_FILE: &str = "unreadable-file";
 
 /// The name of the gate that checks whether the disks have enough free space for an upgrade.
 pub const DISK_SPACE: &str = "disk-space";
+
+/// The name of the gate that closes if a node cannot refresh its package lists.
+pub const PACKAGE_LISTS: &str = "package-lists";
+
+/// The name of the gate that closes if a kubelet would refuse one of its state files.
+pub const KUBELET_STATE: &str = "kubelet-state";
 
 /// A problem on a node that must be fixed before any upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]

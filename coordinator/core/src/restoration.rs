@@ -16,7 +16,7 @@ use liftlock_proto::argv::{self, Argv, RESTORE_MANIFESTS_DIR as ASIDE, RestoredM
 use liftlock_proto::name::NodeName;
 use liftlock_proto::version::KubernetesVersion;
 
-pub use self::tools::Tools;
+pub use self::tools::{RuntimeClient, Tools};
 
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
 /// The title of the first stage of every etcd restore. This stage installs missing programs and
@@ -55,6 +55,8 @@ pub struct Member {
     pub certificates: String,
     /// How to run etcd's tools on this node.
     pub tools: Tools,
+    /// How to reach the container runtime on this node.
+    pub runtime: RuntimeClient,
     /// The version of the API server on this node; `None` if the manifest does not show the
     /// version.
     pub control_plane: Option<KubernetesVersion>,
@@ -175,9 +177,10 @@ impl Situation {
         // All etcd members must end up with the same data. So use `--bump-revision` only if the
         // etcd tools on every member support this flag.
         let skip_revisions = self.members.iter().all(|member| member.tools.skip_revisions());
-        let prepare = |member: &Member| stage(PREPARE, member, member.tools.prepare_restore());
+        let prepare = |member: &Member| stage(PREPARE, member, member.tools.prepare_restore(member.runtime));
         let mut stages: Vec<Stage> = self.members.iter().map(prepare).collect();
-        stages.extend(self.members.iter().map(|member| stage("stop the control plane", member, stop())));
+        stages
+            .extend(self.members.iter().map(|member| stage("stop the control plane", member, stop(member))));
         let from = format!("root@{}:{}", snapshot.node, snapshot.path);
         let others = self.members.iter().filter(|member| member.node != snapshot.node);
         let bring = others.map(|other| {
@@ -270,7 +273,7 @@ impl Situation {
         let helper = self.members.iter().find(|other| other.node != *node && is_healthy(other))?;
         let prepare = |member: &Member| stage(PREPARE, member, member.tools.prepare_etcdctl());
         let mut stages = vec![prepare(member), prepare(helper)];
-        stages.push(stage("stop the control plane", member, stop()));
+        stages.push(stage("stop the control plane", member, stop(member)));
         let (gone, others): (Vec<_>, Vec<_>) = running
             .members
             .iter()
@@ -326,15 +329,14 @@ fn command(args: &[&str]) -> Argv {
 }
 
 /// The commands that move the manifests to another folder, so that the kubelet stops the pods.
-fn stop() -> Vec<Instruction> {
+fn stop(member: &Member) -> Vec<Instruction> {
     let manifests = CLIENTS.iter().chain(&["etcd.yaml"]).map(|manifest| format!("{MANIFESTS}/{manifest}"));
     let mut mv = vec!["mv".to_owned()];
     mv.extend(manifests.chain([format!("{ASIDE}/")]));
-    let running = command(&["crictl", "ps", "--quiet", "--name", "^(etcd|kube-apiserver)$"]);
     vec![
         run(&["mkdir", "--parents", "--mode=0700", ASIDE]),
         Instruction::Run(mv),
-        Instruction::Repeat(running, Until::PrintsNothing),
+        Instruction::Repeat(member.runtime.control_plane(), Until::PrintsNothing),
     ]
 }
 
@@ -401,6 +403,7 @@ mod tests {
             client_url: "https://[::1]:2379".to_owned(),
             data_dir: "/var/lib/etcd".to_owned(),
             certificates: "/etc/kubernetes/pki".to_owned(),
+            runtime: RuntimeClient::Agent,
             tools: match n {
                 1 => Tools::Installed("etcdctl 3.5.15".to_owned()),
                 2 => Tools::Missing("3.5.15".to_owned()),
@@ -582,7 +585,7 @@ mod tests {
         position(&restore, "cp3: ctr --namespace k8s.io run");
         assert!(restore[0].starts_with("cp2: (install etcdctl 3.5.15. "), "{}", restore[0]);
         situation.members[0].tools = Tools::Image("registry.k8s.io/etcd:3.6.4-0".to_owned());
-        assert_eq!(restored(&situation)[1], "cp1: crictl pull registry.k8s.io/etcd:3.6.6-0");
+        assert_eq!(restored(&situation)[1], "cp1: liftlock-agent runtime pull registry.k8s.io/etcd:3.6.6-0");
         let replace = replaced(&situation, "cp2");
         assert!(replace[0].starts_with("cp2: (install etcdctl 3.5.15. "), "{}", replace[0]);
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use liftlock_core::cluster::{
-    AgentReport, ClusterReport, ControlPlaneReport, DISK_SPACE, Drift, NodeObject, Obstacle, Redeploy,
-    UNREADABLE_FILE,
+    AgentReport, ClusterReport, ControlPlaneReport, DISK_SPACE, Drift, KUBELET_STATE, NodeObject, Obstacle,
+    PACKAGE_LISTS, Redeploy, UNREADABLE_FILE,
 };
 use liftlock_core::etcdctl::CERTIFICATES;
 use liftlock_core::plan::gates;
@@ -307,6 +307,8 @@ fn rule_of(kind: v1::ObstacleKind) -> &'static str {
         v1::ObstacleKind::CertificateExpired => "certificate-expired",
         v1::ObstacleKind::UnreadableFile => UNREADABLE_FILE,
         v1::ObstacleKind::DiskSpace => DISK_SPACE,
+        v1::ObstacleKind::PackageLists => PACKAGE_LISTS,
+        v1::ObstacleKind::KubeletState => KUBELET_STATE,
         v1::ObstacleKind::Unspecified => "obstacle",
     }
 }

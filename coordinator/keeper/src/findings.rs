@@ -43,6 +43,7 @@ pub(super) fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
             .map_or(Ok(BTreeMap::new()), |found| fact_unless_unread(&found.unread, addons(found))),
         edits: facts.edits.as_ref().map(|found| fact_unless_unread(&found.unread, edits(found))),
         rewritten: facts.rewritten.iter().map(rewritten).collect(),
+        next_repository_unread: Some(facts.next_repository_unread.clone()).filter(|why| !why.is_empty()),
         etcd_folder_refusal: Some(facts.etcd_folder_refusal.clone()).filter(|why| !why.is_empty()),
     }
 }

@@ -57,6 +57,16 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
             format!("replaced by {}", short(&plain(&edit.instead)))
         };
         let fate = match edit.fate {
+            Fate::LeftAlone => {
+                let fate = paint.paint(Tone::Notice, "not upgraded");
+                let _ = writeln!(
+                    text,
+                    "  {} belongs to another tool ({}): {fate}",
+                    edit.file,
+                    short(&edit.value)
+                );
+                continue;
+            }
             Fate::Kept => paint.paint(Tone::Good, "kept"),
             Fate::Replaced => paint
                 .paint(Tone::Notice, &format!("will be {instead}, to match the cluster's kubelet-config")),

@@ -62,6 +62,7 @@ pub fn kubeadm_upgrade_apply_rollback(version: KubernetesVersion, ignored: &[Str
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= SKIP_PHASES_MIN_MINOR {
+        argv = without_coredns_checks(argv);
         argv.push("--skip-phases=control-plane,kubelet-config,addon/coredns".to_owned());
     }
     argv
@@ -123,6 +124,8 @@ pub fn preflight_check_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
 }
 
+const IGNORE: &str = "--ignore-preflight-errors=";
+
 /// The name that stands for all preflight checks in `--ignore-preflight-errors`.
 const ALL: &str = "all";
 
@@ -140,11 +143,7 @@ fn ignore_preflight_errors(names: &[String]) -> Argv {
     if names.iter().any(|name| name.eq_ignore_ascii_case(ALL)) {
         names = vec![ALL];
     }
-    if names.is_empty() {
-        Argv::new()
-    } else {
-        vec![format!("--ignore-preflight-errors={}", names.join(","))]
-    }
+    if names.is_empty() { Argv::new() } else { vec![format!("{IGNORE}{}", names.join(","))] }
 }
 
 /// `kubeadm config images list` for a cluster's configuration. The parameter `kubeadm` is the path
@@ -175,6 +174,18 @@ pub fn with_patches(mut kubeadm: Argv, folder: Option<&str>) -> Argv {
 pub fn without_addons(mut kubeadm: Argv, version: KubernetesVersion, addons: &[&str]) -> Argv {
     if version.minor >= SKIP_PHASES_MIN_MINOR && !kubeadm.iter().any(|arg| arg == "phase") {
         kubeadm.extend(addons.iter().map(|addon| format!("--skip-phases=addon/{addon}")));
+    }
+    kubeadm
+}
+
+/// Makes `kubeadm upgrade apply` accept a `CoreDNS` that it could not upgrade. kubeadm checks this
+/// even if it skips the add-on. Other commands stay unchanged.
+pub fn without_coredns_checks(mut kubeadm: Argv) -> Argv {
+    if kubeadm.iter().any(|arg| arg == "apply") {
+        let lists = kubeadm.iter().filter_map(|arg| arg.strip_prefix(IGNORE));
+        let ignored: Vec<String> = lists.flat_map(|list| list.split(',')).map(str::to_owned).collect();
+        kubeadm.retain(|arg| !arg.starts_with(IGNORE));
+        kubeadm.extend(ignore_preflight_errors(&merge_checks(&ignored, &NEWER_COREDNS)));
     }
     kubeadm
 }

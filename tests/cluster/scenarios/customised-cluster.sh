@@ -7,6 +7,9 @@ before() {
   # Edit the Kubernetes objects first and the static pod manifests afterwards. The edit of etcd's
   # manifest restarts etcd, and the API server is then briefly unavailable.
   kubectl_ --namespace kube-system set resources deployment coredns --limits=memory=300Mi
+  kubectl_ --namespace kube-system patch deployment coredns --patch '{"spec": {"template": {"spec": {
+    "volumes": [{"name": "zones", "configMap": {"name": "zones", "optional": true}}],
+    "containers": [{"name": "coredns", "volumeMounts": [{"name": "zones", "mountPath": "/zones"}]}]}}}}'
   kubectl_ --namespace kube-system scale deployment coredns --replicas=3
   change_map coredns '.data.Corefile |= sub("cache 30"; "cache 60")'
   change_map kube-proxy '.data["config.conf"] |= sub("metricsBindAddress: .*"; "metricsBindAddress: 0.0.0.0:10249")'
@@ -38,7 +41,7 @@ before() {
   client_stop > /dev/null 2>&1
   client_start > /dev/null
 }
-EDITS="--bind-address kept, --listen-metrics-urls kept, --quota-backend-bytes kept, env[HTTPS_PROXY] kept, env[NO_PROXY] kept, maxPods kept, resources.limits.memory kept"
+EDITS="--bind-address kept, --listen-metrics-urls kept, --quota-backend-bytes kept, env[HTTPS_PROXY] kept, env[NO_PROXY] kept, maxPods kept, resources.limits.memory kept, volumeMounts[/zones] kept, volumes[zones] kept"
 
 # change_map NAME FILTER: changes a ConfigMap in kube-system with jq
 change_map() {
@@ -71,6 +74,7 @@ settings() {
   on cp1 curl --silent --fail "http://$(node_address w1):10249/proxyMode" && echo " says kube-proxy to others"
   kubectl_ --namespace kube-system get deployment coredns \
     -o 'jsonpath={.spec.template.spec.containers[0].resources.limits.memory}{" for each of "}{.spec.replicas}{" CoreDNS pods\n"}'
+  kubectl_ --namespace kube-system get deployment coredns -o 'jsonpath={..mountPath}' | grep -o /zones
   kubectl_ --namespace kube-system get configmap coredns -o 'jsonpath={.data.Corefile}' | grep -o 'cache [0-9]*'
   on cp1 sh -c 'tr "\0" "\n" < "/proc/$(pgrep --oldest kube-controller)/environ" | grep _PROXY | sort'
 }
@@ -79,6 +83,7 @@ etcd_server_quota_backend_bytes 8.589934592e+09
 ok says the scheduler to others
 iptables says kube-proxy to others
 300Mi for each of 3 CoreDNS pods
+/zones
 cache 60
 HTTPS_PROXY=http://proxy.invalid:3128
 NO_PROXY=*'

@@ -18,6 +18,8 @@ after() {
   liftlock etcd restore --cluster --accept data-loss -o json > "$LOGS/restoration.json"
   holds '.snapshot as $snapshot | .way == "restore-cluster" and ($refusal | names("data-loss") and names($snapshot.revision) and names($snapshot.taken_at))' \
     --rawfile refusal "$LOGS/refused.txt" < "$LOGS/restoration.json" || die "the refusal does not name the snapshot's revision and time"
+  # From 1.32 on, a node works without crictl.
+  ! since 32 "$TO" || on cp1 rm /usr/bin/crictl
   followed "$LOGS/restoration.json" true
   etcds_tools_back cp1
   within 120 "Ready nodes" kubectl_ wait --for=condition=Ready nodes --all --timeout=60s

@@ -67,7 +67,8 @@ impl Cluster {
         pod.detached = false;
         let app = pod.app.clone();
         let others = self.pods.iter().filter(|(other, pod)| pod.app == app && *other != uid);
-        let surplus = others.min_by_key(|(_, pod)| (pod.state.terminating, pod.ready)).map(|(uid, _)| uid.clone());
+        let surplus =
+            others.min_by_key(|(_, pod)| (pod.state.terminating, pod.ready)).map(|(uid, _)| uid.clone());
         self.pods.retain(|uid, _| Some(uid) != surplus.as_ref());
         Some(())
     }

@@ -8,7 +8,9 @@ use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::clean;
 use liftlock_agent_host::lease::Permit;
-use liftlock_agent_host::{Commands, Files, HostError, HostResult, Kube, Layout, Lines, Packages, Trees};
+use liftlock_agent_host::{
+    Commands, Files, HostError, HostResult, Kube, Layout, Lines, Packages, RefreshErrors, Trees,
+};
 use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::packages::{PackageFormat, PackageManager, PackageSource};
 use liftlock_proto::version::KubernetesVersion;
@@ -199,10 +201,22 @@ impl Packages for NodePackages {
     async fn refresh(&self, lines: &dyn Lines) -> HostResult<()> {
         let manager = self.chosen().await?;
         manager.admit().await?;
-        match manager.directory() {
-            Some(directory) => directory.offered().await.map(drop),
-            None => manager.refresh(lines).await,
+        if let Some(directory) = manager.directory() {
+            return directory.offered().await.map(drop);
         }
+        self.machine.refresh_errors().next_minor = None;
+        let refreshed = manager.refresh(lines).await;
+        let failure = match &refreshed {
+            Err(error) if error.is_command_failure() => Some(self.machine.explain(error).await),
+            Err(_) => return refreshed,
+            Ok(()) => None,
+        };
+        self.machine.refresh_errors().lists = failure;
+        refreshed
+    }
+
+    fn refresh_errors(&self) -> RefreshErrors {
+        self.machine.refresh_errors().clone()
     }
 
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()> {

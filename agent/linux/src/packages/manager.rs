@@ -2,14 +2,16 @@
 //! managers use it to access the node's files and to run commands.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::lease::Permit;
-use liftlock_agent_host::{Bounds, Commands, Files, HostError, HostResult, Layout, Limits, Lines};
-use liftlock_agent_node::packages::minor::{PerMinorSource, per_minor_sources};
+use liftlock_agent_host::{
+    Bounds, Commands, Files, HostError, HostResult, Layout, Limits, Lines, RefreshErrors,
+};
+use liftlock_agent_node::packages::minor::{PerMinorSource, key_renewal, per_minor_sources};
 use liftlock_agent_node::protect::rules::{Program, Rules};
 use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::packages::PackageManager;
@@ -134,13 +136,34 @@ pub(super) struct Machine {
     /// A lock that the agent holds while it uses the scratch folder or the copies of package source
     /// files.
     pub(super) scratch: Mutex<()>,
+    refresh_errors: std::sync::Mutex<RefreshErrors>,
 }
 
 impl Machine {
     pub(super) fn new(layout: Layout, files: Arc<dyn Files>, commands: Arc<dyn Commands>) -> Self {
         let asking = WaitingForLocks::for_queries(Arc::clone(&commands));
         let commands = WaitingForLocks::new(commands);
-        Self { layout, files, commands, asking, scratch: Mutex::new(()) }
+        Self {
+            layout,
+            files,
+            commands,
+            asking,
+            scratch: Mutex::new(()),
+            refresh_errors: std::sync::Mutex::default(),
+        }
+    }
+
+    pub(super) fn refresh_errors(&self) -> MutexGuard<'_, RefreshErrors> {
+        self.refresh_errors.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Describes a failed refresh, with the command that renews the repository's key if that helps.
+    pub(super) async fn explain(&self, error: &HostError) -> String {
+        let (error, sources) = (error.to_string(), self.per_minor_sources().await.unwrap_or_default());
+        match key_renewal(&sources, &error) {
+            Some(command) => format!("{error}. Hint: To renew the repository's key, run `{command}`"),
+            None => error,
+        }
     }
 
     pub(super) async fn ask(&self, argv: &Argv) -> HostResult<String> {
@@ -163,10 +186,13 @@ impl Machine {
     ) -> HostResult<bool> {
         match self.refresh(unit, argv, lines).await {
             Err(error) if error.is_command_failure() => {
-                lines.line(&format!(
+                let why = format!(
                     "the agent cannot read the package repository for v1.{minor}, so it lists only older \
-                     versions. Cause: {error}"
-                ));
+                     versions. Cause: {}",
+                    self.explain(&error).await
+                );
+                lines.line(&why);
+                self.refresh_errors().next_minor = Some(why);
                 Ok(false)
             }
             refreshed => refreshed.map(|()| true),

@@ -7,7 +7,7 @@ use liftlock_proto::argv;
 use liftlock_proto::v1::ManifestDrift;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::{FIRST_WITH_PATCHES, etcd};
+use super::{FIRST_WITH_PATCHES, etcd, masking};
 
 /// The time limit of `kubeadm upgrade diff`, which reads the configuration from the API and
 /// generates three manifests.
@@ -95,7 +95,7 @@ fn parse(diff: &str) -> Vec<Difference> {
             difference.made.push('\n');
         }
         if line.starts_with(['-', '+']) && difference.lines.len() < LINES {
-            difference.lines.push(line.trim_end().to_owned());
+            difference.lines.push(masking::line(line.trim_end()));
         }
     }
     found

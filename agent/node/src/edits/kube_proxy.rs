@@ -6,15 +6,25 @@
 use liftlock_proto::v1::EditFate;
 use serde_json::{Value, json};
 
-use super::{Compared, edit, pod};
+use super::Compared;
+use super::addon::Generated;
 
 /// The values that kubeadm writes into the `DaemonSet` of kube-proxy, plus the defaults that the
 /// API server adds. kubeadm's values come from cmd/kubeadm/app/phases/addons/proxy/manifests.go.
-fn generated() -> (Value, Value) {
+fn generated(registry: &str) -> Generated<'_> {
     let name = json!({"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}});
-    let pods =
-        json!({"nodeSelector": {"kubernetes.io/os": "linux"}, "tolerations": [{"operator": "Exists"}]});
+    let pods = json!({
+        "affinity": null,
+        "nodeSelector": {"kubernetes.io/os": "linux"},
+        "tolerations": [{"operator": "Exists"}],
+        "volumes": [
+            {"name": "kube-proxy", "configMap": {"name": "kube-proxy", "defaultMode": 420}},
+            {"name": "xtables-lock", "hostPath": {"path": "/run/xtables.lock", "type": "FileOrCreate"}},
+            {"name": "lib-modules", "hostPath": {"path": "/lib/modules", "type": ""}}
+        ],
+    });
     let container = json!({
+        "args": null,
         "command": [
             "/usr/local/bin/kube-proxy",
             "--config=/var/lib/kube-proxy/config.conf",
@@ -22,24 +32,19 @@ fn generated() -> (Value, Value) {
         ],
         "env": [{"name": "NODE_NAME", "valueFrom": name}],
         "resources": {},
+        "volumeMounts": [
+            {"name": "kube-proxy", "mountPath": "/var/lib/kube-proxy"},
+            {"name": "xtables-lock", "mountPath": "/run/xtables.lock"},
+            {"name": "lib-modules", "readOnly": true, "mountPath": "/lib/modules"}
+        ],
     });
-    (pods, container)
+    Generated { name: "kube-proxy", registry, pods, container }
 }
 
 /// Compares the `DaemonSet` with the one that kubeadm writes.
-pub(super) fn compare(daemon_set: &Value) -> Compared {
-    let pods = daemon_set.pointer("/spec/template/spec").unwrap_or(&Value::Null);
-    let mut containers = pods.get("containers").and_then(Value::as_array).into_iter().flatten();
-    let own = containers.find(|container| container["name"] == "kube-proxy").unwrap_or(&Value::Null);
-    let (made_pods, made_own) = generated();
-    let mut changes = Vec::new();
-    for (made, found) in [(&made_pods, pods), (&made_own, own)] {
-        for (field, before) in made.as_object().into_iter().flatten() {
-            pod::difference(before, found.get(field).unwrap_or(&Value::Null), field, &mut changes);
-        }
-    }
-    let lost = |(field, value): (String, Value)| edit(&field, &value, EditFate::Lost, &Value::Null);
-    Compared { edits: changes.into_iter().map(lost).collect(), patches: Vec::new() }
+pub(super) fn compare(daemon_set: &Value, registry: &str) -> Compared {
+    let (edits, _) = generated(registry).compare(daemon_set, EditFate::Lost);
+    Compared { edits, patches: Vec::new() }
 }
 
 #[cfg(test)]
@@ -53,7 +58,7 @@ mod tests {
 
     #[test]
     fn unchanged_kube_proxy_daemonset_is_not_reported_as_edited() {
-        let Compared { edits, .. } = compare(&real());
+        let Compared { edits, .. } = compare(&real(), "registry.k8s.io");
         assert!(edits.is_empty(), "{edits:?}");
     }
 
@@ -63,7 +68,7 @@ mod tests {
         let own = &mut found["spec"]["template"]["spec"]["containers"][0];
         own["resources"] = json!({"requests": {"memory": "64Mi"}});
         own["env"].as_array_mut().unwrap().push(json!({"name": "HTTPS_PROXY", "value": "http://proxy:3128"}));
-        let Compared { edits, .. } = compare(&found);
+        let Compared { edits, .. } = compare(&found, "registry.k8s.io");
         let reported: Vec<(&str, &str)> =
             edits.iter().map(|edit| (edit.setting.as_str(), edit.value.as_str())).collect();
         let requests = ("resources.requests", "{\"memory\":\"64Mi\"}");

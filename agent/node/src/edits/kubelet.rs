@@ -29,6 +29,21 @@ pub(super) fn compare(cluster: &Value, node: &Value) -> Compared {
     Compared { edits, patches }
 }
 
+/// The settings that only the cluster's configuration has, so that the upgrade brings them to this
+/// node. `above` is the path of the two objects, with its final dot.
+pub(super) fn arriving(cluster: &Value, node: &Value, above: &str) -> Vec<Edit> {
+    let mut edits = Vec::new();
+    for (name, given) in cluster.as_object().into_iter().flatten() {
+        let (setting, value) = (format!("{above}{name}"), &node[name]);
+        if given.is_object() {
+            edits.extend(arriving(given, value, &format!("{setting}.")));
+        } else if is_unset(value) && !is_unset(given) && !PER_NODE_FIELDS.contains(&setting.as_str()) {
+            edits.push(edit(&setting, &Value::Null, EditFate::Replaced, given));
+        }
+    }
+    edits
+}
+
 /// Returns the kubelet settings in `node` that differ from those in `earlier`. `node` is the node's
 /// configuration file, and `earlier` is an older copy of that file.
 pub(super) fn changed(earlier: &Value, node: &Value) -> Value {
@@ -137,6 +152,19 @@ mod tests {
         let own =
             json!({"evictionHard": {"memory.available": "500Mi"}, "maxPods": 250, "syncFrequency": "30s"});
         assert_eq!(patches[0].content, own);
+    }
+
+    #[test]
+    fn setting_that_only_the_config_map_has_is_reported() {
+        let (mut cluster, node) = real();
+        assert_eq!(arriving(&cluster, &node, ""), []);
+        cluster["cpuManagerPolicy"] = json!("static");
+        cluster["kubeReserved"] = json!({"cpu": "1"});
+        let found: Vec<String> = arriving(&cluster, &node, "")
+            .iter()
+            .map(|edit| format!("{}={}", edit.setting, edit.instead))
+            .collect();
+        assert_eq!(found, ["cpuManagerPolicy=static", "kubeReserved.cpu=1"]);
     }
 
     #[test]

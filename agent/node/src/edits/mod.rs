@@ -9,20 +9,23 @@ use liftlock_proto::v1::{Edit, EditFacts, EditFate, EditedFile};
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
-use crate::kubeadm_addons::{COREDNS, KUBE_PROXY};
+use crate::kubeadm_addons::{ADDONS, COREDNS, Installed};
 use crate::kubeadm_config::ClusterConfiguration;
 use crate::static_pod::StaticPod;
 use crate::yaml::parse;
 
+mod addon;
 mod coredns;
 pub mod diff;
 mod etcd;
 mod kube_proxy;
 mod kubelet;
+mod masking;
 mod pod;
 mod rewritten;
 use diff::Difference;
 pub use etcd::etcd_folder_refusal;
+use masking::without_passwords;
 pub use pod::KEYS;
 pub use rewritten::rewritten;
 
@@ -116,7 +119,9 @@ impl Edits {
         }
         let mut edits = Self::default();
         if let Some((cluster, node)) = kubelet_configurations(host).await? {
-            edits.add(KUBELET_CONFIGURATION, kubelet::compare(&cluster, &node));
+            let mut compared = kubelet::compare(&cluster, &node);
+            compared.edits.extend(kubelet::arriving(&cluster, &node, ""));
+            edits.add(KUBELET_CONFIGURATION, compared);
         }
         let Some(manifests) = manifests else { return Ok(Some(edits)) };
         let configuration = ClusterConfiguration::read(host).await?;
@@ -129,12 +134,20 @@ impl Edits {
         if let Some(found) = pod(host, "etcd", etcd::MANIFEST).await? {
             edits.add(etcd::MANIFEST, etcd::compare(&found, &configuration));
         }
-        if let Some(deployment) = COREDNS.read(host).await? {
-            let compared = coredns::compare(&deployment, kubeadm.minor);
-            edits.add(&COREDNS.workload().1.to_string(), compared);
-        }
-        if let Some(daemon_set) = KUBE_PROXY.read(host).await? {
-            edits.add(&KUBE_PROXY.workload().1.to_string(), kube_proxy::compare(&daemon_set));
+        for addon in ADDONS {
+            let compared = match addon.installed(host).await? {
+                Installed::Not => continue,
+                _ if configuration.disables(addon.name) => continue,
+                Installed::ByKubeadm(found) if addon.name == COREDNS.name => {
+                    coredns::compare(&found, kubeadm.minor, configuration.dns_image_repository())
+                }
+                Installed::ByKubeadm(found) => kube_proxy::compare(&found, configuration.image_repository()),
+                Installed::ByOther(sign) => {
+                    let owner = edit("owner", &sign.into(), EditFate::LeftAlone, &Value::Null);
+                    Compared { edits: vec![owner], patches: Vec::new() }
+                }
+            };
+            edits.add(&addon.workload().1.to_string(), compared);
         }
         Ok(Some(edits))
     }
@@ -210,7 +223,15 @@ pub fn not_kept(file: &EditedFile) -> impl Iterator<Item = String> {
     let now = |Edit { setting, value, .. }: &Edit| {
         if value.is_empty() { format!("{setting} (removed)") } else { format!("{setting}={value}") }
     };
-    file.edits.iter().filter(|edit| edit.fate() != EditFate::Kept).map(now)
+    file.edits
+        .iter()
+        .filter(|edit| !matches!(edit.fate(), EditFate::Kept | EditFate::LeftAlone) && !arrives(edit))
+        .map(now)
+}
+
+/// Whether the node lacks this setting, and gets it from the cluster's configuration.
+fn arrives(edit: &Edit) -> bool {
+    edit.fate() == EditFate::Replaced && edit.value.is_empty()
 }
 
 /// Converts the settings that operators have edited into facts for the coordinator. If `found` is
@@ -294,10 +315,15 @@ fn parse_pod(component: &str, path: &str, manifest: &[u8]) -> HostResult<Value> 
 /// Describes an edit in human-readable form, such as `the upgrade keeps maxPods=250`.
 pub fn describe(edit: &Edit) -> String {
     let Edit { setting, value, instead, .. } = edit;
+    if arrives(edit) {
+        return format!("the upgrade adds {setting}={instead} from the cluster's configuration");
+    }
     // The agent reports a removed setting and a setting with an empty value in the same way.
     if value.is_empty() {
         let fate = match edit.fate() {
-            EditFate::Kept | EditFate::Unspecified => "The upgrade keeps this edit".to_owned(),
+            EditFate::Kept | EditFate::LeftAlone | EditFate::Unspecified => {
+                "The upgrade keeps this edit".to_owned()
+            }
             EditFate::Replaced | EditFate::Lost if instead.is_empty() => {
                 "The upgrade undoes this edit".to_owned()
             }
@@ -318,6 +344,7 @@ pub fn describe(edit: &Edit) -> String {
         }
         EditFate::Lost if instead.is_empty() => format!("{now} will be lost: kubeadm removes it"),
         EditFate::Lost => format!("{now} will be lost: kubeadm sets the value to {instead}"),
+        EditFate::LeftAlone => format!("the upgrade leaves this object to its owner, because {value}"),
         EditFate::Kept | EditFate::Unspecified => format!("the upgrade keeps {now}"),
     }
 }
@@ -325,9 +352,9 @@ pub fn describe(edit: &Edit) -> String {
 fn edit(setting: &str, value: &Value, fate: EditFate, instead: &Value) -> Edit {
     Edit {
         setting: setting.to_owned(),
-        value: display_value(value),
+        value: display_value(&masking::value(setting, value)),
         fate: fate.into(),
-        instead: display_value(instead),
+        instead: display_value(&masking::value(setting, instead)),
     }
 }
 
@@ -342,23 +369,6 @@ fn display_value(value: &Value) -> String {
         Some((at, _)) => format!("{}…", text.get(..at).unwrap_or_default()),
         None => text,
     }
-}
-
-/// Removes user names and passwords from URLs, because the plan and the history must not contain
-/// them. The result looks like `http://…@proxy:3128`.
-fn without_passwords(text: &str) -> String {
-    let mut parts = text.split("://");
-    let mut masked = parts.next().unwrap_or_default().to_owned();
-    for rest in parts {
-        let end = rest.find(['/', ',', '"', ' ']).unwrap_or(rest.len());
-        let at = rest.get(..end).and_then(|authority| authority.rfind('@'));
-        masked.push_str("://");
-        if at.is_some() {
-            masked.push('…');
-        }
-        masked.push_str(rest.get(at.unwrap_or(0)..).unwrap_or_default());
-    }
-    masked
 }
 
 #[cfg(test)]
@@ -422,7 +432,7 @@ mod tests {
         for (text, end) in [
             (removed(EditFate::Kept, Value::Null), "keeps this edit"),
             (removed(EditFate::Lost, Value::Null), "undoes this edit"),
-            (removed(EditFate::Replaced, json!("true")), "undoes this edit and sets the value true"),
+            (removed(EditFate::Lost, json!("true")), "undoes this edit and sets the value true"),
         ] {
             assert_eq!(text, format!("--profiling was removed or left empty. The upgrade {end}"));
         }

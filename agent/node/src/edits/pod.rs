@@ -271,6 +271,23 @@ mod tests {
     }
 
     #[test]
+    fn flag_and_value_as_two_items_keep_the_value() {
+        let mut found = real();
+        command(&mut found).extend([json!("--terminated-pod-gc-threshold"), json!("30")]);
+        assert_eq!(compared(&found, &[]).1[0][0]["value"], "--terminated-pod-gc-threshold=30");
+    }
+
+    #[test]
+    fn token_of_a_probe_is_in_the_patch_but_not_in_the_report() {
+        let mut found = real();
+        found["spec"]["containers"][0]["livenessProbe"]["httpGet"]["httpHeaders"] =
+            json!([{"name": "Authorization", "value": "Bearer s3cret"}]);
+        let (edits, patches) = compared(&found, &[]);
+        assert!(edits[0].contains("Authorization") && !edits[0].contains("s3cret"), "{edits:?}");
+        assert!(patches[0].to_string().contains("Bearer s3cret"));
+    }
+
+    #[test]
     fn second_upgrade_does_not_duplicate_a_patched_flag() {
         let mut found = real();
         command(&mut found).push(json!("--bind-address=0.0.0.0"));

@@ -20,7 +20,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Collects all available information about this node's etcd. Errors are stored in the description.
 pub async fn describe(host: &Host) -> EtcdDescription {
-    let mut description = EtcdDescription::default();
+    let mut description = EtcdDescription { has_runtime_verb: true, ..EtcdDescription::default() };
     if let Err(error) = configured(host, &mut description).await {
         description.manifest_failure = error.to_string();
     }

@@ -10,9 +10,8 @@ use std::ops::Range;
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::{Files, HostResult, Layout};
 
-/// This package server has a separate repository for each Kubernetes minor version. The agent
-/// treats every URL on the server as such a repository, regardless of the URL's path.
-const HOST: &str = "pkgs.k8s.io";
+/// What apt prints about a signing key that has expired or is unknown, with gpgv and with sqv.
+const BAD_KEY: [&str; 4] = ["EXPKEYSIG", "NO_PUBKEY", "Expired on", "Missing key"];
 
 /// apt's main source file. apt also reads the source files in `/etc/apt/sources.list.d` (see
 /// [`FOLDERS`]).
@@ -79,6 +78,29 @@ pub fn switched_to_minor(files: &[PerMinorSource], minor: u16) -> Vec<PerMinorSo
     files.iter().filter_map(lead).collect()
 }
 
+/// The command that fetches the key of Kubernetes' apt repository again. `None` unless apt's
+/// `output` complains about this key, and the node keeps the key in a file.
+pub fn key_renewal(files: &[PerMinorSource], output: &str) -> Option<String> {
+    let is_about_key = |line: &&str| BAD_KEY.iter().any(|sign| line.contains(sign));
+    output.lines().filter(is_about_key).flat_map(str::split_whitespace).find_map(in_url)?;
+    files.iter().find_map(|file| {
+        let between_entries = if file.path.extension() == Some("sources") { "\n\n" } else { "\n" };
+        let content = file.content.replace('\r', "");
+        content.split(between_entries).find_map(|entry| {
+            let active = words(entry).filter(|(_, counts)| *counts);
+            let words: Vec<&str> = active.map(|(word, _)| word.trim_end_matches(separates)).collect();
+            // A password must not leave the node.
+            let url = words.iter().find(|word| in_url(word).is_some() && !word.contains('@'))?;
+            let is_field = |word: &str| word.trim_end_matches(':').eq_ignore_ascii_case("signed-by");
+            let keyring =
+                words.iter().skip_while(|word| !is_field(word)).skip(1).find(|word| !word.is_empty());
+            let keyring = keyring.map(Utf8Path::new).filter(|path| path.is_absolute())?;
+            let store = if keyring.extension() == Some("asc") { "" } else { "| gpg --dearmor --yes " };
+            Some(format!("curl -fsSL {}/Release.key {store}-o {keyring}", url.trim_end_matches('/')))
+        })
+    })
+}
+
 fn minors(content: &str) -> BTreeSet<u16> {
     words(content).filter(|(_, counts)| *counts).filter_map(|(word, _)| Some(in_url(word)?.1)).collect()
 }
@@ -139,14 +161,15 @@ fn switches_off(line: &str) -> bool {
 fn in_url(word: &str) -> Option<(Range<usize>, u16)> {
     let (scheme, rest) = word.trim_end_matches(separates).split_once("://")?;
     let (authority, path) = rest.split_once('/')?;
-    let host = authority.rsplit('@').next().and_then(|host| host.split(':').next())?;
     let mut at = scheme.len() + "://".len() + authority.len() + 1;
     let (mut before, mut last) = ("", "");
     for part in path.split('/') {
         // The path normally contains `core:/stable:`, but some mirrors omit the colons.
-        let is_stream = before.trim_end_matches(':') == "core" && last.trim_end_matches(':') == "stable";
+        // Other products on the same server, such as CRI-O, have a minor in their path too.
+        let is_stream = before.trim_end_matches(':') == "core"
+            && matches!(last.trim_end_matches(':'), "stable" | "prerelease");
         if let Some(digits) = part.strip_prefix("v1.")
-            && (is_stream || host == HOST)
+            && is_stream
             && digits.bytes().all(|byte| byte.is_ascii_digit())
             && let Ok(minor) = digits.parse()
         {
@@ -205,6 +228,24 @@ mod tests {
     }
 
     #[test]
+    fn key_is_renewed_only_if_apt_complains_about_that_of_kubernetes() {
+        let url = "https://pkgs.k8s.io/core:/stable:/v1.30/deb";
+        let expired =
+            |url: &str| format!("E: Failed to fetch {url}/InRelease  … invalid: EXPKEYSIG 234654DA");
+        let list = [file("k.list", LIST)];
+        assert_eq!(
+            key_renewal(&list, &expired(url)).unwrap(),
+            format!(
+                "curl -fsSL {url}/Release.key | gpg --dearmor --yes -o /etc/apt/keyrings/kubernetes-apt-keyring.gpg"
+            )
+        );
+        let sources = [file("k.sources", &format!("Signed-By: /other.gpg\n\n{SOURCES}Signed-By: /k.asc\n"))];
+        assert!(key_renewal(&sources, &expired(url)).unwrap().ends_with("/deb/Release.key -o /k.asc"));
+        assert_eq!(key_renewal(&list, &expired("http://mirror.example/debian")), None);
+        assert_eq!(key_renewal(&list, &format!("E: Failed to fetch {url}/InRelease  404")), None);
+    }
+
+    #[test]
     fn disabled_repository_is_ignored_and_not_changed() {
         let off = SOURCES.replace("v1.30", "v1.31") + "Enabled: no\n";
         let files = [file("a", &format!("{SOURCES}\n{off}"))];
@@ -225,7 +266,7 @@ mod tests {
     fn minor_version_is_read_from_the_url_of_a_repository() {
         for url in [
             "https://pkgs.k8s.io/isv:/kubernetes:/core:/stable:/v1.30/deb/",
-            "https://pkgs.k8s.io/anything/v1.30/deb/",
+            "https://pkgs.k8s.io/core:/prerelease:/v1.30/deb/",
             "https://user:word@mirror.example:8443/x/core:/stable:/v1.30/rpm/",
             "http://mirror.example/kubernetes-new/core/stable/v1.30/deb/",
             "file:///srv/core:/stable:/v1.30/deb",
@@ -235,6 +276,7 @@ mod tests {
         }
         for url in [
             "https://apt.kubernetes.io/",
+            "https://pkgs.k8s.io/addons:/cri-o:/stable:/v1.30/deb/",
             "https://mirror.example/v1.30/deb/",
             "https://mirror.example/core:/stable:/v1.30-rc/deb/",
             "https://mirror.example/core:/stable:/v1./deb/",

@@ -130,6 +130,30 @@ fn upgrade_does_not_add_kube_proxy_to_a_cluster_without_it() {
 }
 
 #[test]
+fn coredns_of_another_tool_is_left_alone_even_if_it_is_newer_than_kubeadms() {
+    const PATH: &str = "/apis/apps/v1/namespaces/kube-system/deployments/coredns";
+    for (service, manager) in [("coredns", "nobody"), ("kube-dns", "Helm")] {
+        let twin = cluster(minor(32), minor(33));
+        let mut theirs = twin.world().cluster.stored.get(PATH).unwrap().clone();
+        theirs["metadata"]["labels"]["app.kubernetes.io/managed-by"] = json!(manager);
+        theirs["spec"]["template"]["spec"]["containers"][0]["image"] = json!("shop.example/coredns:v1.99.0");
+        twin.world().cluster.stored.put(PATH, Some("helm"), theirs.clone());
+        let dns = json!({"metadata": {"name": service}, "spec": {"ports": [{"port": 53}]}});
+        twin.world().cluster.stored.put(
+            &format!("/api/v1/namespaces/kube-system/services/{service}"),
+            None,
+            dns,
+        );
+        let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(33));
+        leased.carry_all();
+        leased.reported("leaves this object to its owner");
+        assert_eq!(twin.world().cluster.stored.get(PATH).unwrap()["spec"], theirs["spec"]);
+        assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
+        assert_eq!(twin.world().cluster.stored.get(PATH).unwrap()["spec"], theirs["spec"]);
+    }
+}
+
+#[test]
 fn retry_and_rollback_work_after_an_agent_crash_in_a_cluster_without_kube_proxy() {
     let twin = cluster(minor(32), minor(33));
     assert!(twin.world().cluster.stored.remove("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy"));

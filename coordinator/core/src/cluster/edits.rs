@@ -35,6 +35,8 @@ pub enum Fate {
     Replaced,
     /// The setting is lost, because kubeadm cannot be configured to write it.
     Lost,
+    /// The whole object belongs to another tool. The value says what shows this.
+    LeftAlone,
 }
 
 impl Edit {
@@ -59,7 +61,9 @@ impl Edit {
     /// The setting with its current value, such as `--bind-address=0.0.0.0`. A removed setting is
     /// shown with the note `(removed)` instead of a value.
     pub fn describe_current(&self) -> String {
-        if self.value.is_empty() {
+        if self.value.is_empty() && self.fate == Fate::Replaced {
+            format!("{} (not set)", self.setting)
+        } else if self.value.is_empty() {
             format!("{} (removed)", self.setting)
         } else {
             format!("{}={}", self.setting, plain(&self.value))

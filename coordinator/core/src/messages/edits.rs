@@ -12,6 +12,7 @@ impl Edit {
         let fate = match message.fate() {
             v1::EditFate::Kept => Fate::Kept,
             v1::EditFate::Replaced => Fate::Replaced,
+            v1::EditFate::LeftAlone => Fate::LeftAlone,
             v1::EditFate::Lost | v1::EditFate::Unspecified => Fate::Lost,
         };
         let v1::Edit { setting, value, fate: _, instead } = message;
@@ -26,6 +27,7 @@ impl Edit {
             Fate::Kept => v1::EditFate::Kept,
             Fate::Replaced => v1::EditFate::Replaced,
             Fate::Lost => v1::EditFate::Lost,
+            Fate::LeftAlone => v1::EditFate::LeftAlone,
         };
         v1::PlannedEdit {
             path: file,

@@ -4,7 +4,7 @@
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 
-use crate::restoration::{Member, Running, RunningMember, Situation, Tools};
+use crate::restoration::{Member, Running, RunningMember, RuntimeClient, Situation, Tools};
 
 impl Situation {
     /// Adds the etcd member of the control plane `node`. `etcd` is the description that the node's
@@ -21,6 +21,7 @@ impl Situation {
             data_dir: etcd.data_dir,
             certificates: or(etcd.certificates_dir, "/etc/kubernetes/pki"),
             tools: Tools::of(etcd.tool, etcd.image, or(etcd.version, &etcd.configured_version)),
+            runtime: if etcd.has_runtime_verb { RuntimeClient::Agent } else { RuntimeClient::Crictl },
             control_plane: etcd.control_plane_version.parse().ok(),
         });
         if !etcd.unreachable.is_empty() {

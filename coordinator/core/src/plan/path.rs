@@ -481,7 +481,7 @@ impl StopVersion {
         let approved = for_all.iter().rev().find(|version| catalogue.allows(**version)).copied();
         approved.ok_or_else(|| {
             let (rule, why) = if for_all.is_empty() {
-                (&gates::VERSION_NOT_OFFERED, not_offered(&offers, minor))
+                (&gates::VERSION_NOT_OFFERED, not_offered(report, &offers, minor))
             } else {
                 (&gates::OFF_CATALOGUE, not_approved(&for_all, catalogue, minor))
             };
@@ -520,13 +520,20 @@ fn offers<'a>(
 
 /// Explains why the nodes' package repositories have no release of this minor version in common,
 /// and says what to do.
-fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
+fn not_offered(report: &ClusterReport, offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     let minor_name = minor.minor_name();
     let without = offers.iter().filter(|(_, offered)| offered.is_empty());
+    let cause = without.clone().find_map(|(name, _)| {
+        Some(format!(
+            ". Cause: on {name}, {}",
+            report.nodes.get(*name)?.agent.as_ref()?.repository_error(minor)?
+        ))
+    });
+    let cause = cause.unwrap_or_default();
     if let Some(without) = listed_if_any(without.map(|(name, _)| name)) {
         return format!(
             "the package repositories of {without} do not offer {minor_name} of kubeadm, kubelet and \
-             kubectl. Hint: Add the repository of {minor_name} on {without}"
+             kubectl{cause}. Hint: Add the repository of {minor_name} on {without}"
         );
     }
     let each: Vec<String> =
@@ -582,7 +589,7 @@ fn raise(report: &mut ClusterReport, version: KubernetesVersion, spared: &BTreeS
             // it is marked `Fate::Kept`.
             agent.drift = Ok(Vec::new());
             if let Some(Ok(edits)) = &mut agent.findings.edits {
-                edits.retain(|edit| edit.fate == Fate::Kept);
+                edits.retain(|edit| matches!(edit.fate, Fate::Kept | Fate::LeftAlone));
             }
         }
     }

@@ -5,11 +5,37 @@ use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::image::{repository, tag};
 
-use super::{Instruction, run};
+use super::{Instruction, command, run};
 
 /// The tag of an etcd image that contains etcdutl. The images from 3.6.0 to 3.6.4 lack this tool,
 /// and 3.6.6 is the next release that kubeadm uses.
 const WITH_ETCDUTL: &str = "3.6.6-0";
+
+/// The program with which an operator reaches a node's container runtime.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RuntimeClient {
+    /// `liftlock-agent runtime`.
+    Agent,
+    /// crictl, because the agent is too old. From 1.32 on, kubeadm works without this program.
+    Crictl,
+}
+
+impl RuntimeClient {
+    /// The command that prints something as long as etcd or the API server runs.
+    pub(super) fn control_plane(self) -> Argv {
+        command(match self {
+            Self::Agent => &["liftlock-agent", "runtime", "running", "etcd", "kube-apiserver"],
+            Self::Crictl => &["crictl", "ps", "--quiet", "--name", "^(etcd|kube-apiserver)$"],
+        })
+    }
+
+    fn pull(self, image: &str) -> Instruction {
+        match self {
+            Self::Agent => run(&["liftlock-agent", "runtime", "pull", image]),
+            Self::Crictl => run(&["crictl", "pull", image]),
+        }
+    }
+}
 
 /// The place where etcd's tools are found on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +144,7 @@ impl Tools {
 
     /// The instructions that prepare the node for restoring a snapshot. The operator follows them
     /// before any control plane is stopped.
-    pub(super) fn prepare_restore(&self) -> Vec<Instruction> {
+    pub(super) fn prepare_restore(&self, runtime: RuntimeClient) -> Vec<Instruction> {
         let Some(newer) = self.newer_image() else {
             return self.prepare_etcdctl();
         };
@@ -127,7 +153,7 @@ impl Tools {
                 "the next commands use the image {newer}, because this node's etcd image lacks etcdutl. If \
                  the node cannot pull the image, import it with `ctr --namespace k8s.io images import`"
             )),
-            run(&["crictl", "pull", &newer]),
+            runtime.pull(&newer),
         ]
     }
 }
@@ -199,12 +225,12 @@ mod tests {
         for tag in ["3.6.0-0", "3.6.4-0", "3.6.4-0@sha256:ab"] {
             let newer = "registry.k8s.io/etcd:3.6.6-0";
             assert!(restores(&image(tag)).ends_with(&format!("{newer} liftlock-etcd etcdutl")));
-            let first = image(tag).prepare_restore();
+            let first = image(tag).prepare_restore(RuntimeClient::Crictl);
             assert_eq!(first.last(), Some(&run(&["crictl", "pull", newer])), "{first:?}");
             assert_eq!(image(tag).prepare_etcdctl(), [], "the image contains etcdctl");
         }
         for tag in ["3.5.24-0", "3.6.5-0", "3.7.0-0"] {
-            assert_eq!(image(tag).prepare_restore(), [], "{tag}");
+            assert_eq!(image(tag).prepare_restore(RuntimeClient::Crictl), [], "{tag}");
         }
     }
 

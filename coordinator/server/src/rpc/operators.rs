@@ -543,10 +543,10 @@ impl OperatorService for Operators {
     }
 }
 
-/// Unless `refreshed` is true, adds a hint to a `version-not-offered` refusal: the nodes' package
+/// Unless `refreshed` is true, adds a hint to a refusal about packages: the nodes' package
 /// lists may be outdated.
 fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
-    if !refreshed && refusal.rule == "version-not-offered" {
+    if !refreshed && matches!(refusal.rule.as_str(), "version-not-offered" | "package-lists") {
         refusal.message.push_str(
             ". Note: The nodes' package lists may be outdated, and you do not have permission to update \
              them. Hint: Ask an operator to run `liftlock versions`, which updates the lists",

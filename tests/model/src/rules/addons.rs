@@ -1,5 +1,7 @@
 //! The objects of kubeadm's own add-ons, `CoreDNS` and kube-proxy.
 
+use std::sync::LazyLock;
+
 use serde_json::{Value, json};
 
 use super::release::Release;
@@ -23,31 +25,30 @@ pub fn image(workload: &Value) -> Option<&str> {
     workload.pointer("/spec/template/spec/containers/0/image")?.as_str()
 }
 
-/// The `ConfigMap` and the workload of an add-on, each with its path in the API. They have only the
-/// fields that the simulation needs. For a real object, see
-/// `tests/fixtures/v1.36/api/daemonset-kube-proxy`.
+/// The pods of `CoreDNS` and of kube-proxy, as a real API server has shown them.
+static RECORDED: LazyLock<[Value; 2]> = LazyLock::new(|| {
+    [
+        include_str!("../../../fixtures/v1.36/api/deployment-coredns/stdout"),
+        include_str!("../../../fixtures/v1.36/api/daemonset-kube-proxy/stdout"),
+    ]
+    .map(|json| {
+        let workload: Value = serde_json::from_str(json).unwrap_or_default();
+        workload.pointer("/spec/template/spec").cloned().unwrap_or_default()
+    })
+});
+
+/// The `ConfigMap` and the workload of an add-on, each with its path in the API.
 pub fn objects(name: &str, release: Release) -> [(String, Value); 2] {
     let image = release.image(name, release.registry());
-    let (kind, label, pods) = if name == "coredns" {
-        ("Deployment", "kube-dns", json!({"containers": [{"name": name, "image": image}]}))
+    let [dns, proxy] = &*RECORDED;
+    let (kind, label, mut pods) = if name == "coredns" {
+        ("Deployment", "kube-dns", dns.clone())
     } else {
-        let node_name = json!({"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}});
-        let pods = json!({
-            "nodeSelector": {"kubernetes.io/os": "linux"},
-            "tolerations": [{"operator": "Exists"}],
-            "containers": [{
-                "name": name,
-                "image": image,
-                "command": [
-                    "/usr/local/bin/kube-proxy", "--config=/var/lib/kube-proxy/config.conf",
-                    "--hostname-override=$(NODE_NAME)",
-                ],
-                "env": [{"name": "NODE_NAME", "valueFrom": node_name}],
-                "resources": {},
-            }],
-        });
-        ("DaemonSet", name, pods)
+        ("DaemonSet", name, proxy.clone())
     };
+    if let Some(recorded) = pods.pointer_mut("/containers/0/image") {
+        *recorded = image.as_str().into();
+    }
     let metadata = json!({"name": name, "namespace": "kube-system", "labels": {"k8s-app": label}});
     let settings = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata,

@@ -4,7 +4,7 @@
 use liftlock_proto::message;
 
 use super::{Acceptable, Finding, Gate, GateCheck, When};
-use crate::cluster::MAX_RECONNECT_S;
+use crate::cluster::{self, MAX_RECONNECT_S};
 use crate::lists::listed_if_any;
 
 /// Refuses an upgrade if an agent's name matches no Node. That agent's machine may belong to
@@ -72,6 +72,20 @@ pub(in crate::plan) static NOT_CONNECTED: Gate = Gate {
     }),
 };
 
+/// Refuses an upgrade that would halt at the step `refresh-packages`. The node's old lists may still
+/// offer the target version.
+pub(super) static PACKAGE_LISTS: Gate = Gate {
+    name: cluster::PACKAGE_LISTS,
+    about: "every node can refresh its package lists",
+    acceptable: Acceptable::Never,
+    when: When::Before,
+    check: GateCheck::Nodes(|situation, node| {
+        let why =
+            node.agent().filter(|_| situation.raises(node))?.obstacles_of(cluster::PACKAGE_LISTS).next()?;
+        Some(Finding::closed(format!("{} cannot refresh its package lists. Cause: {why}", node.name)))
+    }),
+};
+
 /// Refuses a target version that the nodes cannot download.
 pub(in crate::plan) static VERSION_NOT_OFFERED: Gate = Gate {
     name: "version-not-offered",
@@ -84,6 +98,7 @@ pub(in crate::plan) static VERSION_NOT_OFFERED: Gate = Gate {
         let agent = node.agent().filter(|agent| agent.connected && !agent.offered.contains(&target))?;
         let offered = listed_if_any(&agent.offered)
             .unwrap_or_else(|| "no Kubernetes version that the agent could find".to_owned());
+        let cause = agent.repository_error(target).map(|why| format!(". Cause: {why}")).unwrap_or_default();
         // Add the agent's errors to the message. They may reveal the real cause, such as an
         // unreadable repository.
         let errors = if agent.errors.is_empty() {
@@ -92,7 +107,7 @@ pub(in crate::plan) static VERSION_NOT_OFFERED: Gate = Gate {
             format!(". Also: the node's agent reports a problem. Cause: {}", message::joined(&agent.errors))
         };
         Some(Finding::closed(format!(
-            "{}'s package repositories do not offer {target} of kubeadm, kubelet and kubectl. Note: The \
+            "{}'s package repositories do not offer {target} of kubeadm, kubelet and kubectl{cause}. Note: The \
              repositories offer {offered}. Hint: Add {} on that node. Hint: Or choose a version that \
              `liftlock versions` shows{errors}",
             node.name,

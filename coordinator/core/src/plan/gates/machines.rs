@@ -203,3 +203,19 @@ pub(super) static SWAP: Gate = Gate {
         })
     }),
 };
+
+/// Refuses a kubelet configuration that conflicts with the kubelet's state files. An operator can
+/// accept this, because a hook or the kubelet's unit may remove these files.
+pub(super) static KUBELET_STATE: Gate = Gate {
+    name: cluster::KUBELET_STATE,
+    about: "every kubelet keeps the CPU and memory manager policies of its state files",
+    acceptable: Acceptable::Always,
+    when: When::Before,
+    check: GateCheck::Machines(|situation| {
+        let finding = |(name, why): (&NodeName, &str)| {
+            Finding::closed(format!("the kubelet of {name} would not start after the upgrade. Cause: {why}"))
+                .on(name)
+        };
+        situation.obstacles_to_upgrade(cluster::KUBELET_STATE).into_iter().map(finding).collect()
+    }),
+};

@@ -3,12 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use liftlock_proto::argv::SKIP_PHASES_MIN_MINOR;
 use liftlock_proto::name::NodeName;
+use liftlock_proto::version::KubernetesVersion;
 
 use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::cluster::edits::{Edit, Fate, plain};
 use crate::cluster::{Drift, UNREADABLE_FILE as UNREADABLE};
 use crate::lists::listed;
+use crate::plan::situation::Situation;
 
 /// How many lines of an edited manifest a refusal shows.
 const DRIFT_LINES: usize = 4;
@@ -55,7 +58,7 @@ pub(super) static DRIFT: Gate = Gate {
     about: "the upgrade keeps your edits of the manifests and of the kube-proxy DaemonSet",
     acceptable: Acceptable::Always,
     when: When::Before,
-    check: GateCheck::Cluster(|situation, _| {
+    check: GateCheck::Cluster(|situation, cluster| {
         let agents = || situation.to_raise().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents().filter_map(|(_, agent)| agent.findings.edits.as_ref()?.as_ref().ok());
         let objects: BTreeSet<&Edit> = found.flatten().filter(|edit| !edit.is_in_a_file()).collect();
@@ -84,11 +87,15 @@ pub(super) static DRIFT: Gate = Gate {
                 })
             }
         });
-        let objects = lost(objects).map(|lost| {
+        let foreign = objects.iter().filter(|edit| edit.fate == Fate::LeftAlone);
+        let overwritten =
+            foreign.filter_map(|owner| overwritten(situation, cluster.kubeadm_config_version, owner));
+        let objects = lost(objects.iter().copied()).map(|lost| {
             Finding::closed(format!(
                 "the upgrade would undo some of your edits of Kubernetes objects. {lost}. Hint: Save your \
                  edits as a manifest on every control plane, in Liftlock's add-on folder for {} (see \
-                 docs/addons.md). Liftlock applies this manifest after it upgrades the control planes",
+                 docs/addons.md). Liftlock applies this manifest after it upgrades the control planes. \
+                 Hint: For an image, set `imageRepository` or `dns.imageRepository` in kubeadm-config instead",
                 situation.target
             ))
         });
@@ -97,9 +104,31 @@ pub(super) static DRIFT: Gate = Gate {
             let found = Finding::closed(format!("kubeadm cannot upgrade etcd on {name}. Cause: {why}"));
             Some(Finding { fatal: true, ..found.on(name) })
         });
-        folders.chain(found).chain(objects).collect()
+        folders.chain(found).chain(objects).chain(overwritten).collect()
     }),
 };
+
+/// Says why kubeadm may write to an add-on although another tool owns it.
+fn overwritten(situation: &Situation<'_>, present: KubernetesVersion, owner: &Edit) -> Option<Finding> {
+    let unaware = situation.control_planes().filter(|node| situation.raises(node)).find(|node| {
+        let edits = node.agent().and_then(|agent| agent.findings.edits.as_ref()?.as_ref().ok());
+        edits.is_none_or(|edits| !edits.contains(owner))
+    });
+    let why = if present.minor < SKIP_PHASES_MIN_MINOR {
+        let user = if situation.target.minor < SKIP_PHASES_MIN_MINOR { "the upgrade" } else { "a rollback" };
+        format!(
+            "{user} runs a kubeadm before 1.32, which has no option to skip an add-on. Hint: From 1.31 on, set \
+             `dns.disabled` or `proxy.disabled` in the ConfigMap kubeadm-config"
+        )
+    } else {
+        format!(
+            "the agent of {} does not report the owner. Hint: Run `liftlock upgrade-agents`",
+            unaware?.name
+        )
+    };
+    let Edit { file, value, .. } = owner;
+    Some(Finding::closed(format!("kubeadm may overwrite the {file} of another tool ({value}). Cause: {why}")))
+}
 
 /// Describes the manual edits that no kubeadm patch can preserve. The upgrade would overwrite these
 /// edits. Returns `None` if there are none.

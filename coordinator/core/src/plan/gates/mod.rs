@@ -211,7 +211,7 @@ pub enum Verdict {
 
 /// All gates except [`LAST`]. The list follows the course of an upgrade: a gate comes first if its
 /// problem would make the upgrade fail first.
-pub static GATES: [&Gate; 52] = [
+pub static GATES: [&Gate; 54] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
     &planning::ON_BLOCKED,
@@ -225,6 +225,7 @@ pub static GATES: [&Gate; 52] = [
     &catalogue::KNOWN_BAD,
     &catalogue::OFF_CATALOGUE,
     &catalogue::REQUIRED_STOP,
+    &agents::PACKAGE_LISTS,
     &agents::VERSION_NOT_OFFERED,
     &nodes::NOT_READY,
     &kubelets::UNKNOWN,
@@ -257,6 +258,7 @@ pub static GATES: [&Gate; 52] = [
     &machines::CONTAINER_RUNTIME,
     &machines::CGROUP_V1,
     &machines::SWAP,
+    &machines::KUBELET_STATE,
     &machines::DISK_SPACE,
     &kubelets::AHEAD,
     &manifests::DRIFT,

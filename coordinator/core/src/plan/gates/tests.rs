@@ -724,3 +724,40 @@ fn upgrade_is_refused_if_a_required_webhook_runs_on_only_one_node() {
     assert_refused(&on("w1"), "lone-webhook", &parts, true);
     assert_passes(&on("elsewhere"));
 }
+
+#[test]
+fn failed_refresh_and_conflicting_kubelet_state_close_their_gates() {
+    fn report_obstacle(report: &mut ClusterReport, rule: &'static str) {
+        report.agent_mut("w1").obstacles = Ok(vec![Obstacle { rule, message: "the cause".to_owned() }]);
+    }
+    refuses(30, "package-lists", &["w1", "the cause"], |report| report_obstacle(report, "package-lists"));
+    must_be_accepted(30, "kubelet-state", &["w1", "the cause"], |report| {
+        report_obstacle(report, "kubelet-state");
+    });
+}
+
+#[test]
+fn refusal_shows_why_the_repository_of_the_target_cannot_be_read() {
+    refuses(30, "version-not-offered", &["w1", "Cause: 403 Forbidden"], |report| {
+        let agent = report.agent_mut("w1");
+        agent.offered.truncate(1);
+        agent.findings.next_repository_unread = Some("403 Forbidden".to_owned());
+    });
+}
+
+#[test]
+fn add_on_of_another_tool_is_refused_only_if_kubeadm_cannot_skip_it() {
+    fn of_helm(report: &mut ClusterReport) {
+        let owner = edit("Deployment kube-system/coredns", "owner", "Helm", Fate::LeftAlone, "");
+        report.agent_mut("cp1").findings.edits = Some(Ok(vec![owner]));
+    }
+    must_be_accepted(30, "drift", &["coredns", "Helm"], of_helm);
+    must_be_accepted(31, "drift", &["a rollback"], of_helm);
+    must_be_accepted(32, "drift", &["cp2", "upgrade-agents"], of_helm);
+    let mut report = cluster_at(32);
+    of_helm(&mut report);
+    for name in ["cp2", "cp3"] {
+        report.agent_mut(name).findings.edits = report.agent_mut("cp1").findings.edits.clone();
+    }
+    assert_passes(&report);
+}
