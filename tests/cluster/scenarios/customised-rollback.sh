@@ -2,6 +2,7 @@
 . "$HERE/scenarios/customised-cluster.sh"
 ABOUT="a cluster with edits is rolled back, because its worker cannot be drained: every edit is still in effect, and all files and objects are as before"
 END="rolled back"
+ACCEPT+=(drain-will-halt)
 ON_FAILURE=roll-back-cluster
 
 # The drain fails permanently.

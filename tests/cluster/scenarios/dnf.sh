@@ -30,10 +30,11 @@ before() {
     repositories_of "$node" > "$LOGS/sources-$node.txt"
   done
   unmanaged_pod w1
+  is_offered "$TO" || die "$TO is not offered although its minor has a repository: see $LOGS/versions.json"
+  # `nodes` shows the facts that were last collected, here by `versions`.
   liftlock nodes -o json > "$LOGS/nodes.json"
   jq --exit-status '[.[].packages] | unique == ["dnf, split by minor"]' "$LOGS/nodes.json" ||
     die "not every agent reports that its packages come from dnf: see $LOGS/nodes.json"
-  is_offered "$TO" || die "$TO is not offered although its minor has a repository: see $LOGS/versions.json"
   for node in $(nodes); do
     diff "$LOGS/sources-$node.txt" <(repositories_of "$node") || die "a check for later minors changed the repositories of $node"
   done
