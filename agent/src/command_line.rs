@@ -59,6 +59,8 @@ pub enum Verb {
         #[arg(value_name = "IP:PORT", required = true)]
         servers: Vec<SocketAddr>,
     },
+    /// Runs the programs of a rehearsal. The agent starts this process in a sealed systemd unit.
+    Sandbox,
     /// Enrols this node: exchanges a one-time join token for the certificate with which the agent
     /// connects to the coordinator. Replaces an earlier certificate.
     Enroll(NodeArgs),

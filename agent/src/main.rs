@@ -24,7 +24,7 @@ use liftlock_agent_host::Clock;
 use liftlock_agent_host::disk::Disk;
 use liftlock_agent_linux::LocalDisk;
 use liftlock_agent_linux::system::{InstanceLock, RealCommands, lock_holder, lock_instance_within};
-use liftlock_agent_linux::{detour_process, system};
+use liftlock_agent_linux::{detour_process, sandbox, system};
 use liftlock_agent_node::redeploy::import::Imported;
 use liftlock_agent_node::{cluster_ca, invitation};
 use liftlock_agent_steps as steps;
@@ -59,6 +59,7 @@ fn main() -> ExitCode {
         Verb::Detour { servers } => with_runtime(async {
             detour_process::run(servers).await.context("cannot pass API clients to other control planes")
         }),
+        Verb::Sandbox => sandbox::process::run(),
         Verb::Enroll(args) => with_runtime(enroll(args)),
         Verb::Join(args) => with_runtime(join(args)),
         Verb::Facts(args) => with_runtime(facts(args)),

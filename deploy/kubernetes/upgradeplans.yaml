@@ -392,6 +392,7 @@ spec:
                       - alerts-firing
                       - drain-only-node
                       - drain-will-halt
+                      - rehearsal
                       - workloads-worse
                       - kured-lock
                       type: string

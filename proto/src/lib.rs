@@ -32,6 +32,7 @@ mod options;
 pub mod packages;
 pub mod plan;
 pub mod printable;
+pub mod rehearsal;
 pub mod retention;
 pub mod secrets;
 pub mod step;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::name::{NodeName, PlanId};
 use liftlock_proto::v1::{DescribeReplicas, KuredLock, Replica, ReplicaDescription, WorkloadDescription};
 use liftlock_proto::version::KubernetesVersion;
@@ -181,6 +182,13 @@ pub struct EtcdPin {
     /// The tag that Liftlock has temporarily set for etcd's image. `None` if the operator's setting
     /// is in effect.
     pub replaced_by: Option<String>,
+}
+
+impl EtcdPin {
+    /// The image of this release of etcd in the cluster's registry.
+    pub fn image(&self, release: EtcdRelease) -> String {
+        format!("{}/etcd:{}", self.registry, release.image_tag())
+    }
 }
 
 /// The Nodes that [`Kube::mark_not_raised`] has tainted or untainted. The taint means "not upgraded

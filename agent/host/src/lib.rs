@@ -31,6 +31,7 @@ pub mod objects;
 pub mod outputs;
 mod packages;
 mod runtime;
+pub mod sandbox;
 pub mod trees;
 
 pub use bootstrap_token::BootstrapToken;
@@ -85,6 +86,8 @@ pub struct Host {
     pub runtime: Arc<dyn ContainerRuntime>,
     /// The way around this node's API server; `None` if the configuration turns it off.
     pub detour: Option<Arc<dyn Detour>>,
+    /// The sandboxes for rehearsals; `None` on a simulated node, whose programs are not real.
+    pub sandboxes: Option<Arc<dyn sandbox::Sandboxes>>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
     /// How long a step repeats its requests while the API server does not answer.

@@ -68,7 +68,7 @@ impl Resource {
     }
 }
 
-/// The API server's response to a server-side apply request.
+/// The API server's response to a request that applies or replaces an object.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Applied {
     /// The object after the apply. For [`Objects::try_apply`], the object as it would be after the
@@ -90,6 +90,9 @@ pub trait Objects: Send + Sync {
     /// Finds the API path for objects of this kind. `None` if the API server does not know the
     /// kind.
     async fn resource(&self, api_version: &str, kind: &str) -> HostResult<Option<Resource>>;
+    /// The answer for a path such as `/apis/apps/v1`, which lists the resources of that API
+    /// version. `None` if the API server does not serve it.
+    async fn discovery(&self, path: &str) -> HostResult<Option<Value>>;
     /// Reads one object from the API server. Returns `None` if the object does not exist.
     async fn object(&self, resource: &Resource, name: &ObjectName) -> HostResult<Option<Value>>;
     /// All objects at this API path. The path may contain a label selector. The result is empty if
@@ -108,6 +111,13 @@ pub trait Objects: Send + Sync {
         name: &ObjectName,
         object: &Value,
         take_over: bool,
+    ) -> HostResult<Applied>;
+    /// Does a dry run of [`Self::replace`] and returns the result. Changes nothing.
+    async fn try_replace(
+        &self,
+        resource: &Resource,
+        name: &ObjectName,
+        object: &Value,
     ) -> HostResult<Applied>;
     /// Applies an object with server-side apply, as the field manager [`FIELD_MANAGER`]. If
     /// `take_over` is true, also changes fields that other managers own.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_proto::argv::Argv;
 use liftlock_proto::packages::PackageSource;
 use liftlock_proto::version::KubernetesVersion;
 
@@ -48,7 +49,7 @@ pub trait Packages: Send + Sync {
     /// Downloads the packages of kubeadm, kubelet and kubectl without installing them.
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()>;
     /// Returns the container images that kubeadm needs for `version`. To get this list, the method
-    /// unpacks the downloaded kubeadm into a temporary folder and runs it.
+    /// runs the installed kubeadm if it has this version, and otherwise the downloaded one.
     async fn images_of(&self, version: KubernetesVersion) -> HostResult<Vec<String>>;
     /// The paths of the node's image archives for a Kubernetes version. `None` if images are pulled
     /// from registries.
@@ -71,6 +72,13 @@ pub trait Packages: Send + Sync {
     ) -> HostResult<()>;
     /// The file of a package that [`Self::download`] has fetched.
     async fn downloaded(&self, package: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf>;
+    /// The command that unpacks a downloaded package, so that its program is `into/usr/bin/NAME`.
+    async fn unpack_command(
+        &self,
+        name: &str,
+        version: KubernetesVersion,
+        into: &Utf8Path,
+    ) -> HostResult<Argv>;
     /// Installs `packages`, using only the files that [`Self::downloaded`] returns. Then puts the
     /// packages in `held` back on hold.
     async fn install_downloaded(

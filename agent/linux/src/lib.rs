@@ -6,6 +6,7 @@
 //! | `system` | files, commands, systemd units and the clock |
 //! | `kube`, `etcd`, `runtime` | the clients for the API server, etcd and the container runtime |
 //! | `detour_process` | the process that passes API clients to other control planes |
+//! | `sandbox` | the sealed unit in which an upgrade is rehearsed |
 //! | `packages` | apt, dnf, zypper, and plain executables |
 
 pub mod detour_process;
@@ -15,6 +16,7 @@ pub mod kube;
 pub mod packages;
 pub mod real_host;
 pub mod runtime;
+pub mod sandbox;
 pub mod system;
 #[cfg(test)]
 mod testing;

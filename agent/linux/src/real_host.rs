@@ -11,10 +11,9 @@ use crate::etcd::RealEtcd;
 use crate::kube::RealKube;
 use crate::packages::{NodePackages, PackageSettings};
 use crate::runtime::RealRuntime;
+use crate::sandbox::RealSandboxes;
+pub use crate::system::programs::PATH;
 use crate::system::{RealClock, RealCommands, RealDetour, RealFiles, RealTrees};
-
-/// The folders that are searched for programs, unless the configuration names other folders.
-pub const PATH: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /// The part of the agent's configuration that describes the machine.
 #[derive(Debug, Clone)]
@@ -59,7 +58,9 @@ pub fn host(config: &RealConfig) -> HostResult<Host> {
     let commands: Arc<dyn Commands> = Arc::new(RealCommands::new(&layout, config.path.clone()));
     let real = Arc::new(RealKube::new(config.node.clone(), layout.clone(), files.clone()));
     let kube: Arc<dyn Kube> = real.clone();
-    let runtime = RealRuntime::new(layout.clone(), files.clone(), config.runtime_endpoint.clone());
+    let endpoint = config.runtime_endpoint.clone();
+    let runtime = Arc::new(RealRuntime::new(layout.clone(), files.clone(), commands.clone(), endpoint));
+    let sandboxes = RealSandboxes::new(&layout, &config.path, runtime.clone());
     let etcd = RealEtcd::new(layout.clone(), files.clone(), config.etcd_endpoint.clone());
     let packages = NodePackages::new(
         &config.packages,
@@ -72,6 +73,7 @@ pub fn host(config: &RealConfig) -> HostResult<Host> {
     );
     Ok(Host {
         detour: config.api_detour.then(|| Arc::new(RealDetour::new(&layout, config.path.clone())) as _),
+        sandboxes: (layout.root == "/").then(|| Arc::new(sandboxes) as _),
         layout,
         files,
         trees,
@@ -80,7 +82,7 @@ pub fn host(config: &RealConfig) -> HostResult<Host> {
         kube,
         objects: real,
         etcd: Arc::new(etcd),
-        runtime: Arc::new(runtime),
+        runtime,
         clock: Arc::new(RealClock),
         api_timeout: config.api_timeout,
         shortcuts: config.shortcuts,

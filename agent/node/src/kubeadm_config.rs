@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use crate::yaml;
 
 /// How error messages refer to the `ConfigMap`.
-const NAME: &str = "the ConfigMap kubeadm-config";
+pub const NAME: &str = "the ConfigMap kubeadm-config";
 
 /// The operator's settings for the components of the control plane.
 #[derive(Debug, Default, Deserialize)]

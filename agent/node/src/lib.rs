@@ -4,6 +4,7 @@
 //! | module | job |
 //! |---|---|
 //! | `static_pod`, `kubeadm_config`, `certificates`, `etcd` | read what kubeadm has set up |
+//! | `kubelet`, `flags` | the kubelet's effective settings, and the parser of all components' flags |
 //! | `edits` | finds the operator's settings that kubeadm would overwrite |
 //! | `backup`, `protect` | a node's backups and its protected paths |
 //! | `redeploy` | replaces a node's whole operating system |
@@ -21,12 +22,14 @@ pub mod control_plane_folders;
 pub mod edits;
 pub mod etcd;
 pub mod file_trust;
+pub mod flags;
 pub mod graceful_shutdown;
 pub mod hook_commands;
 pub mod invitation;
 pub mod kubeadm_addons;
 pub mod kubeadm_config;
 pub mod kubeconfig;
+pub mod kubelet;
 pub mod new_pod_first;
 pub mod packages;
 pub mod protect;

@@ -6,8 +6,7 @@ use liftlock_proto::argv::RESTORE_MANIFESTS_DIR;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::kubeadm_config::normalize_flag_name;
-use crate::yaml;
+use crate::{flags, yaml};
 
 /// The settings of a static pod's container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +18,8 @@ pub struct StaticPod {
     pub grace_seconds: Option<i64>,
     /// Whether the container has a `preStop` hook.
     pub has_pre_stop: bool,
-    command: Vec<String>,
+    /// The program and its arguments.
+    pub command: Vec<String>,
     env: Value,
     mounts: Value,
     volumes: Value,
@@ -99,14 +99,28 @@ impl StaticPod {
         self.flags().filter(|(name, _)| name == flag).filter_map(|(_, value)| value).last()
     }
 
-    /// All flags of the container, as [`flags_in`] returns them.
+    /// All flags of the container, each with its value if it has one. The names have no dashes.
     pub fn flags(&self) -> impl Iterator<Item = (String, Option<&str>)> {
-        flags_in(&self.command)
+        flags::parse(&self.command).map(|flag| (flag.name, flag.value))
     }
 
     /// The value of an environment variable that the manifest sets.
     pub fn variable(&self, name: &str) -> Option<&str> {
-        self.env.as_array()?.iter().rfind(|variable| variable["name"] == name)?["value"].as_str()
+        self.variables().filter(|(other, _)| *other == name).last().map(|(_, value)| value)
+    }
+
+    /// The environment variables whose values stand in the manifest.
+    pub fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
+        let variables = self.env.as_array().into_iter().flatten();
+        variables.filter_map(|variable| variable["name"].as_str().zip(variable["value"].as_str()))
+    }
+
+    /// Each path in the container that a `hostPath` volume provides, and its path on the host.
+    pub fn host_mounts(&self) -> impl Iterator<Item = (&Utf8Path, Utf8PathBuf)> {
+        self.mounts.as_array().into_iter().flatten().filter_map(|mount| {
+            let inside = Utf8Path::new(mount["mountPath"].as_str()?);
+            Some((inside, self.on_host(inside)?.components().collect()))
+        })
     }
 
     /// Translates a path in the container to the path on the host. `None` if no `hostPath` volume
@@ -134,24 +148,8 @@ impl StaticPod {
     }
 }
 
-/// The flags in a command, in order, each with its value if it has one. The names have no leading
-/// dashes. One dash counts like two, because etcd accepts both.
-pub fn flags_in(command: &[String]) -> impl Iterator<Item = (String, Option<&str>)> {
-    let is_flag =
-        |arg: &str| arg.starts_with('-') && arg.trim_start_matches('-').starts_with(char::is_alphabetic);
-    let mut args = command.iter().map(String::as_str).peekable();
-    std::iter::from_fn(move || {
-        let flag = args.find(|arg| is_flag(arg))?.trim_start_matches('-');
-        let (name, value) = match flag.split_once('=') {
-            Some((name, value)) => (name, Some(value)),
-            None => (flag, args.next_if(|next| !is_flag(next))),
-        };
-        Some((normalize_flag_name(name), value))
-    })
-}
-
 /// The path of a static pod's manifest on a real node.
-fn path(name: &str) -> String {
+pub fn path(name: &str) -> String {
     format!("/etc/kubernetes/manifests/{name}.yaml")
 }
 

@@ -2,29 +2,24 @@
 //! state file was written under another policy.
 
 use liftlock_agent_host::{Host, HostResult};
+use liftlock_agent_node::kubelet::Settings;
 use liftlock_proto::v1::{Obstacle, ObstacleKind};
 use serde_json::Value;
-
-use super::kubelet::Settings;
 
 /// The kubelet's managers that save their policy, each with its default policy.
 const MANAGERS: [(&str, &str); 2] = [("cpu", "none"), ("memory", "None")];
 
 pub(super) async fn conflicts(host: &Host) -> HostResult<Vec<Obstacle>> {
-    let settings = Settings::read(host).await?;
+    let settings = Settings::after_upgrade(host).await?;
     let mut found = Vec::new();
     for (manager, default) in MANAGERS {
-        let path =
-            format!("{}/{manager}_manager_state", settings.flag("--root-dir").unwrap_or("/var/lib/kubelet"));
+        let path = format!("{}/{manager}_manager_state", settings.root_dir());
         let state = host.files.read(&host.layout.at(&path)).await?.unwrap_or_default();
         let state: Value = serde_json::from_slice(&state).unwrap_or_default();
         let field = format!("{manager}ManagerPolicy");
-        let set = settings.text(&format!("--{manager}-manager-policy"), &field);
-        let (policy, origin) = set.map_or((default, "its default"), |(policy, file)| (policy, file.as_str()));
-        // A quoted value or a variable in the unit is not understood, so it proves no conflict.
-        if policy.is_empty() || policy.contains('$') {
-            continue;
-        }
+        let set = settings.value(&format!("{manager}-manager-policy"), &field);
+        let (policy, origin) =
+            set.as_ref().map_or((default, "its default"), |(policy, file)| (policy.as_str(), file.as_str()));
         if let Some(saved) = state.get("policyName").and_then(Value::as_str).filter(|saved| *saved != policy)
         {
             let message = format!(
@@ -54,10 +49,15 @@ mod tests {
             twin.drive(conflicts(&host)).done().unwrap().unwrap().pop().map(|found| found.message)
         };
         assert_eq!(with("/var/lib/kubelet/cpu_manager_state", r#"{"policyName":"none"}"#), None);
-        with("/etc/systemd/system/kubelet.service", "EnvironmentFile=-/etc/kubelet.env\n");
-        with("/etc/kubelet.env", "ARGS=--config=/etc/kubelet.yaml\n");
+        with("/etc/default/kubelet", "KUBELET_EXTRA_ARGS=--config=/etc/kubelet.yaml\n");
         let found = with("/etc/kubelet.yaml", "cpuManagerPolicy: static\n").unwrap();
         assert!(found.contains("cpuManagerPolicy: static from /etc/kubelet.yaml"), "{found}");
-        assert_eq!(with("/etc/default/kubelet", "ARGS=--cpu-manager-policy=none\n"), None);
+        assert_eq!(
+            with(
+                "/etc/default/kubelet",
+                "KUBELET_EXTRA_ARGS=--config=/etc/kubelet.yaml --cpu-manager-policy=none\n"
+            ),
+            None
+        );
     }
 }

@@ -157,6 +157,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         hooks,
         not_joined,
         spares_workloads: true,
+        rehearses: host.sandboxes.is_some(),
         next_repository_unread: host.packages.refresh_errors().next_minor.unwrap_or_default(),
         room: Some(room),
     }

@@ -622,8 +622,8 @@ fn idle(turn: &WorkLock, held: Option<&Held>, unreadable: Option<&str>) -> Idlen
             "the agent cannot find out whether a rollout is still changing this node. Cause: {why}"
         )),
         (None, None) => turn.idle().ok_or_else(|| {
-            "the agent on this node is busy with another task, such as testing a backup or finishing a \
-             lease. Hint: Try again later"
+            "the agent on this node is busy with another task, such as a rehearsal, testing a backup or \
+             finishing a lease. Hint: Try again later"
                 .to_owned()
         }),
     }

@@ -204,10 +204,8 @@ impl Agent {
                 }
             }
             Order::FactsRequest(request) => self.duties.read_facts(request),
-            Order::Prepare(mut message) => {
-                let approval = message.approval.take();
-                let (plan, steps) = order::preparations(message)?;
-                self.duties.preparing.begin(&self.place, &self.outbox, plan, steps, approval);
+            Order::Prepare(message) => {
+                self.duties.preparing.begin(&self.place, &self.outbox, order::preparation(message)?);
             }
             Order::Grant(mut message) => {
                 let (known, approval) = (std::mem::take(&mut message.known), message.approval.take());

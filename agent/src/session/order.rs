@@ -6,11 +6,10 @@ use std::time::Duration;
 use liftlock_agent_engine::journal::Header;
 use liftlock_proto::name::{FencingToken, NameError, NodeName, PlanId};
 use liftlock_proto::plan::{self, Purpose};
-use liftlock_proto::step::Step;
 use liftlock_proto::v1::coordinator_message::Message;
 use liftlock_proto::v1::{CoordinatorMessage, Grant, MarkNodes, Prepare};
 
-use crate::session::taint_requests;
+use crate::session::{preparing, taint_requests};
 
 /// The error for a message that the agent cannot parse or accept.
 #[derive(Debug, thiserror::Error)]
@@ -32,12 +31,12 @@ pub(crate) fn known(message: CoordinatorMessage) -> Result<Message, Unreadable> 
     message.message.ok_or_else(|| unreadable("a message")(&"the agent does not know this type of message"))
 }
 
-/// Parses the coordinator's order to prepare the node. Returns the plan's id, and the preparation
-/// steps in the order in which they run.
-pub(crate) fn preparations(message: Prepare) -> Result<(PlanId, Vec<Step>), Unreadable> {
-    let bad = unreadable("a request to prepare the node");
-    let plan = message.plan_id.parse().map_err(|error| bad(&error))?;
-    Ok((plan, plan::steps(message.steps).map_err(|error| bad(&error))?))
+/// Parses the coordinator's order to prepare the node.
+pub(crate) fn preparation(message: Prepare) -> Result<preparing::Order, Unreadable> {
+    let (bad, Prepare { plan_id, steps, approval, rehearse }) =
+        (unreadable("a request to prepare the node"), message);
+    let plan = plan_id.parse().map_err(|error| bad(&error))?;
+    Ok(preparing::Order { plan, steps: plan::steps(steps).map_err(|error| bad(&error))?, approval, rehearse })
 }
 
 /// Parses the coordinator's request to set and remove taints.
@@ -73,6 +72,7 @@ pub(crate) fn lease(message: Grant, node: &NodeName) -> Result<(Box<Header>, Dur
 
 #[cfg(test)]
 mod tests {
+    use liftlock_proto::step::Step;
     use liftlock_proto::v1;
 
     use super::*;

@@ -1,13 +1,17 @@
-//! Runs the steps that prepare a node for a plan, and reports their result. These steps need no
-//! lease.
+//! Runs the steps that prepare a node for a plan, rehearses the upgrade, and reports the result.
+//! None of this needs a lease.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
-use liftlock_agent_engine::context::{PrepareContext, Reporter};
+use liftlock_agent_engine::context::{PrepareContext, Reporter, TimeSpent};
+use liftlock_agent_rehearsal::rehearse;
 use liftlock_agent_steps::signed_packages;
 use liftlock_proto::name::{FencingToken, PlanId};
+use liftlock_proto::rehearsal::Target;
 use liftlock_proto::step::Step;
-use liftlock_proto::v1::{Approval, PrepareReport};
+use liftlock_proto::v1::{Approval, PrepareReport, UpgradeRehearsal};
 
 use crate::session::admission;
 use crate::session::duties::AgentContext;
@@ -15,32 +19,38 @@ use crate::session::lease_reporter::LeaseReporter;
 use crate::session::outbox::Outbox;
 use crate::session::tasks::Task;
 
+/// The coordinator's order to prepare this node.
+pub(crate) struct Order {
+    pub(crate) plan: PlanId,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) approval: Option<Approval>,
+    /// Whether to rehearse the upgrade after the steps.
+    pub(crate) rehearse: bool,
+}
+
+/// The rehearsal if there was one, or why the preparation has failed.
+type Prepared = Result<Option<UpgradeRehearsal>, String>;
+
 /// The plan for which this node is being prepared, if any, and the task that prepares it.
 #[derive(Default)]
-pub(crate) struct Preparing(Option<(PlanId, Task<Result<(), String>>)>);
+pub(crate) struct Preparing(Option<(PlanId, Task<Prepared>)>);
 
 impl Preparing {
-    /// Starts to prepare the node for `plan`, unless this is already in progress. Aborts a running
+    /// Starts to prepare the node for a plan, unless this is already in progress. Aborts a running
     /// preparation for another plan. The files that the aborted preparation downloaded stay on the
     /// node and do no harm.
-    pub(crate) fn begin(
-        &mut self,
-        place: &AgentContext,
-        outbox: &Arc<Outbox>,
-        plan: PlanId,
-        steps: Vec<Step>,
-        approval: Option<Approval>,
-    ) {
+    pub(crate) fn begin(&mut self, place: &AgentContext, outbox: &Arc<Outbox>, order: Order) {
+        let plan = order.plan.clone();
         match &self.0 {
             Some((same, _)) if *same == plan => return,
             Some((_, work)) => work.abort(),
             None => {}
         }
-        tracing::info!(%plan, steps = steps.len(), "preparing the node for a plan");
+        tracing::info!(%plan, steps = order.steps.len(), "preparing the node for a plan");
         let clock = Arc::clone(&place.host.clock);
         let reporter = LeaseReporter::new(Arc::clone(outbox), clock, plan.clone(), FencingToken::default());
         let reporter = Arc::new(reporter);
-        let work = prepare(place.clone(), plan.clone(), steps, approval, reporter);
+        let work = prepare(place.clone(), order, reporter);
         self.0 = Some((plan, Task::start(place.tasks.as_ref(), work)));
     }
 
@@ -58,22 +68,39 @@ impl Preparing {
             ))
         });
         match &result {
-            Ok(()) => tracing::info!(%plan, "the node is prepared for the plan"),
+            Ok(_) => tracing::info!(%plan, "the node is prepared for the plan"),
             Err(failure) => tracing::warn!(%plan, failure, "could not prepare the node for the plan"),
         }
-        let (plan_id, failure) = (plan.to_string(), result.err().unwrap_or_default());
+        let plan_id = plan.to_string();
         self.0 = None;
-        PrepareReport { plan_id, failure }
+        match result {
+            Ok(rehearsal) => PrepareReport { plan_id, failure: String::new(), rehearsal },
+            Err(failure) => PrepareReport { plan_id, failure, rehearsal: None },
+        }
     }
 }
 
-async fn prepare(
-    place: AgentContext,
-    plan: PlanId,
-    steps: Vec<Step>,
-    approval: Option<Approval>,
-    reporter: Arc<dyn Reporter>,
-) -> Result<(), String> {
+/// Carries out an order outside a rollout. The output goes to the agent's log.
+pub(crate) async fn alone(place: &AgentContext, order: Order) -> Prepared {
+    struct Log;
+    impl Reporter for Log {
+        fn line(&self, step: &str, line: &str) {
+            tracing::info!(step, "{line}");
+        }
+        fn spent(&self, _: TimeSpent, _: Range<Duration>) {}
+    }
+    prepare(place.clone(), order, Arc::new(Log)).await
+}
+
+async fn prepare(place: AgentContext, order: Order, reporter: Arc<dyn Reporter>) -> Prepared {
+    let Order { plan, steps, approval, rehearse: is_rehearsed } = order;
+    let context = |step| PrepareContext {
+        host: place.host.clone(),
+        node: place.node.clone(),
+        plan: plan.clone(),
+        step,
+        reporter: Arc::clone(&reporter),
+    };
     let admitted = admission::preparations(&place, &plan, &steps, approval.as_ref()).await;
     let digests = admitted.map_err(|refused| refused.to_string())?;
     for step in &steps {
@@ -84,16 +111,10 @@ async fn prepare(
                 step.name()
             )
         })?;
-        let cx = PrepareContext {
-            host: place.host.clone(),
-            node: place.node.clone(),
-            plan: plan.clone(),
-            step: step.name(),
-            reporter: Arc::clone(&reporter),
-        };
         let failed = |failure| format!("step {} did not complete. Cause: {failure}", step.name());
-        preparation.run(&cx).await.map_err(failed)?;
+        preparation.run(&context(step.name())).await.map_err(failed)?;
         signed_packages::after_preparation(&place.host, step, &steps, &digests).await.map_err(failed)?;
     }
-    Ok(())
+    let Some(target) = Target::of(&steps).filter(|_| is_rehearsed) else { return Ok(None) };
+    Ok(Some(rehearse(&place.host, &place.node, target, &context("rehearsal")).await))
 }

@@ -32,10 +32,10 @@ use liftlock_proto::version::VersionError;
 use prost::Message;
 
 use crate::doctor;
-use crate::session::admission;
 use crate::session::duties::AgentContext;
 use crate::session::fact_requests::ToLog;
 use crate::session::tasks::{Task, TaskFailed};
+use crate::session::{admission, order, preparing};
 
 /// How many questions from operators the agent answers at the same time. The number is limited
 /// because one answer may require reading a whole disk.
@@ -158,7 +158,11 @@ fn outcome(reply: Result<ReplyKind, NoReply>) -> Outcome {
 fn needs_idleness(kind: &Kind) -> bool {
     matches!(
         kind,
-        Kind::PruneBackups(_) | Kind::RehearseSnapshot(_) | Kind::Invite(_) | Kind::UpgradeAgent(_)
+        Kind::PruneBackups(_)
+            | Kind::RehearseSnapshot(_)
+            | Kind::RehearseUpgrade(_)
+            | Kind::Invite(_)
+            | Kind::UpgradeAgent(_)
     )
 }
 
@@ -197,6 +201,7 @@ async fn reply(
         Kind::PreviewAddons(wanted) => previewed(host, &place.resources.addons, &wanted).await,
         Kind::Invite(wanted) => invitation(place, &idleness(idle)?, wanted).await,
         Kind::RehearseSnapshot(wanted) => rehearsed(host, node, &idleness(idle)?, &wanted.backup).await,
+        Kind::RehearseUpgrade(wanted) => rehearsed_upgrade(place, &idleness(idle)?, wanted).await,
         Kind::ShowProtectedPaths(_) => Ok(ReplyKind::ProtectedPaths(report::show(host, node).await?)),
         Kind::CompareProtectedPaths(_) => {
             let verdict = report::verify(host, node).await?.ok_or_else(|| {
@@ -356,6 +361,21 @@ async fn rehearsed(host: &Host, node: &NodeName, idle: &Idle, name: &str) -> Res
         with,
         without_kube_proxy,
     }))
+}
+
+/// Prepares the node as for a rollout, and rehearses the upgrade.
+async fn rehearsed_upgrade(
+    place: &AgentContext,
+    _: &Idle,
+    wanted: v1::RehearseUpgrade,
+) -> Result<ReplyKind, NoReply> {
+    let v1::RehearseUpgrade { plan_id, steps, approval } = wanted;
+    let order = order::preparation(v1::Prepare { plan_id, steps, approval, rehearse: true });
+    let rehearsal =
+        preparing::alone(place, order.map_err(|error| refused(&error))?).await.map_err(NoReply::Refused)?;
+    let nothing =
+        || NoReply::Refused("these steps upgrade nothing, so there is nothing to rehearse".to_owned());
+    rehearsal.map(ReplyKind::UpgradeRehearsal).ok_or_else(nothing)
 }
 
 /// Verifies one backup, or all if the name is empty.

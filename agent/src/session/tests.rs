@@ -706,6 +706,7 @@ async fn agent_closes_the_stream_and_reconnects_after_an_invalid_message() {
     let nonsense = [
         None,
         Some(ToAgent::Prepare(v1::Prepare {
+            rehearse: false,
             approval: None,
             plan_id: "../../etc".to_owned(),
             steps: Vec::new(),
@@ -787,7 +788,14 @@ async fn agent_collects_new_facts_for_a_request_that_arrives_after_a_reconnect()
 async fn agent_reports_which_preparation_step_failed() {
     let (_bench, agent, mut stream) = connected().await;
     let steps = vec![Step::RefreshPackages {}.into()];
-    stream.send(ToAgent::Prepare(v1::Prepare { approval: None, plan_id: PLAN.to_owned(), steps })).await;
+    stream
+        .send(ToAgent::Prepare(v1::Prepare {
+            approval: None,
+            plan_id: PLAN.to_owned(),
+            steps,
+            rehearse: false,
+        }))
+        .await;
     let failure = hear!(stream, FromAgent::PrepareReport(report) => report.failure.clone());
     assert_eq!(failure, "step refresh-packages did not complete. Cause: the disk is too full");
     assert_eq!(hear!(stream, FromAgent::OutputLine(line) => line.line.clone()), "fetched");

@@ -18,7 +18,7 @@ use super::mark::Mark;
 use super::static_pods::OldContainers;
 use super::{
     controllers, etcd_folders, etcd_witness, kubeadm_addons, kubelet, late_edits, missing_manifests,
-    missing_mirror_pods, out_of_service, shortcuts, static_pods,
+    missing_mirror_pods, out_of_service, pull_images, shortcuts, static_pods,
 };
 
 /// How long a control plane may take to become Ready after a power cut.
@@ -62,6 +62,7 @@ pub(super) async fn upgrade(
         wait_until_kubeadm_can_run(cx, &backup).await?;
         let patches = late_edits::patches(cx, &backup).await?;
         command = kubeadm_addons::skip_unowned(cx, version, command.patched(patches.as_deref())).await?;
+        command = pull_images::unless_pause_is_missing(cx, version, command).await;
         etcd_folders::require_kept_by_kubeadm(cx, &backup).await?;
         if command.creates_job() {
             // Before 1.36, kubeadm waits only 15 s for its Job. A leader on this node could take

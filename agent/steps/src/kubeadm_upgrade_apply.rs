@@ -12,7 +12,9 @@ use liftlock_proto::version::KubernetesVersion;
 use super::api::retry_transient;
 use super::kubeadm::{Command, RETRY};
 use super::mark::Mark;
-use super::{control_plane, etcd_witness, install_packages, kubeadm_addons, late_edits, shortcuts};
+use super::{
+    control_plane, etcd_witness, install_packages, kubeadm_addons, late_edits, pull_images, shortcuts,
+};
 
 pub(super) struct KubeadmUpgradeApply {
     pub(super) version: KubernetesVersion,
@@ -122,6 +124,7 @@ impl StepRunner for KubeadmUpgradeApply {
             let patches = late_edits::existing(cx, &backup).await?;
             let back = self.rollback_command(earlier).patched(patches.as_deref());
             let back = kubeadm_addons::without_restored(cx, &backup, earlier, back).await?;
+            let back = pull_images::unless_pause_is_missing(cx, earlier, back).await;
             etcd_witness::write_for_rollback(cx).await?;
             kubeadm_addons::skip_unowned(cx, earlier, back).await?.run(cx).await?;
             control_plane::restore(cx, &backup).await?;

@@ -17,8 +17,7 @@ pub(super) struct PullEtcdImage {
 #[async_trait]
 impl Preparation for PullEtcdImage {
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
-        let registry = cx.host.kube.etcd_pin().await?.registry;
-        let image = format!("{registry}/etcd:{}", self.release.image_tag());
+        let image = cx.host.kube.etcd_pin().await?.image(self.release);
         pull_images::fetch_missing(cx, self.version, &[image]).await
     }
 }

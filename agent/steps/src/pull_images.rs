@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use futures::StreamExt;
 use futures::stream;
-use liftlock_agent_engine::context::PrepareContext;
+use liftlock_agent_engine::context::{Context, PrepareContext};
 use liftlock_agent_engine::step::{Preparation, StepFailure};
 use liftlock_agent_host::{HostResult, ImageStore, Limits};
 use liftlock_proto::argv;
@@ -15,6 +15,7 @@ use liftlock_proto::message;
 use liftlock_proto::plan::Role;
 use liftlock_proto::version::KubernetesVersion;
 
+use super::kubeadm::Command;
 use super::measure_space::{Need, require_space};
 
 /// The images that every node needs. All other images are for the static pods of control planes.
@@ -139,8 +140,40 @@ impl Preparation for PullImages {
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
         let mut images = cx.host.packages.images_of(self.version).await?;
         images.retain(|image| self.wanted(image));
-        fetch_missing(cx, self.version, &images).await
+        let (pause, needed): (Vec<_>, Vec<_>) = images.into_iter().partition(|image| is_pause(image));
+        fetch_missing(cx, self.version, &needed).await?;
+        if let Err(error) = fetch_missing(cx, self.version, &pause).await {
+            let why = message::without_hints(&error.to_string());
+            let text = format!("the container runtime must do with its own sandbox image. Cause: {why}");
+            cx.reporter.line(cx.step, &text);
+        }
+        Ok(())
     }
+}
+
+/// Whether this is kubeadm's choice of a sandbox image. The container runtime keeps the one in its
+/// own configuration, so a private registry often lacks kubeadm's.
+fn is_pause(image: &str) -> bool {
+    base_name(image) == "pause"
+}
+
+/// Lets the installed kubeadm, which has this version, do without an image `pause` that this
+/// control plane cannot get. If that is unknown, kubeadm reports the problem itself.
+pub(super) async fn unless_pause_is_missing(
+    cx: &Context,
+    version: KubernetesVersion,
+    command: Command,
+) -> Command {
+    let (packages, runtime) = (&cx.host.packages, &cx.host.runtime);
+    let images = packages.images_of(version).await.unwrap_or_default();
+    let Some(pause) = images.iter().find(|image| is_pause(image)) else { return command };
+    let is_offline = packages.source().await.is_ok_and(|source| source.directory.is_some());
+    if runtime.has_image(pause).await.unwrap_or(true) || (!is_offline && runtime.pull(pause).await.is_ok()) {
+        return command;
+    }
+    let text = format!("{pause} is not available, so kubeadm ignores its checks ImagePull and CreateJob");
+    cx.reporter.remark(cx.step, &text);
+    Command { argv: argv::without_pause(command.argv), ..command }
 }
 
 /// Fetches the images that are missing on the node. If the node gets its packages from a folder,

@@ -369,6 +369,8 @@ pub struct NodeFindings {
     pub etcd_folder_refusal: Option<String>,
     /// Why the agent could not read the repository of the next minor after those that it offers.
     pub next_repository_unread: Option<String>,
+    /// Whether the agent can rehearse an upgrade.
+    pub rehearses: bool,
 }
 
 impl Default for NodeFindings {
@@ -385,6 +387,7 @@ impl Default for NodeFindings {
             rewritten: RewrittenFiles::new(),
             etcd_folder_refusal: None,
             next_repository_unread: None,
+            rehearses: false,
         }
     }
 }

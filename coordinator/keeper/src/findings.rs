@@ -44,6 +44,7 @@ pub(super) fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
         edits: facts.edits.as_ref().map(|found| fact_unless_unread(&found.unread, edits(found))),
         rewritten: facts.rewritten.iter().map(rewritten).collect(),
         next_repository_unread: Some(facts.next_repository_unread.clone()).filter(|why| !why.is_empty()),
+        rehearses: facts.rehearses,
         etcd_folder_refusal: Some(facts.etcd_folder_refusal.clone()).filter(|why| !why.is_empty()),
     }
 }

@@ -64,6 +64,7 @@ mod measurements;
 mod orders;
 mod path;
 mod plans;
+mod preparation;
 mod queries;
 mod questions;
 mod records;

@@ -12,6 +12,7 @@ use liftlock_core::cluster::MAX_RECONNECT_S;
 use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::plan::blocked::on_blocked_of;
 use liftlock_core::plan::membership::{Membership, removed_by};
+use liftlock_core::plan::rehearsal;
 use liftlock_core::rollout::membership::under_lease;
 use liftlock_core::rollout::{Event, Lease, NodeState, Progress, Rollout, Timings};
 use liftlock_identity::subject::{Peer, Subject};
@@ -330,32 +331,6 @@ impl Keeper {
         }
     }
 
-    fn prepare_reported(&self, state: &mut State, node: &NodeName, report: &v1::PrepareReport) -> Result<()> {
-        if !state.is_running(&report.plan_id) {
-            let plan = clipped(&report.plan_id);
-            tracing::info!(
-                plan,
-                "ignored a report from {node}, because it is about a rollout that has ended"
-            );
-            return Ok(());
-        }
-        let failure = (!report.failure.is_empty()).then(|| clipped(&report.failure));
-        let event = Event::PrepareReported { node: node.clone(), failure: failure.clone() };
-        let (_, rollout) = state.require_rollout()?;
-        if rollout.after(&event)? == *rollout {
-            return Ok(());
-        }
-        let (kind, text) = match failure {
-            None => (HistoryKind::NodePrepared, format!("{node} is prepared for the rollout")),
-            Some(failure) => (
-                HistoryKind::NodeUnprepared,
-                format!("{node} could not be prepared for the rollout. Cause: {failure}"),
-            ),
-        };
-        let record = HistoryRecord { node: Some(node.clone()), ..self.record(kind, text) };
-        self.apply_event(state, &event, vec![record])
-    }
-
     fn step_reported(&self, state: &mut State, node: &NodeName, report: &v1::StepReport) -> Result<()> {
         let token = FencingToken(report.fencing_token);
         let (step, failure) = (clipped(&report.step), clipped(&report.failure));
@@ -613,10 +588,8 @@ impl State {
             && let Some((planned, _)) = rollout.node(node)
         {
             let (plan_id, steps) = (rollout.plan.id.to_string(), messages(&planned.prepare));
-            self.send(
-                node,
-                ToAgent::Prepare(v1::Prepare { plan_id, steps, approval: self.approval_for(node) }),
-            );
+            let (approval, rehearse) = (self.approval_for(node), rehearsal::is_due(&rollout.plan, planned));
+            self.send(node, ToAgent::Prepare(v1::Prepare { plan_id, steps, approval, rehearse }));
         }
     }
 
@@ -704,7 +677,7 @@ impl State {
     }
 
     /// Returns whether the current rollout belongs to this plan and has not ended.
-    fn is_running(&self, plan: &str) -> bool {
+    pub(super) fn is_running(&self, plan: &str) -> bool {
         self.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.plan.id.as_str() == plan)
     }
 

@@ -43,6 +43,7 @@ mod late_edits;
 mod marks;
 mod path;
 mod plans;
+mod preparation;
 
 /// The Kubernetes version to which the tests upgrade the cluster.
 const TARGET: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
@@ -279,7 +280,11 @@ impl Agent {
 
     fn prepared(&self, coordinator: &Coordinator) {
         let plan_id = coordinator.rollout().plan.unwrap().id;
-        let report = v1::PrepareReport { plan_id, failure: String::new() };
+        let report = v1::PrepareReport {
+            plan_id,
+            failure: String::new(),
+            rehearsal: Some(v1::UpgradeRehearsal::default()),
+        };
         self.sends(coordinator, FromAgent::PrepareReport(report)).unwrap();
     }
 

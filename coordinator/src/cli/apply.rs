@@ -57,12 +57,12 @@ pub(super) struct StartArgs {
 /// The plans that the coordinator has made for an operator's request.
 pub(super) struct Planned {
     /// The request that applies these plans.
-    order: ApplyRequest,
+    pub(super) order: ApplyRequest,
     /// The plans as the operator sees them.
     pub(super) view: PlanAnswerView,
     asked: MakePlanRequest,
     terms: Option<v1::Terms>,
-    signer_keys: Vec<String>,
+    pub(super) signer_keys: Vec<String>,
 }
 
 impl Planned {
@@ -82,7 +82,7 @@ impl Planned {
 
     /// Returns the plans and settings for the operator to sign. Fails if the last plan does not
     /// have the requested target version and policy.
-    fn proposal(&self, digests: &DigestArgs) -> Result<Proposal, CliError> {
+    pub(super) fn proposal(&self, digests: &DigestArgs) -> Result<Proposal, CliError> {
         let plans = self.order.plan.iter().chain(&self.order.onward).cloned().collect();
         let mut proposal = Proposal::try_from(v1::Proposal { plans, terms: self.terms.clone() })?;
         digests.set_terms(&mut proposal)?;

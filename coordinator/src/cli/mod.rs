@@ -42,7 +42,8 @@ pub mod plan_or_node;
 pub mod playground;
 pub mod progress;
 pub mod protect;
-pub mod replace;
+pub mod rehearse;
+mod replace;
 pub mod report;
 pub mod restore;
 pub mod schema;
@@ -149,7 +150,7 @@ pub enum OperatorVerb {
     Init(init::InitArgs),
     /// Show what an upgrade would do, or why it is refused.
     ///
-    /// This command changes nothing.
+    /// This command changes nothing. With --rehearse, the nodes download packages and images.
     Plan(plan::PlanArgs),
     /// Show every gate, and whether the cluster passes it.
     ///

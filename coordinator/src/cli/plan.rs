@@ -6,30 +6,46 @@ use liftlock_view::format::Format;
 use liftlock_view::plan::PlanAnswerView;
 use liftlock_view::refusal::{reasons, upgrade_refused};
 
-use crate::cli::CliContext;
+use crate::cli::apply::Planned;
+use crate::cli::approve::{DigestArgs, SignArgs};
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
 use crate::cli::upgrade_options::UpgradeSpecArgs;
+use crate::cli::{CliContext, rehearse};
 
 /// Options of `plan`.
 #[derive(Debug, Args)]
+#[command(mut_args(|option| if option.get_id() == "sign" { option.requires("rehearse") } else { option }))]
 pub struct PlanArgs {
     #[command(flatten)]
     wanted: UpgradeSpecArgs,
     /// Also list the commands of each step.
     #[arg(long)]
     commands: bool,
+    /// Download the target's packages and images, and try its programs in a sandbox on each node.
+    /// `liftlock apply` always does this before its first change. With signed plans, add --sign:
+    /// that signature allows only the rehearsal.
+    #[arg(long)]
+    rehearse: bool,
     #[command(flatten)]
     output: OutputArgs,
+    #[command(flatten)]
+    signing: SignArgs,
+    #[command(flatten)]
+    digests: DigestArgs,
 }
 
 pub(crate) async fn run(context: &CliContext, args: PlanArgs) -> Result<Exit, CliError> {
-    let (request, _) = args.wanted.request()?;
-    let (to_version, conduct) = (request.to_version.clone(), request.conduct.clone());
-    let answer = ask(&mut context.connect_options.connect().await?, &request).await?;
-    let view = PlanAnswerView { with_commands: args.commands, ..PlanAnswerView::new(answer, conduct)? };
+    let (request, document) = args.wanted.request()?;
+    let (to_version, signer) = (request.to_version.clone(), args.signing.signer()?);
+    let mut client = context.connect_options.connect().await?;
+    let mut planned = Planned::ask(&mut client, request, document).await?;
+    if args.rehearse {
+        rehearse::run(context, &client, &mut planned, signer.as_ref(), &args.digests).await?;
+    }
+    let view = PlanAnswerView { with_commands: args.commands, ..planned.view };
     if view.plan.is_none() {
         return refuse(context, &upgrade_refused(&to_version), &view, args.output);
     }
@@ -79,6 +95,8 @@ pub(crate) fn refuse(
 ) -> Result<Exit, CliError> {
     if args.output != Format::Table {
         context.show(view, args)?;
+    } else if !view.rehearsal.is_empty() {
+        output::note(liftlock_view::rehearsal::table(&view.rehearsal, context.error_paint).trim_start());
     }
     output::note(reasons(what, &view.refusals, context.error_paint).trim_end());
     Ok(Exit::Refused)

@@ -26,6 +26,7 @@ pub mod pools;
 pub mod preview;
 pub mod protect;
 pub mod refusal;
+pub mod rehearsal;
 pub mod restoration;
 pub mod rollout;
 pub mod standstill;

@@ -28,6 +28,7 @@ use crate::forecast::ForecastView;
 use crate::paint::{Paint, Tone};
 use crate::policy::{self, PolicyView};
 use crate::pools::{PoolView, write_pools};
+use crate::rehearsal::{self, RehearsalView};
 use crate::{View, counted, graceful};
 
 /// The coordinator's answer to a request for a plan. It has either one plan per stop, or the
@@ -54,6 +55,9 @@ pub struct PlanAnswerView {
     /// The Windows nodes. They must be upgraded by hand, because there is no agent for Windows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub raised_by_hand: Vec<String>,
+    /// What the target's programs did on each node; only with `--rehearse`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rehearsal: Vec<RehearsalView>,
     /// The reasons why the upgrade is refused; empty if there is a plan.
     pub refusals: Vec<RefusalView>,
     /// Whether the table also lists the commands of each step.
@@ -98,6 +102,9 @@ pub struct PlanView {
     way_back: PointOfNoReturn,
     #[serde(skip)]
     risks: Vec<String>,
+    /// What the rehearsal cannot check, if it opens the gate `unknown-minor`; otherwise omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unknown_minor: Option<String>,
     /// A text that says which nodes join the cluster and which leave it; omitted if all nodes stay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub membership: Option<String>,
@@ -192,6 +199,7 @@ impl From<Plan> for PlanView {
         };
         Self {
             risks: policy::risks(&plan),
+            unknown_minor: liftlock_core::plan::rehearsal::opens_unknown_minor(&plan),
             id: plan.id.into(),
             hash: plan.hash,
             from_version: plan.from_version,
@@ -237,6 +245,9 @@ fn step_view(step: &Step, source: &PackageSource, etcd_changes: bool) -> StepVie
 impl View for PlanAnswerView {
     fn table(&self, paint: Paint) -> String {
         let mut text = self.each_stop(paint) + &self.left_out() + &self.conduct();
+        for note in self.plans().filter_map(|plan| plan.unknown_minor.as_ref()) {
+            let _ = writeln!(text, "{note}.");
+        }
         if let Some(forecast) = &self.forecast {
             let _ = write!(text, "\n{}", forecast.table(paint));
             text.push_str(&graceful::table(&forecast.graceful_api_servers, paint));
@@ -245,6 +256,7 @@ impl View for PlanAnswerView {
         for addons in &self.addons {
             let _ = write!(text, "\n{}", addons.table(paint));
         }
+        text.push_str(&rehearsal::table(&self.rehearsal, paint));
         if self.with_commands {
             text.push_str(&self.commands(paint));
         }
@@ -271,6 +283,7 @@ impl PlanAnswerView {
             edits: answer.edits.into_iter().map(Into::into).collect(),
             raised_by_hand: answer.raised_by_hand,
             conduct,
+            rehearsal: Vec::new(),
             refusals,
             with_commands: false,
         })

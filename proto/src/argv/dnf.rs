@@ -21,9 +21,10 @@ fn dnf(verb: &str) -> Argv {
 }
 
 impl PackageCommands for Dnf {
-    /// Updates the package lists. Fails if a repository does not answer.
+    /// Updates the package lists. Fails if a repository does not answer. With `repo_gpgcheck=1`,
+    /// dnf asks before it imports the key that the repository's file names.
     fn refresh(&self) -> Argv {
-        argv(&["dnf", "makecache", "--refresh", "--setopt=skip_if_unavailable=0"])
+        argv(&["dnf", "makecache", "--refresh", "--assumeyes", "--setopt=skip_if_unavailable=0"])
     }
 
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, folder: &str) -> Argv {

@@ -180,14 +180,43 @@ pub fn without_addons(mut kubeadm: Argv, version: KubernetesVersion, addons: &[&
 
 /// Makes `kubeadm upgrade apply` accept a `CoreDNS` that it could not upgrade. kubeadm checks this
 /// even if it skips the add-on. Other commands stay unchanged.
-pub fn without_coredns_checks(mut kubeadm: Argv) -> Argv {
-    if kubeadm.iter().any(|arg| arg == "apply") {
-        let lists = kubeadm.iter().filter_map(|arg| arg.strip_prefix(IGNORE));
-        let ignored: Vec<String> = lists.flat_map(|list| list.split(',')).map(str::to_owned).collect();
-        kubeadm.retain(|arg| !arg.starts_with(IGNORE));
-        kubeadm.extend(ignore_preflight_errors(&merge_checks(&ignored, &NEWER_COREDNS)));
-    }
+pub fn without_coredns_checks(kubeadm: Argv) -> Argv {
+    if kubeadm.iter().any(|arg| arg == "apply") { also_ignoring(kubeadm, &NEWER_COREDNS) } else { kubeadm }
+}
+
+/// Makes `kubeadm upgrade` do without its image `pause`. kubeadm pulls this image, and runs it in a
+/// Job. A command that runs only a single phase does neither, and stays unchanged.
+pub fn without_pause(kubeadm: Argv) -> Argv {
+    let is_phase = kubeadm.iter().any(|arg| arg == "phase");
+    if is_phase { kubeadm } else { also_ignoring(kubeadm, &["ImagePull", CREATE_JOB_CHECK]) }
+}
+
+fn also_ignoring(mut kubeadm: Argv, checks: &[&str]) -> Argv {
+    let lists = kubeadm.iter().filter_map(|arg| arg.strip_prefix(IGNORE));
+    let ignored: Vec<String> = lists.flat_map(|list| list.split(',')).map(str::to_owned).collect();
+    kubeadm.retain(|arg| !arg.starts_with(IGNORE));
+    kubeadm.extend(ignore_preflight_errors(&merge_checks(&ignored, checks)));
     kubeadm
+}
+
+/// `kubeadm init phase … --dry-run`: writes the files of a phase such as `etcd local` to the folder
+/// in the variable `KUBEADM_INIT_DRYRUN_DIR`. Unlike `kubeadm upgrade`, it needs no API server.
+pub fn kubeadm_render(kubeadm: &str, phase: &[&str], configuration: &str) -> Argv {
+    let options = argv(&["--dry-run", &format!("--config={configuration}")]);
+    [argv(&[kubeadm, "init", "phase"]), argv(phase), options].concat()
+}
+
+/// `kubeadm init phase addon … --print-manifest`: prints the objects of `coredns` or `kube-proxy`.
+pub fn kubeadm_print_addon(kubeadm: &str, addon: &str, configuration: &str) -> Argv {
+    argv(&[
+        kubeadm,
+        "init",
+        "phase",
+        "addon",
+        addon,
+        "--print-manifest",
+        &format!("--config={configuration}"),
+    ])
 }
 
 /// `kubeadm version --output=short`: prints kubeadm's version.

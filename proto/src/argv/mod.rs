@@ -10,6 +10,7 @@ mod dnf;
 mod etcd;
 mod kubeadm;
 mod rpm;
+mod sandbox;
 mod systemd;
 mod zypper;
 
@@ -19,6 +20,7 @@ pub use self::dnf::*;
 pub use self::etcd::*;
 pub use self::kubeadm::*;
 pub use self::rpm::*;
+pub use self::sandbox::*;
 pub use self::systemd::*;
 pub use self::zypper::*;
 use crate::packages::{PackageManager, PackageSource};

@@ -38,6 +38,11 @@ pub fn systemctl_show_service(service: &str) -> Argv {
     argv(&["systemctl", "show", &service, "--property=LoadState,ActiveState,UnitFileState"])
 }
 
+/// `systemctl show`: prints the folders in which systemd looks for units, the most important first.
+pub fn systemctl_show_unit_path() -> Argv {
+    argv(&["systemctl", "show", "--property=UnitPath"])
+}
+
 /// `journalctl`: prints the newest lines of a service's log, without journald's timestamps or other
 /// prefixes.
 pub fn journalctl(service: &str) -> Argv {

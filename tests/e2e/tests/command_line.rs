@@ -226,7 +226,7 @@ fn ordered(history: &str) -> String {
         })
         .collect();
     let side_by_side = |line: &String| {
-        ["token-created", "token-used", "node-enrolled", "node-prepared"]
+        ["token-created", "token-used", "node-enrolled", "node-prepared", "not rehearsed"]
             .iter()
             .any(|kind| line.contains(kind))
     };

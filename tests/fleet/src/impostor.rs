@@ -215,6 +215,7 @@ impl Victim {
             plan_id: PlanId::of_hash(&forged.plan)?.to_string(),
             steps: forged.steps.iter().cloned().map(Into::into).collect(),
             approval: forged.approval.clone(),
+            rehearse: true,
         }))?;
         loop {
             if let Some(Report::PrepareReport(report)) = self.next().await?.message {

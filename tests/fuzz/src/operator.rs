@@ -98,6 +98,7 @@ fn reply(kind: Kind) -> Option<String> {
         | Kind::Addons(_)
         | Kind::Invitation(_)
         | Kind::Rehearsal(_)
+        | Kind::UpgradeRehearsal(_)
         | Kind::Output(_)
         | Kind::Agent(_)
         | Kind::AgentPackage(_)) => format!("{other:?}"),

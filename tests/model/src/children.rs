@@ -306,6 +306,9 @@ impl Commands for NodeTwin {
             let found = state.and_then(|state| state.require_cri_socket());
             return found.map(|()| String::new()).map_err(refused);
         }
+        if *argv == liftlock_proto::argv::systemctl_show_unit_path() {
+            return Ok(format!("UnitPath={}\n", crate::rules::manifest::UNIT_PATH));
+        }
         if let [program, verb, unit, ..] = argv.as_slice()
             && program == "systemctl"
             && verb == "show"

@@ -141,6 +141,7 @@ impl Twin {
             etcd: Arc::clone(&twin) as Arc<_>,
             runtime: Arc::clone(&twin) as Arc<_>,
             detour: Some(Arc::clone(&twin) as Arc<_>),
+            sandboxes: None,
             clock: twin,
             api_timeout: API_TIMEOUT,
             shortcuts: Shortcuts {

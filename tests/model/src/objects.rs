@@ -87,6 +87,22 @@ impl Objects for NodeTwin {
         })
     }
 
+    async fn discovery(&self, path: &str) -> HostResult<Option<Value>> {
+        let resource = |(_, name, kind, _)| serde_json::json!({"name": name, "kind": kind, "verbs": ["list"], "storageVersionHash": kind});
+        let resources: Vec<Value> =
+            SERVED.into_iter().filter(|served| served.0 == path).map(resource).collect();
+        Ok((!resources.is_empty()).then(|| serde_json::json!({"resources": resources})))
+    }
+
+    async fn try_replace(
+        &self,
+        resource: &Resource,
+        name: &ObjectName,
+        object: &Value,
+    ) -> HostResult<Applied> {
+        self.try_apply(resource, name, object, true).await
+    }
+
     async fn object(&self, resource: &Resource, name: &ObjectName) -> HostResult<Option<Value>> {
         self.stored("read an object", |stored| stored.get(&resource.path(name)).cloned())
     }

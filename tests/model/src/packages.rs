@@ -94,6 +94,15 @@ impl Packages for NodeTwin {
         })
     }
 
+    async fn unpack_command(
+        &self,
+        name: &str,
+        version: KubernetesVersion,
+        into: &Utf8Path,
+    ) -> HostResult<liftlock_proto::argv::Argv> {
+        Ok(liftlock_proto::argv::dpkg_deb_extract(&format!("{name}_{version}.deb"), into.as_str()))
+    }
+
     async fn take_archive(&self, archive: &Utf8Path) -> HostResult<Utf8PathBuf> {
         Ok(archive.to_owned())
     }

@@ -601,6 +601,9 @@ fn blank(name: &str, version: KubernetesVersion) -> Machine {
     for folder in ["/var/lib/liftlock", "/var/cache/apt/archives", "/usr/bin"] {
         disk.make_folder(folder.into(), 0o755);
     }
+    for (path, content) in crate::rules::manifest::KUBELET_UNIT {
+        disk.put(path, content, 0o644);
+    }
     disk.put("/proc/swaps", "Filename Type Size Used Priority\n", 0o444);
     disk.put("/proc/meminfo", "MemTotal:       16777216 kB\n", 0o444);
     disk.put("/sys/devices/system/cpu/online", "0-3\n", 0o444);

@@ -225,7 +225,8 @@ macro_rules! services {
                     let known =
                         self.node.images().into_iter().find(|tag| *tag == wanted || image_id(tag) == wanted);
                     let size = self.image_bytes.load(Ordering::Relaxed);
-                    Ok(Response::new(cri::ImageStatusResponse { image: known.map(|tag| image(&tag, size)) }))
+                    let image = known.map(|tag| image(&tag, size));
+                    Ok(Response::new(cri::ImageStatusResponse { image, ..Default::default() }))
                 }
 
                 async fn pull_image(

@@ -277,6 +277,7 @@ impl NodeTree {
             "/etc",
             "/usr/bin",
             "/usr/lib/standin",
+            "/usr/lib/systemd/system/kubelet.service.d",
             "/usr/local/sbin",
             "/var/cache/apt/archives/partial",
             "/var/lib/dpkg",
@@ -287,6 +288,9 @@ impl NodeTree {
             std::os::unix::fs::symlink(program, self.programs().join(name))?;
         }
         std::os::unix::fs::symlink(program, self.at(REPLACE))?;
+        for (path, content) in liftlock_model::rules::manifest::KUBELET_UNIT {
+            fs::write(self.at(path), content)?;
+        }
         self.create_kernel()
     }
 

@@ -3,7 +3,7 @@
 //! <https://kubernetes.io/docs/reference/using-api/server-side-apply/>).
 
 use async_trait::async_trait;
-use http::Method;
+use http::{Method, Request};
 use liftlock_agent_host::HostResult;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::objects::{Applied, FIELD_MANAGER, ObjectName, Objects, Resource};
@@ -46,6 +46,10 @@ impl Objects for RealKube {
         Ok(found.map(|one| Resource { group, plural: one.name, namespaced: one.namespaced }))
     }
 
+    async fn discovery(&self, path: &str) -> HostResult<Option<Value>> {
+        self.admin.json_opt(&format!("cannot list the resources of {path}"), &get(path)?).await
+    }
+
     async fn object(&self, resource: &Resource, name: &ObjectName) -> HostResult<Option<Value>> {
         self.admin.json_opt(&format!("cannot read the {name}"), &get(&resource.path(name))?).await
     }
@@ -71,6 +75,16 @@ impl Objects for RealKube {
         take_over: bool,
     ) -> HostResult<Applied> {
         self.patch_object(resource, name, object, &format!("force={take_over}&dryRun=All")).await
+    }
+
+    async fn try_replace(
+        &self,
+        resource: &Resource,
+        name: &ObjectName,
+        object: &Value,
+    ) -> HostResult<Applied> {
+        let path = format!("{}?dryRun=All", resource.path(name));
+        self.send_object(name, &with_body(Method::PUT, &path, "application/json", object)?).await
     }
 
     async fn apply(
@@ -118,8 +132,12 @@ impl RealKube {
         how: &str,
     ) -> HostResult<Applied> {
         let path = format!("{}?fieldManager={FIELD_MANAGER}&{how}", resource.path(name));
-        let request = with_body(Method::PATCH, &path, "application/apply-patch+yaml", object)?;
-        match self.admin.try_json(&request).await {
+        self.send_object(name, &with_body(Method::PATCH, &path, "application/apply-patch+yaml", object)?)
+            .await
+    }
+
+    async fn send_object(&self, name: &ObjectName, request: &Request<Vec<u8>>) -> HostResult<Applied> {
+        match self.admin.try_json(request).await {
             Ok(object) => Ok(Applied::Is(object)),
             // A 4xx code means that the API server has rejected the object. The exception is 429
             // (Too Many Requests).

@@ -204,9 +204,12 @@ impl Manager for Apt {
         }
     }
 
+    fn unpack_command(&self, _: &str, package: &Utf8Path, into: &Utf8Path) -> Argv {
+        argv::dpkg_deb_extract(package.as_str(), into.as_str())
+    }
+
     async fn unpack(&self, package: &Utf8Path, into: &Scratch) -> HostResult<Utf8PathBuf> {
-        let extract = argv::dpkg_deb_extract(package.as_str(), into.path().as_str());
-        self.machine.ask(&extract).await?;
+        self.machine.ask(&self.unpack_command("kubeadm", package, into.path())).await?;
         Ok(into.path().join("usr/bin/kubeadm"))
     }
 

@@ -25,7 +25,7 @@ use super::output;
 use super::plain::PlainFiles;
 use super::rpm::{Installer, Rpm};
 use super::zypper::ZYPPER;
-use crate::system::scratch::Scratch;
+use crate::system::scratch::{Runnable, Scratch};
 
 /// `[packages]` in the agent's configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -226,9 +226,14 @@ impl Packages for NodePackages {
     async fn images_of(&self, version: KubernetesVersion) -> HostResult<Vec<String>> {
         let manager = self.chosen().await?;
         let _only_one = self.machine.scratch.lock().await;
-        let package = file_of(manager, "kubeadm", version).await?;
         let scratch = Scratch::for_kubeadm(&self.machine.layout)?;
-        let kubeadm = manager.unpack(&package, &scratch).await?;
+        let unpacked = if self.machine.version("kubeadm").await.ok() == Some(version) {
+            None
+        } else {
+            let package = file_of(manager, "kubeadm", version).await?;
+            Some(Runnable::new(manager.unpack(&package, &scratch).await?)?)
+        };
+        let kubeadm = unpacked.as_ref().map_or("kubeadm", Runnable::path);
         let map = self.kube.config_map("kubeadm-config").await?.ok_or_else(|| HostError::Malformed {
             what: "cannot find out which images the upgrade needs".to_owned(),
             why: "the ConfigMap kubeadm-config is missing. Hint: Restore the ConfigMap from a backup"
@@ -236,7 +241,7 @@ impl Packages for NodePackages {
         })?;
         let configuration =
             scratch.write("cluster-configuration.yaml", &image_configuration(&map, version)?)?;
-        let argv = argv::kubeadm_images(kubeadm.as_str(), configuration.as_str());
+        let argv = argv::kubeadm_images(kubeadm, configuration.as_str());
         Ok(output::lines(&self.machine.ask(&argv).await?))
     }
 
@@ -275,6 +280,15 @@ impl Packages for NodePackages {
     async fn downloaded(&self, package: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         let _only_one = self.machine.scratch.lock().await;
         file_of(self.chosen().await?, package, version).await
+    }
+
+    async fn unpack_command(
+        &self,
+        name: &str,
+        version: KubernetesVersion,
+        into: &Utf8Path,
+    ) -> HostResult<Argv> {
+        Ok(self.chosen().await?.unpack_command(name, &self.downloaded(name, version).await?, into))
     }
 
     async fn install_downloaded(

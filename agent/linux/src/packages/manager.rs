@@ -82,6 +82,8 @@ pub(super) trait Manager: Send + Sync {
     async fn downloaded(&self, _package: &str, _: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         Err(no_directory())
     }
+    /// The command that unpacks the package of the program `name` without installing it.
+    fn unpack_command(&self, name: &str, package: &Utf8Path, into: &Utf8Path) -> Argv;
     /// Unpacks the kubeadm package without installing it, and returns the path of the kubeadm
     /// binary.
     async fn unpack(&self, package: &Utf8Path, into: &Scratch) -> HostResult<Utf8PathBuf>;

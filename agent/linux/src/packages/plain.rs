@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::{HostError, HostResult, Lines};
 use liftlock_agent_node::packages::checksum::sha256_of;
-use liftlock_proto::argv::KUBERNETES_PACKAGES;
+use liftlock_proto::argv::{self, Argv, KUBERNETES_PACKAGES};
 use liftlock_proto::packages::PackageManager;
 use liftlock_proto::version::KubernetesVersion;
 
@@ -129,6 +129,10 @@ impl Manager for PlainFiles {
             lines.line(&format!("verified {file} against SHA256SUMS"));
         }
         Ok(())
+    }
+
+    fn unpack_command(&self, name: &str, package: &Utf8Path, into: &Utf8Path) -> Argv {
+        argv::install_below(package.as_str(), name, into.as_str())
     }
 
     async fn unpack(&self, package: &Utf8Path, into: &Scratch) -> HostResult<Utf8PathBuf> {

@@ -211,9 +211,13 @@ impl Manager for Rpm {
         })
     }
 
+    fn unpack_command(&self, _: &str, package: &Utf8Path, into: &Utf8Path) -> Argv {
+        argv::rpm_extract(package.as_str(), into.as_str())
+    }
+
     async fn unpack(&self, package: &Utf8Path, into: &Scratch) -> HostResult<Utf8PathBuf> {
         self.machine.ask(&argv::rpm_check(package.as_str())).await?;
-        self.machine.ask(&argv::rpm_extract(package.as_str(), into.path().as_str())).await?;
+        self.machine.ask(&self.unpack_command("kubeadm", package, into.path())).await?;
         Ok(into.path().join("usr/bin/kubeadm"))
     }
 

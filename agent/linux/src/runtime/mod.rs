@@ -16,8 +16,10 @@ use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
-    ContainerRuntime, Files, HostError, HostResult, ImageStore, Layout, RunningContainer, RuntimeEndpoint,
+    Commands, ContainerRuntime, Files, HostError, HostResult, ImageStore, Layout, RunningContainer,
+    RuntimeEndpoint,
 };
+use liftlock_agent_node::kubelet::Settings;
 use liftlock_proto::causes::causes;
 use liftlock_proto::cri::v1::{
     Container, ContainerFilter, ContainerState, ContainerStateValue, Image, ImageFsInfoRequest,
@@ -27,18 +29,24 @@ use liftlock_proto::cri::v1::{
     PullImageResponse, StopContainerRequest, StopContainerResponse,
 };
 use prost::Message;
+use serde_json::Value;
 use tokio::net::UnixStream;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use crate::system::RealClock;
 
+mod credentials;
 mod socket;
 #[cfg(test)]
 mod tests;
 
 const REQUEST: Duration = Duration::from_secs(15);
+/// How long the kubelet's settings count as current. Steps ask the runtime several times a second.
+const SETTINGS_AGE: Duration = Duration::from_secs(5);
 const PULL: Duration = Duration::from_mins(30);
 /// The largest answer that the agent accepts from the container runtime, in bytes. A list of images
 /// can be long, because it contains all tags and digests.
@@ -48,10 +56,13 @@ const LARGEST_ANSWER: usize = 64 * 1024 * 1024;
 pub struct RealRuntime {
     layout: Layout,
     files: Arc<dyn Files>,
+    commands: Arc<dyn Commands>,
     /// The configured path of the container runtime's socket. If `None`, the agent uses the
     /// kubelet's setting. If the kubelet has no such setting, the agent tries the usual socket
     /// paths.
     endpoint: Option<String>,
+    /// The kubelet's settings, and when the agent last tried to read them.
+    kubelet: Mutex<(Option<Instant>, Settings)>,
     /// True if the client uses CRI v1alpha2, because the runtime does not support CRI v1.
     v1alpha2: AtomicBool,
 }
@@ -59,8 +70,56 @@ pub struct RealRuntime {
 impl RealRuntime {
     /// Creates the client. `endpoint` is the path of the runtime's socket, with or without the
     /// prefix `unix://`. If it is `None`, the client uses the same socket as the kubelet.
-    pub fn new(layout: Layout, files: Arc<dyn Files>, endpoint: Option<String>) -> Self {
-        Self { layout, files, endpoint, v1alpha2: AtomicBool::new(false) }
+    pub fn new(
+        layout: Layout,
+        files: Arc<dyn Files>,
+        commands: Arc<dyn Commands>,
+        endpoint: Option<String>,
+    ) -> Self {
+        Self {
+            layout,
+            files,
+            commands,
+            endpoint,
+            kubelet: Mutex::default(),
+            v1alpha2: AtomicBool::new(false),
+        }
+    }
+
+    /// The path of the runtime's socket.
+    pub(crate) async fn socket(&self) -> HostResult<Utf8PathBuf> {
+        match &self.endpoint {
+            Some(endpoint) => Ok(socket::path_of(endpoint).to_owned()),
+            None => socket::find(&self.layout, self.files.as_ref(), &self.kubelet_settings().await).await,
+        }
+    }
+
+    /// The last settings that could be read. The runtime must stay reachable while the kubelet's
+    /// files are damaged, for example after a power cut, because the repair needs it.
+    async fn kubelet_settings(&self) -> Settings {
+        let (read_at, settings) = &mut *self.kubelet.lock().await;
+        if read_at.is_none_or(|at| at.elapsed() >= SETTINGS_AGE) {
+            if let Err(error) = settings.read(self.files.as_ref(), &self.layout, self.commands.as_ref()).await
+            {
+                tracing::debug!(%error, "cannot read the kubelet's settings");
+            }
+            *read_at = Some(Instant::now());
+        }
+        settings.clone()
+    }
+
+    /// containerd's name for the unpacked files of an image. `None` if the node lacks the image,
+    /// or if the runtime is not containerd.
+    pub(crate) async fn chain_id(&self, image: &str) -> HostResult<Option<String>> {
+        let info = self.image_status(image, true).await?.info.remove("info").unwrap_or_default();
+        let info: Value = serde_json::from_str(&info).unwrap_or_default();
+        Ok(info.get("chainID").and_then(Value::as_str).map(str::to_owned))
+    }
+
+    async fn image_status(&self, image: &str, verbose: bool) -> HostResult<ImageStatusResponse> {
+        let request = ImageStatusRequest { image: Some(spec(image)), verbose };
+        let what = format!("cannot check whether the image {image} exists");
+        self.call(&what, "ImageService/ImageStatus", REQUEST, request).await
     }
 
     /// Calls a CRI method such as `RuntimeService/ListContainers`. If the call fails, the error
@@ -70,7 +129,7 @@ impl RealRuntime {
         M: Message + Clone + 'static,
         R: Message + Default + 'static,
     {
-        let socket = socket::find(&self.layout, self.files.as_ref(), self.endpoint.as_deref()).await?;
+        let socket = self.socket().await?;
         let error = |why: String, transient| HostError::Api {
             what: what.to_owned(),
             endpoint: socket.to_string(),
@@ -100,7 +159,7 @@ impl RealRuntime {
 #[async_trait]
 impl ContainerRuntime for RealRuntime {
     async fn endpoint(&self) -> HostResult<RuntimeEndpoint> {
-        let found = socket::find(&self.layout, self.files.as_ref(), self.endpoint.as_deref()).await?;
+        let found = self.socket().await?;
         Ok(RuntimeEndpoint {
             url: format!("unix://{}", self.layout.on_node(&found)),
             is_one_of_several: socket::are_several(&self.layout, self.files.as_ref()).await?,
@@ -145,18 +204,28 @@ impl ContainerRuntime for RealRuntime {
     }
 
     async fn has_image(&self, image: &str) -> HostResult<bool> {
-        let request = ImageStatusRequest { image: Some(spec(image)), verbose: false };
-        let what = format!("cannot check whether the image {image} exists");
-        let status: ImageStatusResponse =
-            self.call(&what, "ImageService/ImageStatus", REQUEST, request).await?;
-        Ok(status.image.is_some())
+        Ok(self.image_status(image, false).await?.image.is_some())
     }
 
     async fn pull(&self, image: &str) -> HostResult<()> {
-        let request = PullImageRequest { image: Some(spec(image)) };
-        let what = format!("cannot pull the image {image}");
-        let _: PullImageResponse = self.call(&what, "ImageService/PullImage", PULL, request).await?;
-        Ok(())
+        let (what, kubelet) = (format!("cannot pull the image {image}"), self.kubelet_settings().await);
+        let pull = async |auth| {
+            let request = PullImageRequest { image: Some(spec(image)), auth };
+            self.call::<_, PullImageResponse>(&what, "ImageService/PullImage", PULL, request).await
+        };
+        let Err(mut failure) = pull(None).await else { return Ok(()) };
+        let found = credentials::find(&self.layout, self.files.as_ref(), &kubelet, image).await;
+        let found = found.map_err(|error| HostError::Malformed {
+            what: failure.to_string(),
+            why: format!("the kubelet's credentials are not available either. Cause: {error}"),
+        })?;
+        for auth in found {
+            match pull(Some(auth)).await {
+                Ok(_) => return Ok(()),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
     }
 
     async fn image_store(&self) -> HostResult<ImageStore> {

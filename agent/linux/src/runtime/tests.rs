@@ -104,7 +104,7 @@ impl ImageService for Stub {
     async fn image_status(&self, request: Request<ImageStatusRequest>) -> Answer<ImageStatusResponse> {
         let name = request.into_inner().image.unwrap_or_default().image;
         let image = (name == "there:1").then(|| image("sha256:aa", &["there:1"], &[]));
-        Ok(Response::new(ImageStatusResponse { image }))
+        Ok(Response::new(ImageStatusResponse { image, ..ImageStatusResponse::default() }))
     }
 
     async fn pull_image(&self, request: Request<PullImageRequest>) -> Answer<PullImageResponse> {
@@ -153,7 +153,11 @@ fn start(version: &'static str) -> (NodeFolder, Stub, RealRuntime) {
 }
 
 fn runtime(folder: &NodeFolder, endpoint: &str) -> RealRuntime {
-    RealRuntime::new(folder.layout.clone(), folder.files.clone(), Some(endpoint.to_owned()))
+    RealRuntime::new(folder.layout.clone(), folder.files.clone(), systemd(), Some(endpoint.to_owned()))
+}
+
+fn systemd() -> Arc<dyn Commands> {
+    crate::testing::commands(|_, _| Ok("UnitPath=/etc/systemd/system\n".to_owned()))
 }
 
 #[tokio::test]
@@ -227,14 +231,18 @@ async fn error_for_an_unavailable_runtime_names_the_socket() {
 #[tokio::test]
 async fn agent_uses_the_same_container_runtime_socket_as_the_kubelet() {
     let folder = NodeFolder::new();
-    let found = async || socket::find(&folder.layout, &*folder.files, None).await;
+    let unit = "[Service]\nEnvironmentFile=/etc/k.env\nExecStart=kubelet --config=/etc/k.yaml $A\n";
+    folder.put("etc/systemd/system/kubelet.service", unit, 0o600);
+    let found = async || {
+        RealRuntime::new(folder.layout.clone(), folder.files.clone(), systemd(), None).socket().await
+    };
     assert!(found().await.unwrap_err().to_string().contains("Set `runtime-endpoint`"));
     folder.put("run/containerd/containerd.sock", "", 0o600);
     assert_eq!(found().await.unwrap(), folder.at("run/containerd/containerd.sock"));
-    folder.put("var/lib/kubelet/config.yaml", "containerRuntimeEndpoint: unix:///run/crio.sock\n", 0o600);
+    folder.put("etc/k.yaml", "containerRuntimeEndpoint: unix:///run/crio.sock\n", 0o600);
     assert_eq!(found().await.unwrap(), folder.at("run/crio.sock"));
     let flags = "A=\"--container-runtime-endpoint=/run/other.sock\"";
-    folder.put("var/lib/kubelet/kubeadm-flags.env", flags, 0o600);
+    folder.put("etc/k.env", flags, 0o600);
     assert_eq!(found().await.unwrap(), folder.at("run/other.sock"));
 }
 

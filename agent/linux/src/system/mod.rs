@@ -14,7 +14,7 @@ mod mount;
 mod outputs;
 #[cfg(test)]
 mod outputs_tests;
-mod programs;
+pub(crate) mod programs;
 mod readiness;
 mod restore_entry;
 pub(crate) mod scratch;

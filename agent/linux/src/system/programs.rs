@@ -8,22 +8,25 @@ use std::time::Duration;
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::{HostError, HostResult, Layout};
 use liftlock_proto::argv::Argv;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::clean_output;
 use super::units::signal_name;
+
+/// The folders that are searched for programs, unless the configuration names other folders.
+pub const PATH: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /// If a command fails, the error includes this many lines from the end of its output.
 pub(super) const LAST_LINES: usize = 10;
 
 #[derive(Debug, Clone)]
-pub(super) struct Programs {
+pub(crate) struct Programs {
     path: Vec<Utf8PathBuf>,
     environment: Vec<(&'static str, String)>,
 }
 
 impl Programs {
-    pub(super) fn new(layout: &Layout, path: Vec<Utf8PathBuf>) -> Self {
+    pub(crate) fn new(layout: &Layout, path: Vec<Utf8PathBuf>) -> Self {
         let folders: Vec<&str> = path.iter().map(|folder| folder.as_str()).collect();
         let mut environment = vec![
             ("PATH", folders.join(":")),
@@ -66,7 +69,7 @@ impl Programs {
 
     /// A command with its arguments and its environment.
     #[expect(clippy::disallowed_methods, reason = "this is host::Commands")]
-    pub(super) fn command(&self, argv: &Argv) -> HostResult<tokio::process::Command> {
+    pub(crate) fn command(&self, argv: &Argv) -> HostResult<tokio::process::Command> {
         let mut command = tokio::process::Command::new(self.find(argv)?);
         command
             .args(argv.iter().skip(1))
@@ -77,7 +80,7 @@ impl Programs {
     }
 
     /// Runs a short command and returns its standard output.
-    pub(super) async fn output(&self, argv: &Argv, limit: Duration) -> HostResult<String> {
+    pub(crate) async fn output(&self, argv: &Argv, limit: Duration) -> HostResult<String> {
         let mut child = self
             .command(argv)?
             .stdin(Stdio::null())
@@ -100,14 +103,41 @@ impl Programs {
             Ok(Ok(status)) if status.success() => Ok(stdout),
             Ok(Ok(status)) => Err(ended_badly(argv, status, last())),
             Ok(Err(error)) => Err(not_started(argv, &error.to_string())),
-            Err(_) => Err(HostError::CommandLimit {
-                argv: argv.clone(),
-                what: "ran longer than its limit",
-                limit,
-                output: last(),
-            }),
+            Err(_) => Err(too_slow(argv.clone(), limit, last())),
         }
     }
+
+    /// Like [`Self::output`], for a command that reads `input` and prints a secret. Errors name
+    /// only the program, and quote nothing that it has printed.
+    pub(crate) async fn secret_output(
+        &self,
+        argv: &Argv,
+        environment: Vec<(String, String)>,
+        input: &str,
+        limit: Duration,
+    ) -> HostResult<Vec<u8>> {
+        let program: Argv = argv.iter().take(1).cloned().collect();
+        let mut command = self.command(argv)?;
+        command.envs(environment).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let end = async {
+            let mut child = command.kill_on_drop(true).spawn()?;
+            if let Some(mut stdin) = child.stdin.take() {
+                // A program need not read its input.
+                drop(stdin.write_all(input.as_bytes()).await);
+            }
+            child.wait_with_output().await
+        };
+        match tokio::time::timeout(limit, end).await {
+            Ok(Ok(output)) if output.status.success() => Ok(output.stdout),
+            Ok(Ok(output)) => Err(ended_badly(&program, output.status, String::new())),
+            Ok(Err(error)) => Err(not_started(&program, &error.to_string())),
+            Err(_) => Err(too_slow(program, limit, String::new())),
+        }
+    }
+}
+
+fn too_slow(argv: Argv, limit: Duration, output: String) -> HostError {
+    HostError::CommandLimit { argv, what: "ran longer than its limit", limit, output }
 }
 
 async fn read(pipe: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) -> std::io::Result<()> {
@@ -121,7 +151,7 @@ fn executable(path: &Utf8Path) -> bool {
     path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
-pub(super) fn not_started(argv: &Argv, why: &str) -> HostError {
+pub(crate) fn not_started(argv: &Argv, why: &str) -> HostError {
     HostError::Command {
         argv: argv.clone(),
         status: format!("it could not be started. Cause: {why}"),
@@ -155,7 +185,7 @@ mod tests {
 
     fn programs(root: &str) -> Programs {
         let layout = Layout { root: root.into(), state_dir: "/nowhere".into() };
-        Programs::new(&layout, crate::real_host::PATH.map(Utf8PathBuf::from).to_vec())
+        Programs::new(&layout, PATH.map(Utf8PathBuf::from).to_vec())
     }
 
     fn argv(args: &[&str]) -> Argv {

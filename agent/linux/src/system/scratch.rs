@@ -3,12 +3,14 @@
 
 #![expect(clippy::disallowed_methods, reason = "only operations without a lease use these folders")]
 
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::{HostResult, Layout};
+use rustix::fs::{MemfdFlags, StatVfsMountFlags, memfd_create, statvfs};
 
 use super::files::{failed, found};
 
@@ -50,6 +52,33 @@ impl Scratch {
             .and_then(|_| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700)))
             .map_err(failed("cannot create the temporary file", &path))?;
         Ok(path)
+    }
+}
+
+/// A program in a scratch folder that can be run, also if the folder's mount is `noexec`.
+pub(crate) struct Runnable {
+    path: Utf8PathBuf,
+    _in_memory: Option<File>,
+}
+
+impl Runnable {
+    pub(crate) fn new(path: Utf8PathBuf) -> HostResult<Self> {
+        let in_memory = || -> io::Result<Option<File>> {
+            if !statvfs(path.as_str())?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
+                return Ok(None);
+            }
+            let mut copy = File::from(memfd_create("program", MemfdFlags::CLOEXEC)?);
+            io::copy(&mut File::open(&path)?, &mut copy)?;
+            Ok(Some(copy))
+        };
+        let copy = in_memory().map_err(failed("cannot load the program", &path))?;
+        let of_copy = |copy: &File| format!("/proc/{}/fd/{}", std::process::id(), copy.as_raw_fd()).into();
+        Ok(Self { path: copy.as_ref().map_or(path, of_copy), _in_memory: copy })
+    }
+
+    /// The path with which to start the program while this value exists.
+    pub(crate) fn path(&self) -> &str {
+        self.path.as_str()
     }
 }
 

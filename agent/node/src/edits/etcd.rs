@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 use super::diff::Difference;
 use super::{Compared, pod};
 use crate::control_plane_folders::{CERTIFICATES, ETCD_DATA, EtcdFolders};
+use crate::flags::{self, Flag};
 use crate::kubeadm_config::ClusterConfiguration;
-use crate::static_pod::{StaticPod, flags_in};
+use crate::static_pod::StaticPod;
 
 /// The path of etcd's manifest on a real node.
 pub(super) const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
@@ -152,7 +153,7 @@ fn generated(found: &Value, configuration: &ClusterConfiguration) -> Value {
         env.retain(|variable| variables.iter().any(|name| variable["name"] == *name));
     }
     let command: Vec<String> = serde_json::from_value(etcd["command"].take()).unwrap_or_default();
-    let own = flags_in(&command).filter_map(|(name, value)| {
+    let own = flags::parse(&command).filter_map(|Flag { name, value, .. }| {
         let (name, value) = (format!("--{name}"), value.unwrap_or("true"));
         if let Some((_, file)) = CERTIFICATE_FLAGS.iter().find(|(flag, _)| *flag == name) {
             let path: Utf8PathBuf = Utf8Path::new(&certificates).join(file).components().collect();

@@ -68,7 +68,7 @@ pub(super) fn line(line: &str) -> String {
 
 /// Removes user names and passwords from URLs, because the plan and the history must not contain
 /// them. The result looks like `http://…@proxy:3128`.
-pub(super) fn without_passwords(text: &str) -> String {
+pub fn without_passwords(text: &str) -> String {
     let mut parts = text.split("://");
     let mut masked = parts.next().unwrap_or_default().to_owned();
     for rest in parts {

@@ -25,7 +25,7 @@ mod pod;
 mod rewritten;
 use diff::Difference;
 pub use etcd::etcd_folder_refusal;
-use masking::without_passwords;
+pub use masking::without_passwords;
 pub use pod::KEYS;
 pub use rewritten::rewritten;
 
@@ -352,10 +352,15 @@ pub fn describe(edit: &Edit) -> String {
 fn edit(setting: &str, value: &Value, fate: EditFate, instead: &Value) -> Edit {
     Edit {
         setting: setting.to_owned(),
-        value: display_value(&masking::value(setting, value)),
+        value: display(setting, value),
         fate: fate.into(),
-        instead: display_value(&masking::value(setting, instead)),
+        instead: display(setting, instead),
     }
+}
+
+/// The value of a setting as it may leave the node: short, and without secrets. Empty for null.
+pub fn display(setting: &str, value: &Value) -> String {
+    display_value(&masking::value(setting, value))
 }
 
 /// Formats a value for display. Returns an empty string for null.

@@ -8,7 +8,7 @@ use liftlock_proto::v1::{Edit, EditFate};
 use serde_json::{Map, Value, json};
 
 use super::{Compared, Patch, PatchType, display_value, edit};
-use crate::static_pod::flags_in;
+use crate::flags::{self, Flag};
 
 /// The lists in a pod that a strategic merge patch merges item by item. Each entry has the list's
 /// name and the field that identifies its items (`patchMergeKey` in k8s.io/api, core/v1/types.go).
@@ -99,7 +99,7 @@ fn take_command_and_image(component: &str, manifest: &mut Value) -> CommandAndIm
 /// Maps each flag in a command to its values. If a flag is repeated, its values keep their order.
 fn flags(command: &[String]) -> BTreeMap<String, Vec<String>> {
     let mut flags = BTreeMap::<_, Vec<_>>::new();
-    for (name, value) in flags_in(command) {
+    for Flag { name, value, .. } in flags::parse(command) {
         flags.entry(format!("--{name}")).or_default().push(value.unwrap_or("true").to_owned());
     }
     flags

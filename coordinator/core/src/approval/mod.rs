@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{OnFailure, Plan, PlannedNode};
+use liftlock_proto::rehearsal::Target;
 use liftlock_proto::strategy::Part;
 use liftlock_proto::v1;
 use liftlock_trust::approval::{Hash, NodeAuthorization, Position, Signature, Signed, Tree};
@@ -73,6 +74,18 @@ impl Proposal {
     /// [`NodeAuthorization`]) for each node in each plan.
     pub fn root(&self) -> Hash {
         self.tree().root()
+    }
+
+    /// What an operator signs for `liftlock plan --rehearse`: the preparation of the first plan. The
+    /// signature allows no step that needs a lease, so nobody can use it for the upgrade.
+    #[must_use]
+    pub fn only_to_rehearse(mut self) -> Self {
+        self.plans.truncate(1);
+        for plan in &mut self.plans {
+            plan.nodes.retain(|planned| Target::of(&planned.prepare).is_some());
+            plan.nodes.iter_mut().for_each(|planned| planned.steps.clear());
+        }
+        self
     }
 
     /// The machines that these plans add to the cluster.

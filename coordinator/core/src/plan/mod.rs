@@ -4,6 +4,7 @@
 //! - [`planning`] makes plans that upgrade nodes in place.
 //! - [`replace`] makes plans that replace nodes with other machines.
 //! - [`path`] combines several plans.
+//! - [`rehearsal`] decides what follows from the rehearsal on each node.
 //! - [`forecast`] predicts what happens during the drains.
 
 pub mod addons;
@@ -19,6 +20,7 @@ pub mod minors;
 pub mod path;
 pub mod planning;
 pub mod pools;
+pub mod rehearsal;
 pub mod replace;
 pub mod selector;
 pub mod sequence;

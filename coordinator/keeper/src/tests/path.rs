@@ -129,7 +129,7 @@ impl InstantCluster {
             ToAgent::Prepare(v1::Prepare { plan_id, .. }) => {
                 self.sends(
                     node,
-                    FromAgent::PrepareReport(v1::PrepareReport { plan_id, failure: String::new() }),
+                    FromAgent::PrepareReport(v1::PrepareReport { plan_id, ..v1::PrepareReport::default() }),
                 );
             }
             ToAgent::FactsRequest(_) => self.sends_facts(node),

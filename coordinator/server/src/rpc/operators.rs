@@ -44,6 +44,9 @@ const CHANGES_LIMIT: Duration = Duration::from_secs(5);
 /// have to read a backup of several gigabytes.
 const ANSWER_LIMIT: Duration = Duration::from_mins(5);
 
+/// How long an agent may take to download packages and images, and to rehearse an upgrade.
+const REHEARSAL_LIMIT: Duration = Duration::from_hours(1);
+
 /// The minimum time between two updates for a client that watches a rollout. A command can print a
 /// thousand lines a second, which would otherwise flood the client.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
@@ -485,7 +488,9 @@ impl OperatorService for Operators {
             let start = move |keeper: &Keeper| keeper.start_agent_upgrade(&node, &version, &operator);
             with_keeper(&self.keeper, start).await?;
         }
-        let answered = self.keeper.ask(&node, asked, ANSWER_LIMIT).await;
+        let limit =
+            if matches!(asked.kind, Some(Kind::RehearseUpgrade(_))) { REHEARSAL_LIMIT } else { ANSWER_LIMIT };
+        let answered = self.keeper.ask(&node, asked, limit).await;
         let reply = answered.map_err(|error| status(&error))?;
         let done = reply.clone();
         with_keeper(&self.keeper, move |keeper| keeper.record_answer(&node, &done, &operator)).await?;
@@ -573,6 +578,7 @@ fn starts_work(asked: &Kind) -> bool {
         Kind::VerifyBackups(_)
         | Kind::CompareProtectedPaths(_)
         | Kind::RehearseSnapshot(_)
+        | Kind::RehearseUpgrade(_)
         | Kind::StartNewPods(_)
         | Kind::Invite(_)
         | Kind::UpgradeAgent(_) => true,

@@ -130,7 +130,8 @@ async fn forced_drain_deletes_pods_despite_their_disruption_budget() {
     raised(&fleet, TO).await;
     // The drain of w1 deletes the pod, and the pod is recreated on w2. Its disruption budget blocks
     // the drain of w2 too. So each of the two drains must report a deleted pod.
-    let remarks = events(&fleet, "step-remarked").await;
+    let mut remarks = events(&fleet, "step-remarked").await;
+    remarks.retain(|remark| !remark.text.starts_with(&format!("{} rehearsal: ", remark.node)));
     assert_eq!(remarks.iter().map(|remark| remark.node.as_str()).collect::<Vec<_>>(), ["w1", "w2"]);
     for remark in remarks {
         remark.text.must_contain(&["default/shop-"]);

@@ -54,6 +54,7 @@ fn questions() -> Vec<v1::Asked> {
         Asked::VerifyBackups(v1::VerifyBackups::default()),
         Asked::PruneBackups(v1::PruneBackups { dry_run: true, ..Default::default() }),
         Asked::RehearseSnapshot(v1::RehearseSnapshot::default()),
+        Asked::RehearseUpgrade(v1::RehearseUpgrade::default()),
         Asked::DescribeEtcd(v1::DescribeEtcd::default()),
         Asked::ShowProtectedPaths(v1::ShowProtectedPaths::default()),
         Asked::CompareProtectedPaths(v1::CompareProtectedPaths::default()),
@@ -94,7 +95,11 @@ fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply])
     let request =
         v1::MakePlanRequest { to_version: TO.to_string(), policy: plan.policy.clone(), conduct: None };
     frames.push(frame(2, &request));
-    let prepared = FromAgent::PrepareReport(v1::PrepareReport { plan_id: plan_id(), failure: String::new() });
+    let prepared = FromAgent::PrepareReport(v1::PrepareReport {
+        plan_id: plan_id(),
+        failure: String::new(),
+        rehearsal: Some(v1::UpgradeRehearsal::none("why")),
+    });
     frames.extend(nodes.iter().map(|node| agent_frame(node, prepared.clone())));
     let step =
         v1::StepReport { plan_id: plan_id(), fencing_token, state: 1, attempt: 1, ..Default::default() };
@@ -128,7 +133,12 @@ fn orders(proposal: v1::Proposal) -> Vec<u8> {
     let upgrade = [
         Order::Welcome(v1::Welcome::default()),
         Order::FactsRequest(v1::FactsRequest::default()),
-        Order::Prepare(v1::Prepare { plan_id: plan_id.clone(), steps: prepare, approval: approval.clone() }),
+        Order::Prepare(v1::Prepare {
+            plan_id: plan_id.clone(),
+            steps: prepare,
+            approval: approval.clone(),
+            rehearse: true,
+        }),
         Order::Grant(v1::Grant {
             plan_id,
             plan_hash,

@@ -116,7 +116,7 @@ async fn full_disk_halts_the_rollout_before_any_node_gets_a_lease() {
         "w1",
         "not have enough space to pull",
         "kube-proxy:v1.31.2",
-        "8796093022464 MiB are needed",
+        "4398046511360 MiB are needed",
         "/var/lib/containerd/io.containerd.snapshotter.v1.overlayfs",
         "MiB are free",
     ]);

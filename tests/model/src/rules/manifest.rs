@@ -9,6 +9,18 @@ use super::release::Release;
 /// The folder of the static pods' manifests.
 pub const MANIFESTS: &str = "/etc/kubernetes/manifests";
 
+/// The folders in which systemd looks for units.
+pub const UNIT_PATH: &str = "/etc/systemd/system /run/systemd/system /usr/lib/systemd/system";
+
+/// The path and content of the kubelet's unit and of kubeadm's drop-in, as in the real packages.
+pub const KUBELET_UNIT: [(&str, &str); 2] = [
+    ("/usr/lib/systemd/system/kubelet.service", include_str!("../../../cluster/packages/kubelet.service")),
+    (
+        "/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf",
+        include_str!("../../../cluster/packages/10-kubeadm.conf"),
+    ),
+];
+
 /// The kubelet's configuration.
 pub const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 

@@ -10,6 +10,10 @@ pub(super) fn systemctl(call: &Call) -> Result<()> {
     let unit = |name: &str| if name.contains('.') { name.to_owned() } else { format!("{name}.service") };
     match call.operands().as_slice() {
         ["daemon-reload"] => send(call, &Ask::Reload, 1),
+        ["show"] => {
+            out(format_args!("UnitPath={}", liftlock_model::rules::manifest::UNIT_PATH));
+            Ok(())
+        }
         ["show", name, ..] => {
             if let Some(state) = ask(&call.root, &Ask::Show(unit(name)))? {
                 show(call, &unit(name), &state);

@@ -53,7 +53,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
 
 /// Refuses an upgrade that would lose an operator's edits. kubeadm overwrites edited manifests and
 /// objects without a warning. An operator can accept the loss of an edit, but not of etcd's folder.
-pub(super) static DRIFT: Gate = Gate {
+pub(in crate::plan) static DRIFT: Gate = Gate {
     name: "drift",
     about: "the upgrade keeps your edits of the manifests and of the kube-proxy DaemonSet",
     acceptable: Acceptable::Always,

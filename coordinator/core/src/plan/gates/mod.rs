@@ -49,6 +49,7 @@ pub(super) use etcd::{
     has_external_etcd,
 };
 pub(super) use machines::{CGROUP_V1, cannot_join_on_cgroup_v1};
+pub(super) use manifests::DRIFT;
 pub(super) use nodes::{NOT_READY as NODE_NOT_READY, not_ready};
 pub(super) use planning::{DOWNGRADE, NO_CONTROL_PLANE, ON_BLOCKED};
 pub use planning::{NOTHING_TO_DO, ROLLOUT_ACTIVE};
@@ -139,12 +140,14 @@ pub struct Finding {
     /// True if this finding is certain to make the upgrade fail. An operator cannot accept such a
     /// finding, even if the gate's other findings can be accepted.
     pub fatal: bool,
+    /// True if the rehearsal decides this later, before the first change. It refuses no plan.
+    pub deferred: bool,
 }
 
 impl Finding {
     /// Creates the finding for a gate whose condition is false.
     fn closed(message: impl Into<String>) -> Self {
-        Self { node: None, message: message.into(), unread: None, fatal: false }
+        Self { node: None, message: message.into(), unread: None, fatal: false, deferred: false }
     }
 
     /// Creates the finding for a gate whose condition could not be checked. The argument `what`
@@ -156,7 +159,7 @@ impl Finding {
     /// Creates a finding for a gate that could not be checked because of the error `cause`. If the
     /// same error affects several gates, the error is printed only once, with the first gate.
     fn because(message: String, cause: &str) -> Self {
-        Self { node: None, message, unread: Some(cause.to_owned()), fatal: false }
+        Self { node: None, message, unread: Some(cause.to_owned()), fatal: false, deferred: false }
     }
 
     /// Sets the node that the finding is about. The finding's message must contain the node's name.
@@ -336,11 +339,15 @@ impl Gate {
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));
-        let findings =
-            joined(findings.map(|Finding { node, message, unread, fatal }| (node, message, (unread, fatal))));
-        let refusal = |found: Joined<(Option<String>, bool)>| {
+        let findings = joined(findings.map(|Finding { node, message, unread, fatal, deferred }| {
+            (node, message, (unread, fatal, deferred))
+        }));
+        let refusal = |found: Joined<(Option<String>, bool, bool)>| {
             let mut message = found.with_others(&self.describe(&found, causes));
-            let (unread, fatal) = found.kind;
+            let (unread, fatal, deferred) = found.kind;
+            if deferred {
+                return Refusal::of(self, message).deferred();
+            }
             let allowed = match self.acceptable {
                 Acceptable::Never => false,
                 Acceptable::IfUnknown => unread.is_some(),
@@ -369,7 +376,7 @@ impl Gate {
         explained_by.is_some_and(|gate| *gate == UNREADABLE_FILE && *gate != self.name)
     }
 
-    fn describe(&self, found: &Joined<(Option<String>, bool)>, causes: &Causes) -> String {
+    fn describe(&self, found: &Joined<(Option<String>, bool, bool)>, causes: &Causes) -> String {
         let Some(cause) = &found.kind.0 else { return found.message.clone() };
         if let Some(gate) = causes.get(cause).filter(|gate| **gate != self.name) {
             let on = found.nodes.first().map(|node| format!(" on {node}")).unwrap_or_default();

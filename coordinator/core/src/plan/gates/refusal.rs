@@ -15,6 +15,8 @@ pub struct Refusal {
     pub message: String,
     /// Whether an operator can override this refusal with `--accept` and the gate's name.
     pub acceptable: bool,
+    /// Whether the rehearsal decides this later.
+    deferred: bool,
     origin: FromGate,
 }
 
@@ -23,9 +25,9 @@ pub struct Refusal {
 struct FromGate;
 
 impl Refusal {
-    /// Whether the operator accepted this refusal.
+    /// Whether the operator accepted this refusal, or the rehearsal decides it later.
     pub(in crate::plan) fn is_accepted(&self, policy: &Policy) -> bool {
-        self.acceptable && policy.accepts(self.rule)
+        self.deferred || (self.acceptable && policy.accepts(self.rule))
     }
 
     /// Whether the upgrade is refused because the cluster already runs the target version.
@@ -37,11 +39,15 @@ impl Refusal {
     pub fn of(gate: &Gate, message: impl Into<String>) -> Self {
         let rule = gate.name;
         debug_assert!(gates::listed().any(|listed| listed.name == rule), "add the gate {rule} to GATES");
-        Self { rule, message: message.into(), acceptable: false, origin: FromGate }
+        Self { rule, message: message.into(), acceptable: false, deferred: false, origin: FromGate }
     }
 
     pub(in crate::plan) fn acceptable_if(self, acceptable: bool) -> Self {
         Self { acceptable, ..self }
+    }
+
+    pub(super) fn deferred(self) -> Self {
+        Self { acceptable: true, deferred: true, ..self }
     }
 
     /// Merges refusals that differ only in the node's name. The merged refusal lists all affected
@@ -53,7 +59,7 @@ impl Refusal {
         let refusal = |found: Joined<(&'static str, bool)>| {
             let message = found.with_others(&found.message);
             let (rule, acceptable) = found.kind;
-            Self { rule, message, acceptable, origin: FromGate }
+            Self { rule, message, acceptable, deferred: false, origin: FromGate }
         };
         joined(messages).into_iter().map(refusal).collect()
     }

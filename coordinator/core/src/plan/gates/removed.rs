@@ -8,51 +8,61 @@ use crate::cluster::edits::Edit;
 use crate::cluster::{ControlPlaneReport, ExtraArgument, Fact, RequestedApi, StoredKind};
 use crate::lists::listed_if_any;
 use crate::plan::minors::{Incomplete, Removed, minors};
+use crate::plan::rehearsal;
 
 /// The file into which kubeadm writes the kubelet's flags. An upgrade removes some old flags from
 /// this file.
 const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 
 /// Refuses the upgrade if minors.toml has incomplete information about the target minor version.
-/// The other gates in this file could then miss a removed feature.
+/// The other gates in this file could then miss a removed feature. If every node will rehearse the
+/// upgrade, the rehearsal decides instead.
 pub(in crate::plan) static UNKNOWN_MINOR: Gate = Gate {
     name: "unknown-minor",
-    about: "this version of Liftlock knows the changes in the target minor version",
+    about: "this version of Liftlock knows the changes in the target minor version, or the rehearsal passes",
     acceptable: Acceptable::Always,
     when: When::Before,
-    check: GateCheck::Once(|situation, cluster| {
-        let target = situation.target.minor;
-        if target <= cluster.kubeadm_config_version.minor {
-            return None;
-        }
-        let why = match minors().of(target).map(|row| &row.unread) {
-            Some(None) => return None,
-            Some(Some(Incomplete { after, announced, .. })) => format!(
-                "this version of Liftlock knows the changes in Kubernetes only up to {after}. \
-                 Note: Kubernetes has announced that in v1.{target}, {announced}. Hint: Check Kubernetes' \
-                 CHANGELOG-1.{target}.md for later changes"
-            ),
-            None => {
-                if let Some(newest) = minors().newest_complete().filter(|newest| target > *newest) {
-                    format!(
-                        "this version of Liftlock supports Kubernetes versions up to v1.{newest}. \
-                         Hint: Choose v1.{newest} or an earlier version, or install a newer version of \
-                         Liftlock. Hint: Or check Kubernetes' CHANGELOG-1.{target}.md for removed features \
-                         yourself"
-                    )
-                } else {
-                    let (first, last) = minors().span().unwrap_or_default();
-                    format!(
-                        "this version of Liftlock knows only the Kubernetes releases from 1.{first} to \
-                         1.{last}. Hint: Check Kubernetes' CHANGELOG-1.{target}.md for removed features \
-                         yourself"
-                    )
-                }
-            }
-        };
-        Some(Finding::unknown(&format!("which features {} removes", situation.target.minor_name()), &why))
+    check: GateCheck::Plan(|situation, policy| {
+        let target = situation.target;
+        let is_new =
+            situation.cluster().is_some_and(|cluster| target.minor > cluster.kubeadm_config_version.minor);
+        let Some(why) = why_unknown(target.minor).filter(|_| is_new) else { return Vec::new() };
+        vec![if rehearsal::will_decide(situation, policy) {
+            Finding { deferred: true, ..Finding::closed(rehearsal::note(target)) }
+        } else {
+            Finding::unknown(&format!("which features {} removes", target.minor_name()), &why)
+        }]
     }),
 };
+
+/// `None` if minors.toml has everything about this minor version.
+fn why_unknown(target: u16) -> Option<String> {
+    Some(match minors().of(target).map(|row| &row.unread) {
+        Some(None) => return None,
+        Some(Some(Incomplete { after, announced, .. })) => format!(
+            "this version of Liftlock knows the changes in Kubernetes only up to {after}. \
+             Note: Kubernetes has announced that in v1.{target}, {announced}. Hint: Check Kubernetes' \
+             CHANGELOG-1.{target}.md for later changes"
+        ),
+        None => {
+            if let Some(newest) = minors().newest_complete().filter(|newest| target > *newest) {
+                format!(
+                    "this version of Liftlock supports Kubernetes versions up to v1.{newest}. \
+                     Hint: Choose v1.{newest} or an earlier version, or install a newer version of \
+                     Liftlock. Hint: Or check Kubernetes' CHANGELOG-1.{target}.md for removed features \
+                     yourself"
+                )
+            } else {
+                let (first, last) = minors().span().unwrap_or_default();
+                format!(
+                    "this version of Liftlock knows only the Kubernetes releases from 1.{first} to \
+                     1.{last}. Hint: Check Kubernetes' CHANGELOG-1.{target}.md for removed features \
+                     yourself"
+                )
+            }
+        }
+    })
+}
 
 /// Refuses kubelet flags that were removed. A kubelet that gets such a flag exits with "unknown
 /// flag".

@@ -67,6 +67,8 @@ gates! {
         "the plan has pools if it has hooks for pools";
     ADDONS_REFUSED = "addons-refused", Never,
         "the API server accepts the add-on manifests of the first stop";
+    REHEARSAL = "rehearsal", Always,
+        "the target's programs accept the settings and the data in a rehearsal. Accepting it skips the rehearsal";
     REDEPLOY_NOT_CONFIGURED = "redeploy-not-configured", Never,
         "every node is configured for `--redeploy`";
     REDEPLOY_REFUSED = "redeploy-refused", Never,

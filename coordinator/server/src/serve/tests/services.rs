@@ -366,7 +366,7 @@ async fn lease_survives_a_restart_of_the_coordinator() {
         received.push(heard(&mut agent).await);
     }
     let Some(ToAgent::Prepare(prepare)) = received.pop() else { panic!("no Prepare arrived: {received:?}") };
-    let report = v1::PrepareReport { plan_id: prepare.plan_id, failure: String::new() };
+    let report = v1::PrepareReport { plan_id: prepare.plan_id, ..v1::PrepareReport::default() };
     agent.say("cp1", FromAgent::PrepareReport(report)).await;
     let grant = granted(&mut agent).await;
     assert_eq!((grant.fencing_token, &grant.plan_hash), (1, &plan.hash));

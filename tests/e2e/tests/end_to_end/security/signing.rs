@@ -13,8 +13,9 @@ use liftlock_standin::packages::sha256;
 
 use super::{fleet, is_member};
 use crate::{
-    APPLY, DESPITE_HALTS, FROM, LIMIT, Printed, TO, below, ends, events, fails, kubeadm_package, leases_of,
-    pause_at, reached, restart_agent, restart_coordinator, run, see, two_stops, until, until_reason,
+    APPLY, DESPITE_HALTS, FROM, LIMIT, PLAN, Printed, TO, below, ends, events, fails, kubeadm_package,
+    leases_of, pause_at, reached, restart_agent, restart_coordinator, run, see, two_stops, until,
+    until_reason,
 };
 
 /// Runs a command with `--sign` and this operator's key.
@@ -44,6 +45,22 @@ async fn plan_signature_stays_valid_after_restarting_an_agent_and_the_coordinato
     proofs::everything_runs(&fleet, TO).unwrap();
     assert_eq!(events(&fleet, "plan-signed").await.len(), 1);
     assert!(!fleet.log_of("w1").contains("not check the signatures of plans"));
+}
+
+/// Simulated nodes have no programs to rehearse with, but they prepare as real nodes do.
+#[tokio::test]
+async fn rehearsal_alone_needs_a_signature_and_starts_nothing() {
+    let fleet = fleet(1).await;
+    let rehearse = [&PLAN[..], &["--rehearse", "-o", "json"]].concat();
+    fails(&fleet, 3, &rehearse).await.must_contain(&["Add --sign KEY"]);
+    let key = fleet.key_of("alice").unwrap();
+    fails(&fleet, 2, &[&PLAN[..], &["--sign", &key]].concat()).await.must_contain(&["--rehearse"]);
+    let answer = run(&fleet, &[&rehearse[..], &["--sign", &key]].concat()).await;
+    let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
+    let nodes = answer["rehearsal"].as_array().unwrap();
+    assert_eq!(nodes.len(), answer["plan"]["nodes"].as_array().unwrap().len());
+    assert!(nodes.iter().all(|node| node["checks"][0]["verdict"] == "not-rehearsed"), "{nodes:?}");
+    assert!(events(&fleet, "plan-applied").await.is_empty());
 }
 
 // Invariant: SIGN-2

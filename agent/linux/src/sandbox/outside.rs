@@ -1,0 +1,214 @@
+//! The agent's side of a sandbox.
+
+use std::io;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_agent_host::sandbox::{Denial, Exit, Process, Program, Sandbox, Sandboxes};
+use liftlock_agent_host::{HostError, HostResult, Layout};
+use liftlock_proto::argv;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, ChildStdin, ChildStdout};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use super::Request;
+use crate::runtime::RealRuntime;
+use crate::system::programs::{Programs, not_started};
+
+/// The time limit for `systemctl` and `ctr`, and for each request to the sandbox.
+const LIMIT: Duration = Duration::from_mins(1);
+
+/// Opens the sandboxes of a real machine.
+#[derive(Clone)]
+pub struct RealSandboxes {
+    programs: Programs,
+    path: String,
+    kubeconfig: Utf8PathBuf,
+    runtime: Arc<RealRuntime>,
+    turn: Arc<Mutex<()>>,
+}
+
+impl RealSandboxes {
+    /// The sandboxes look for the node's programs in the folders of `path`.
+    pub fn new(layout: &Layout, path: &[Utf8PathBuf], runtime: Arc<RealRuntime>) -> Self {
+        Self {
+            programs: Programs::new(layout, path.to_vec()),
+            path: path.iter().map(|folder| folder.as_str()).collect::<Vec<_>>().join(":"),
+            kubeconfig: layout.admin_kubeconfig(),
+            runtime,
+            turn: Arc::default(),
+        }
+    }
+
+    /// The folders with an image's files, the topmost first. CRI cannot tell them, and a container
+    /// of the agent's own would not last: the kubelet removes pods that it does not know.
+    async fn layers(&self, image: &str) -> HostResult<Vec<Utf8PathBuf>> {
+        let unreachable = |why: &str| HostError::Malformed {
+            what: format!("cannot get at the files of the image {image}"),
+            why: why.to_owned(),
+        };
+        let chain_id = self.runtime.chain_id(image).await?;
+        let chain_id =
+            chain_id.ok_or_else(|| unreachable("the node lacks it, or the runtime is not containerd"))?;
+        let socket = self.runtime.socket().await?;
+        let (view, remove) =
+            (argv::ctr_view(socket.as_str(), &chain_id), argv::ctr_remove_view(socket.as_str()));
+        // The view exists only if an agent was killed between the two commands that follow.
+        drop(self.programs.output(&remove, LIMIT).await);
+        let mounts = self.programs.output(&view, LIMIT).await?;
+        // containerd's garbage collector removes the view too, and is sometimes faster.
+        drop(self.programs.output(&remove, LIMIT).await);
+        layers_in(&mounts).ok_or_else(|| unreachable("containerd does not use the snapshotter overlayfs"))
+    }
+}
+
+/// Reads the output of `ctr snapshots view --mounts`. An image with one layer is a bind mount.
+fn layers_in(mounts: &str) -> Option<Vec<Utf8PathBuf>> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Mount {
+        r#type: String,
+        source: String,
+        options: Vec<String>,
+    }
+    let [mount]: [Mount; 1] = serde_json::from_str(mounts).ok()?;
+    let lower = mount.options.iter().find_map(|option| option.strip_prefix("lowerdir="));
+    let folders = if mount.r#type == "bind" { &mount.source } else { lower? };
+    Some(folders.split(':').map(Into::into).collect())
+}
+
+#[async_trait]
+impl Sandboxes for RealSandboxes {
+    async fn open(&self, memory_bytes: u64, time: Duration) -> HostResult<Box<dyn Sandbox>> {
+        let turn = Arc::clone(&self.turn).lock_owned().await;
+        // The previous sandbox may still be ending. The command fails if it is gone.
+        drop(self.programs.output(&argv::systemctl_stop_sandbox(), LIMIT).await);
+        let agent = std::env::current_exe().unwrap_or_else(|_| "liftlock-agent".into());
+        let argv = argv::systemd_run_sandbox(&agent.to_string_lossy(), &self.path, memory_bytes, time);
+        let mut command = self.programs.command(&argv)?;
+        let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let mut run = started.map_err(|error| not_started(&argv, &error.to_string()))?;
+        let (requests, answers) =
+            run.stdin.take().zip(run.stdout.take()).ok_or_else(|| not_started(&argv, "it has no pipes"))?;
+        let pipes = Mutex::new(Pipes { run, requests, answers: BufReader::new(answers) });
+        let sandbox = RealSandbox { of: self.clone(), pipes, _turn: turn };
+        sandbox.ask::<()>(&Request::Ping, &[]).await?;
+        Ok(Box::new(sandbox))
+    }
+}
+
+struct RealSandbox {
+    of: RealSandboxes,
+    pipes: Mutex<Pipes>,
+    _turn: OwnedMutexGuard<()>,
+}
+
+struct Pipes {
+    /// `systemd-run`, which ends with the unit.
+    run: Child,
+    requests: ChildStdin,
+    answers: BufReader<ChildStdout>,
+}
+
+impl Pipes {
+    async fn exchange<T: DeserializeOwned>(&mut self, request: &Request, bytes: &[u8]) -> io::Result<T> {
+        let line = serde_json::to_string(request)? + "\n";
+        let mut answer = String::new();
+        let sent = self.requests.write_all(&[line.as_bytes(), bytes].concat()).await;
+        if sent.is_err() || self.answers.read_line(&mut answer).await? == 0 {
+            return Err(io::Error::other(self.last_words().await));
+        }
+        serde_json::from_str::<Result<T, String>>(&answer)?.map_err(io::Error::other)
+    }
+
+    async fn last_words(&mut self) -> String {
+        let mut words = String::new();
+        if let Some(mut stderr) = self.run.stderr.take() {
+            drop(stderr.read_to_string(&mut words).await);
+        }
+        match words.lines().next_back() {
+            Some(line) => format!("it has ended: {line}"),
+            None => format!(
+                "it has ended, perhaps at its limit of memory or time. Hint: See `journalctl -u {}`",
+                argv::SANDBOX_UNIT
+            ),
+        }
+    }
+}
+
+impl RealSandbox {
+    async fn ask<T: DeserializeOwned>(&self, request: &Request, bytes: &[u8]) -> HostResult<T> {
+        let mut pipes = self.pipes.lock().await;
+        let answer = tokio::time::timeout(LIMIT, pipes.exchange(request, bytes)).await;
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(elapsed) => {
+                // A late answer must not be taken for the answer to the next request.
+                drop(self.of.programs.output(&argv::systemctl_stop_sandbox(), LIMIT).await);
+                drop(pipes.answers.read_to_end(&mut Vec::new()).await);
+                Err(elapsed.into())
+            }
+        };
+        answer.map_err(|error| HostError::Malformed {
+            what: "the sandbox has failed".to_owned(),
+            why: error.to_string(),
+        })
+    }
+}
+
+#[async_trait]
+impl Sandbox for RealSandbox {
+    async fn append(&self, path: &Utf8Path, bytes: &[u8]) -> HostResult<()> {
+        self.ask(&Request::Append { path: path.to_owned(), length: bytes.len() as u64 }, bytes).await
+    }
+
+    async fn find(&self, folder: &Utf8Path, name: &str) -> HostResult<Option<String>> {
+        self.ask(&Request::Find { folder: folder.to_owned(), name: name.to_owned() }, &[]).await
+    }
+
+    async fn remove(&self, path: &Utf8Path) -> HostResult<()> {
+        self.ask(&Request::Remove { path: path.to_owned() }, &[]).await
+    }
+
+    async fn start(&self, program: &Program) -> HostResult<Process> {
+        let layers = match &program.image {
+            Some(image) => self.of.layers(image).await?,
+            None => Vec::new(),
+        };
+        self.ask(&Request::Start { program: program.clone(), layers }, &[]).await
+    }
+
+    async fn exit(&self, process: Process) -> HostResult<Option<Exit>> {
+        self.ask(&Request::Exit(process), &[]).await
+    }
+
+    async fn kill(&self, process: Process) -> HostResult<()> {
+        self.ask(&Request::Kill(process), &[]).await
+    }
+
+    async fn get(&self, server: &str, path: &str, only_metadata: bool) -> HostResult<Result<Value, Denial>> {
+        let (kubeconfig, server, path) = (self.of.kubeconfig.clone(), server.to_owned(), path.to_owned());
+        self.ask(&Request::Get { kubeconfig, server, path, only_metadata }, &[]).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn layers_are_read_from_the_view_of_a_real_containerd() {
+        let layers =
+            layers_in(include_str!("../../../../tests/fixtures/v1.33/rehearsal/ctr-view/stdout")).unwrap();
+        assert!(layers.len() == 2 && layers.iter().all(|layer| layer.ends_with("fs")), "{layers:?}");
+        let one = r#"[{"Type": "bind", "Source": "/s/1/fs", "Options": ["ro", "rbind"]}]"#;
+        assert_eq!(layers_in(one), Some(vec!["/s/1/fs".into()]));
+        assert_eq!(layers_in(r#"[{"Type": "ext4", "Source": "/dev/mapper/x", "Options": []}]"#), None);
+    }
+}

@@ -1,0 +1,226 @@
+//! Starts the target's etcd and API server, on the first control plane with a copy of the data.
+
+use async_trait::async_trait;
+use camino::Utf8PathBuf;
+use liftlock_agent_host::sandbox::{Mount, Process, Program, Sandbox};
+use liftlock_agent_host::{ChunkSink, HostResult};
+use liftlock_agent_node::static_pod::StaticPod;
+use liftlock_agent_node::yaml;
+use liftlock_proto::argv;
+use liftlock_proto::v1::RehearsalCheck;
+use serde_json::Value;
+
+use crate::stage::{Attempt, MIB, Stage, Trouble, in_sandbox, not_rehearsed, too_little_memory};
+use crate::static_pods::{Component, ETCD, program};
+use crate::stored_objects::{self, STORED_OBJECTS};
+
+/// The address of the API server in the sandbox.
+pub(crate) const API: &str = "https://127.0.0.1:6443";
+const ETCD_HEALTH: &str = "http://127.0.0.1:2381";
+
+/// Where etcd's containers see their folder of the sandbox.
+const DATA: &str = "/liftlock";
+
+/// The memory that both servers need without data, beside the unpacked kubeadm and kubelet.
+const SERVERS_MEMORY: u64 = 900 * MIB;
+
+/// The snapshot and its restored copy exist at once. Later, the API server caches some kinds.
+const COPIES_IN_MEMORY: u64 = 3;
+
+/// Makes etcd the only member of a cluster, which is what `argv::etcd_test_restore` restores.
+const ALONE: [&str; 12] = [
+    "name=default",
+    "initial-cluster=default=http://localhost:2380",
+    "initial-advertise-peer-urls=http://localhost:2380",
+    "listen-peer-urls=http://127.0.0.1:2380",
+    "listen-client-urls=https://127.0.0.1:2379",
+    "advertise-client-urls=https://127.0.0.1:2379",
+    "listen-metrics-urls=http://127.0.0.1:2381",
+    "listen-client-http-urls",
+    "initial-cluster-state",
+    "initial-cluster-token",
+    "log-outputs",
+    "wal-dir",
+];
+
+/// The webhooks cannot be reached, and could keep the server from creating its new roles.
+const WEBHOOKS: [&str; 2] = ["MutatingAdmissionWebhook", "ValidatingAdmissionWebhook"];
+
+/// Checks both servers. `etcd` is `None` if it is external. With `on_data`, also reads all objects.
+pub(crate) async fn check(
+    stage: &Stage<'_>,
+    etcd: Option<&Component>,
+    api_server: &Component,
+    on_data: bool,
+) -> Vec<RehearsalCheck> {
+    let mut checks = Vec::new();
+    let data = match etcd {
+        None => Err("etcd is external".to_owned()),
+        Some(_) if stage.memory < SERVERS_MEMORY => {
+            let why = too_little_memory(SERVERS_MEMORY, stage.memory);
+            checks.push(not_rehearsed(ETCD, &why));
+            Err(why)
+        }
+        Some(etcd) => {
+            let (check, data) = check_etcd(stage, etcd, on_data).await;
+            checks.push(check);
+            data
+        }
+    };
+    let objects = match data {
+        Ok(data) => {
+            let (check, objects) = check_api_server(stage, api_server, data).await;
+            checks.push(check);
+            objects
+        }
+        Err(why) => {
+            checks.push(api_server.check_up_to(stage, "tls-cert-file", "accepts its flags").await);
+            not_rehearsed(STORED_OBJECTS, why)
+        }
+    };
+    checks.extend(on_data.then_some(objects));
+    checks
+}
+
+/// Whether the running etcd has the cluster's data, or why not.
+type Data = Result<(), String>;
+
+/// Returns an error beside the check unless the target's etcd runs afterwards.
+async fn check_etcd(
+    stage: &Stage<'_>,
+    etcd: &Component,
+    on_data: bool,
+) -> (RehearsalCheck, Result<Data, String>) {
+    stage.announce(ETCD);
+    let data =
+        if on_data { copy_data(stage, etcd).await.map_err(Trouble::into_reason) } else { Err(String::new()) };
+    let start = async |pod: &StaticPod, folder: &str| {
+        let data_dir = format!("data-dir={DATA}/{folder}");
+        let program = with_data(program(pod, &[&ALONE[..], &[&data_dir]].concat()));
+        stage.is_ready(stage.sandbox.start(&program).await?, ETCD_HEALTH, "/health").await
+    };
+    let tried = start(&etcd.future, if data.is_ok() { "copy" } else { "empty" }).await;
+    let runs = tried.is_ok();
+    let shown = if data.is_ok() { "starts on a copy of the data" } else { "starts with its settings" };
+    let check = etcd.verdict(tried.map(|()| shown), &ALONE, start(&etcd.now, "control")).await;
+    (check, if runs { Ok(data) } else { Err("etcd has not started".to_owned()) })
+}
+
+fn with_data(mut program: Program) -> Program {
+    program.mounts.push(Mount { from: in_sandbox(ETCD), to: DATA.into() });
+    program
+}
+
+/// Restores a snapshot of the node's etcd into the folder `copy`.
+async fn copy_data(stage: &Stage<'_>, etcd: &Component) -> Attempt {
+    let members = stage.host.etcd.members().await?;
+    let own = members.into_iter().find(|member| member.local).and_then(|member| member.status.ok());
+    let needed = SERVERS_MEMORY + COPIES_IN_MEMORY * own.map_or(0, |status| status.db_size);
+    if stage.memory < needed {
+        return Err(Trouble::Hindered(too_little_memory(needed, stage.memory)));
+    }
+    let path = in_sandbox(ETCD).join("snapshot");
+    let mut copy = Copy { sandbox: stage.sandbox.as_ref(), path, waiting: Vec::new() };
+    stage.host.etcd.snapshot(&mut copy).await?;
+    copy.flush().await?;
+    // Today's tool writes the format that the target's etcd will find. Some images lack one tool.
+    let mut restored = Ok(String::new());
+    for (pod, tool) in [(&etcd.now, "etcdutl"), (&etcd.future, "etcdutl"), (&etcd.now, "etcdctl")] {
+        let argv = argv::etcd_test_restore(tool, &format!("{DATA}/snapshot"), &format!("{DATA}/copy"));
+        let restore = with_data(Program { argv, image: Some(pod.image.clone()), ..Program::default() });
+        restored = stage.succeeds(&restore).await;
+        if !matches!(&restored, Err(Trouble::Exited(output)) if output.starts_with("chroot: ")) {
+            break;
+        }
+    }
+    stage.sandbox.remove(&copy.path).await?;
+    restored.map(drop)
+}
+
+/// Writes a snapshot to the sandbox, in pieces that are worth a request.
+struct Copy<'a> {
+    sandbox: &'a dyn Sandbox,
+    path: Utf8PathBuf,
+    waiting: Vec<u8>,
+}
+
+impl Copy<'_> {
+    async fn flush(&mut self) -> HostResult<()> {
+        self.sandbox.append(&self.path, &std::mem::take(&mut self.waiting)).await
+    }
+}
+
+#[async_trait]
+impl ChunkSink for Copy<'_> {
+    async fn chunk(&mut self, bytes: &[u8]) -> HostResult<()> {
+        self.waiting.extend(bytes);
+        if self.waiting.len() as u64 >= MIB { self.flush().await } else { Ok(()) }
+    }
+}
+
+/// Returns the checks of the server and of the stored objects.
+async fn check_api_server(
+    stage: &Stage<'_>,
+    server: &Component,
+    data: Data,
+) -> (RehearsalCheck, RehearsalCheck) {
+    stage.announce(server.name);
+    let mut own = own_flags(&server.future);
+    let data = if uses_kms(stage, &server.future).await {
+        own.extend(["encryption-provider-config", "etcd-prefix=/liftlock-empty"].map(str::to_owned));
+        Err("they are encrypted with a KMS plug-in, which the sandbox cannot reach".to_owned())
+    } else {
+        data
+    };
+    let start =
+        async |pod: &StaticPod| -> Attempt<Process> { Ok(stage.sandbox.start(&program(pod, &own)).await?) };
+    let ready = async |process: Attempt<Process>| stage.is_ready(process?, API, "/readyz").await;
+    let process = start(&server.future).await;
+    let tried = ready(process.clone()).await;
+    let shown = if data.is_ok() { "starts on a copy of the data" } else { "starts with its settings" };
+    // An object that cannot be read keeps a server from becoming ready, but not from answering.
+    let objects = match (data, process, &tried) {
+        (Err(why), ..) => not_rehearsed(STORED_OBJECTS, why),
+        (_, Err(_), _) | (.., Err(Trouble::Exited(_))) => {
+            not_rehearsed(STORED_OBJECTS, "the API server has not started")
+        }
+        (Ok(()), Ok(_), _) => stored_objects::check(stage).await,
+    };
+    let control = async { ready(start(&server.now).await).await };
+    (server.verdict(tried.map(|()| shown), &own, control).await, objects)
+}
+
+/// What an API server needs to run in the sandbox. Without its cache, it needs far less memory.
+fn own_flags(pod: &StaticPod) -> Vec<String> {
+    let plugins = |flag: &str| -> Vec<&str> {
+        let lists = pod.flags().filter(|(name, _)| name == flag).filter_map(|(_, value)| value);
+        lists.flat_map(|list| list.split(',')).filter(|plugin| !WEBHOOKS.contains(plugin)).collect()
+    };
+    let disabled = [plugins("disable-admission-plugins"), WEBHOOKS.into()].concat();
+    let mut own = vec![
+        format!("enable-admission-plugins={}", plugins("enable-admission-plugins").join(",")),
+        format!("disable-admission-plugins={}", disabled.join(",")),
+    ];
+    own.extend(pod.flag("audit-log-path").map(|_| "audit-log-path=/liftlock-audit.log".to_owned()));
+    let fixed = [
+        "etcd-servers=https://127.0.0.1:2379",
+        "etcd-servers-overrides",
+        "bind-address=127.0.0.1",
+        "secure-port=6443",
+        "watch-cache=false",
+        "watch-cache-sizes",
+    ];
+    [own, fixed.map(str::to_owned).into()].concat()
+}
+
+/// A file that cannot be read counts as one without KMS, so that the server itself judges it.
+async fn uses_kms(stage: &Stage<'_>, pod: &StaticPod) -> bool {
+    let Some(path) = pod.flag("encryption-provider-config").and_then(|path| pod.on_host(path.into())) else {
+        return false;
+    };
+    let text = stage.host.files.read(&stage.host.layout.at(path.as_str())).await.ok().flatten();
+    let configuration: Value = yaml::parse(path.as_str(), &text.unwrap_or_default()).unwrap_or_default();
+    let list = |value: &Value, field| value.get(field).and_then(Value::as_array).cloned().unwrap_or_default();
+    let mut providers = list(&configuration, "resources").into_iter().flat_map(|one| list(&one, "providers"));
+    providers.any(|provider| provider.get("kms").is_some())
+}
