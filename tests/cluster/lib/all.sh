@@ -19,6 +19,7 @@
 . "$HERE/lib/state.sh"
 . "$HERE/lib/liftlock.sh"
 . "$HERE/lib/json.sh"
+. "$HERE/lib/settings.sh"
 . "$HERE/lib/faults.sh"
 . "$HERE/lib/restoration.sh"
 . "$HERE/lib/replacement.sh"

@@ -8,13 +8,15 @@ later_images() {
   for version in "${VIA[@]}" "$TO"; do images_of "$version"; done | sort -u | grep --invert-match --line-regexp --fixed-strings --file <(images_of "$FROM")
 }
 
-# registry_start: moves these images from the nodes to the registry
+# registry_start: moves these images from the nodes to the registry. After a restart, it demands the
+# passwords in its /srv/htpasswd if there is such a file.
 registry_start() {
   local address node image images
   address=$(node_address registry):5000
   mapfile -t images < <(later_images)
   container registry --entrypoint sh "$NODE_IMAGE" -c '
     echo "{version: 0.1, storage: {filesystem: {rootdirectory: /srv/registry}}, http: {addr: \":5000\"}}" > /srv/registry.yaml
+    [ ! -e /srv/htpasswd ] || export REGISTRY_AUTH=htpasswd REGISTRY_AUTH_HTPASSWD_REALM=test REGISTRY_AUTH_HTPASSWD_PATH=/srv/htpasswd
     exec docker-registry serve /srv/registry.yaml'
   within 60 "the registry" on cp1 curl --silent --fail "http://$address/v2/"
   for image in "${images[@]}"; do on cp1 ctr --namespace k8s.io images push --plain-http "$address/${image#*/}" "$image"; done

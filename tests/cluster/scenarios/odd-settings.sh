@@ -7,9 +7,7 @@ SCHEDULER=/etc/kubernetes/manifests/kube-scheduler.yaml
 before() {
   local renewal
   since 32 "$TO" || die "a kubeadm before 1.32 cannot skip an add-on: run this with --programs"
-  kubectl_ --namespace kube-system get service kube-dns -o json | jq '.metadata |= {name: "coredns", namespace}' > "$LOGS/dns.json"
-  kubectl_ --namespace kube-system delete service kube-dns
-  kubectl_ create --filename - < "$LOGS/dns.json"
+  dns_service_renamed
   coredns_pods > "$LOGS/coredns.json"
   on cp1 sed -i 's|^        path: /livez|&\n        httpHeaders: [{name: X-Auth, value: s3cret}]|
     s|^    - kube-scheduler|&\n    - --kube-api-burst\n    - "77"|' "$SCHEDULER"
@@ -19,21 +17,15 @@ before() {
   split_used w1
   is_offered "$TO"
   key_expires w1
-  kubelet_config '. + "cpuManagerPolicy: static\n"'
+  config_map_edit kubelet-config kubelet '. + "cpuManagerPolicy: static\n"'
   within 120 "the edited scheduler" on cp1 pgrep --full -- '--kube-api-burst 77'
   { planned -o json || true; } > "$LOGS/refused.json"
   holds '[.refusals[].rule] | unique == ["kubelet-state", "package-lists"]' < "$LOGS/refused.json" || die "other gates are closed: see $LOGS/refused.json"
   { liftlock doctor -o json || true; } | holds 'any(.checks[]; .check == "packages" and .state != "ok")' || die "liftlock doctor misses the failed refresh"
   renewal=$(jq --raw-output '.refusals[].message | capture("`(?<command>curl [^`]*)`").command' "$LOGS/refused.json")
   on w1 sh -c "$renewal"
-  kubelet_config 'sub("cpuManagerPolicy: static\n"; "")'
+  config_map_edit kubelet-config kubelet 'sub("cpuManagerPolicy: static\n"; "")'
   planned -o json > "$LOGS/odd.json"
-}
-
-coredns_pods() { kubectl_ --namespace kube-system get deployment coredns -o 'jsonpath={.spec.template}'; }
-
-kubelet_config() { # FILTER
-  kubectl_ --namespace kube-system get configmap kubelet-config -o json | jq ".data.kubelet |= ($1)" | kubectl_ replace --filename -
 }
 
 # key_expires NODE: signs the repositories with a key that was extended, and gives the node a copy
