@@ -17,8 +17,8 @@ use super::kubeadm::{self, Command};
 use super::mark::Mark;
 use super::static_pods::OldContainers;
 use super::{
-    controllers, etcd_folders, etcd_witness, kubeadm_addons, kubelet, late_edits, missing_manifests,
-    missing_mirror_pods, out_of_service, pull_images, shortcuts, static_pods,
+    controllers, etcd_folders, etcd_witness, heartbeat, kubeadm_addons, kubelet, late_edits,
+    missing_manifests, missing_mirror_pods, out_of_service, pull_images, shortcuts, static_pods,
 };
 
 /// How long a control plane may take to become Ready after a power cut.
@@ -74,7 +74,7 @@ pub(super) async fn upgrade(
         }
         etcd_witness::write(cx).await?;
     }
-    let ended = shortcuts::taken_during(cx, pre, &backup, command.run(cx)).await;
+    let ended = heartbeat::kept_during(cx, shortcuts::taken_during(cx, pre, &backup, command.run(cx))).await;
     etcd_witness::explain(cx, ended).await?;
     let expected = static_pods::expected(cx, Some(&backup)).await?;
     static_pods::wait_until_like_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;

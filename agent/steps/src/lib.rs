@@ -24,6 +24,7 @@ mod etcd_quorum_gate;
 mod etcd_snapshot;
 mod etcd_witness;
 mod fetch_packages;
+mod heartbeat;
 mod install_kubelet;
 mod install_packages;
 mod kubeadm;

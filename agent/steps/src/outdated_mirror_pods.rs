@@ -6,7 +6,9 @@
 //! deletes the mirror pod first, the kubelet skips the rest of this wait.
 //!
 //! For etcd and the API server, this works only if the kubelet uses a load balancer. The node's own
-//! API server does not answer while either of them restarts.
+//! API server does not answer while either of them restarts. Deleting etcd's mirror pod once that
+//! server is back does not help: the kubelet misses the deletion, and needs one more period of 60 to
+//! 90 s.
 //!
 //! A restart of the API server interrupts the kubelet's watch on pods. The agent deletes the mirror
 //! pods only after this watch works again. Otherwise the kubelet would not notice the deletion, and

@@ -57,3 +57,20 @@ fn upgrade_continues_with_a_warning_if_the_detour_cannot_be_opened() {
     leased.carry_all();
     leased.reported("requests to the API may fail while cp1 is changed. Cause: cannot open the detour");
 }
+
+// Invariant: API-3
+#[test]
+fn missed_heartbeat_is_sent_only_while_the_node_is_out_of_service() {
+    const PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/cp1";
+    for (control_planes, is_sent) in [(3, true), (1, false)] {
+        let mut leased = first_of(control_planes);
+        leased.captured.insert("kubeadm-upgrade-apply".to_owned(), serde_json::json!({}));
+        let lease = serde_json::json!({"metadata": {"name": "cp1"}, "spec": {"renewTime": "long ago"}});
+        leased.twin.world().cluster.stored.put(PATH, Some("kubelet"), lease);
+        leased.carry_all();
+        let renewed = leased.twin.world().cluster.stored.get(PATH).unwrap()["spec"]["renewTime"].clone();
+        // Kubernetes demands exactly six decimal places.
+        let is_time = renewed.as_str().unwrap().len() == "2026-01-01T00:00:00.000000Z".len();
+        assert_eq!(is_time, is_sent, "{renewed}");
+    }
+}
