@@ -19,7 +19,7 @@ use crate::cli::exit::Exit;
 use crate::cli::halts::Remedy;
 use crate::cli::output::{self, OutputArgs};
 use crate::cli::upgrade_options::UpgradeSpecArgs;
-use crate::cli::{follow, plan, progress, screen};
+use crate::cli::{follow, older_coordinator, plan, progress, screen};
 
 /// Options of `apply`.
 #[derive(Debug, Args)]
@@ -73,7 +73,7 @@ impl Planned {
         asked: MakePlanRequest,
         document: String,
     ) -> Result<Self, CliError> {
-        let mut answer = plan::ask(client, &asked).await?;
+        let mut answer = older_coordinator::make_plan(client, &asked).await?;
         let (plan, onward, conduct) = (answer.plan.clone(), answer.onward.clone(), asked.conduct.clone());
         let (terms, signer_keys) = (answer.terms.take(), std::mem::take(&mut answer.signer_keys));
         let view = PlanAnswerView::new(answer, conduct.clone())?;

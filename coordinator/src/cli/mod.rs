@@ -33,6 +33,7 @@ mod masking;
 mod node_list;
 pub mod nodes;
 pub mod notify;
+mod older_coordinator;
 pub mod orders;
 pub mod output;
 pub mod overview;

@@ -152,10 +152,10 @@ pub(crate) async fn edit(context: &CliContext, args: EditArgs) -> Result<Exit, C
     let wanted = document::request(args.document.read()?);
     let request =
         EditRequest { to_version: wanted.to_version, policy: wanted.policy, conduct: wanted.conduct };
-    let has_checks = super::plan::needs_sparing(None, request.conduct.as_ref());
+    let has_checks = super::older_coordinator::needs_sparing(None, request.conduct.as_ref());
     let answer = context.connect_options.connect().await?.edit(request).await?;
-    if has_checks && !super::plan::needs_sparing(None, answer.get_ref().conduct.as_ref()) {
-        return Err(super::plan::too_old());
+    if has_checks && !super::older_coordinator::needs_sparing(None, answer.get_ref().conduct.as_ref()) {
+        return Err(super::older_coordinator::too_old());
     }
     show(context, answer, args.output)
 }

@@ -1,14 +1,12 @@
 //! `liftlock plan VERSION`
 
 use clap::Args;
-use liftlock_proto::v1::{Conduct, MakePlanRequest, MakePlanResponse, Policy};
 use liftlock_view::format::Format;
 use liftlock_view::plan::PlanAnswerView;
 use liftlock_view::refusal::{reasons, upgrade_refused};
 
 use crate::cli::apply::Planned;
 use crate::cli::approve::{DigestArgs, SignArgs};
-use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
@@ -50,30 +48,6 @@ pub(crate) async fn run(context: &CliContext, args: PlanArgs) -> Result<Exit, Cl
         return refuse(context, &upgrade_refused(&to_version), &view, args.output);
     }
     show(context, &view, args.output)
-}
-
-/// Asks for the plans. Fails if the coordinator is too old for a setting, which it would ignore.
-pub(super) async fn ask(client: &mut Client, asked: &MakePlanRequest) -> Result<MakePlanResponse, CliError> {
-    let answer = client.make_plan(asked.clone()).await?.into_inner();
-    if !answer.knows_sparing && needs_sparing(asked.policy.as_ref(), asked.conduct.as_ref()) {
-        return Err(too_old());
-    }
-    Ok(answer)
-}
-
-/// Whether a request has a setting that coordinators before 0.2.0 do not know.
-pub(super) fn needs_sparing(policy: Option<&Policy>, conduct: Option<&Conduct>) -> bool {
-    policy.is_some_and(|policy| {
-        policy.new_pod_first || !policy.wait_for_jobs.is_empty() || !policy.no_drain.is_empty()
-    }) || conduct.is_some_and(|conduct| !conduct.health_checks.is_empty())
-}
-
-pub(super) fn too_old() -> CliError {
-    CliError::Refused(
-        "the coordinator is too old for `spec.healthChecks`, --new-pod-first, --wait-for-jobs and \
-         --no-drain. Hint: Upgrade the package liftlock on its machine"
-            .to_owned(),
-    )
 }
 
 /// Shows a plan, but does not apply it.

@@ -1,51 +1,29 @@
 //! Decides which nodes rehearse their upgrade, and what follows from a node's rehearsal.
 
 use liftlock_proto::message;
-use liftlock_proto::plan::{Plan, PlannedNode, Policy, Role};
+use liftlock_proto::plan::{Plan, PlannedNode, Role};
 use liftlock_proto::rehearsal::{ALL, API_SERVER, KUBELET, Target};
 use liftlock_proto::v1::{RehearsalCheck, RehearsalVerdict, SettingChange, UpgradeRehearsal};
-use liftlock_proto::version::KubernetesVersion;
 
 use crate::lists::{listed, listed_if_any};
 use crate::plan::gates::request::REHEARSAL;
-use crate::plan::gates::{DRIFT, Gate, UNKNOWN_MINOR};
+use crate::plan::gates::{DRIFT, Gate, UNKNOWN_MINOR, unknown_minor_note};
 use crate::plan::minors::minors;
 use crate::plan::refusal::Refusal;
-use crate::plan::situation::{Candidate, Situation};
 
 /// Whether the node rehearses as part of its preparation.
 pub fn is_due(plan: &Plan, planned: &PlannedNode) -> bool {
     !plan.policy.accepts(REHEARSAL.name) && Target::of(&planned.prepare).is_some()
 }
 
-/// Whether the rehearsal can decide the gate `unknown-minor`. A control plane must take part,
-/// because the new API server matters most.
-pub(super) fn will_decide(situation: &Situation<'_>, policy: &Policy) -> bool {
-    !policy.accepts(REHEARSAL.name)
-        && !policy.accepts(UNKNOWN_MINOR.name)
-        && situation.to_raise().any(Candidate::control_plane)
-        && situation.to_raise().all(|node| node.agent().is_some_and(|agent| agent.findings.rehearses))
-}
-
-/// The [`note`] for a plan whose gate `unknown-minor` opens only if the rehearsal passes.
+/// The note for a plan whose gate `unknown-minor` opens only if the rehearsal passes.
 pub fn opens_unknown_minor(plan: &Plan) -> Option<String> {
     let minor = plan.to_version.minor;
     let is_first = |planned: &PlannedNode| planned.role == Role::FirstControlPlane && is_due(plan, planned);
     let is_unknown =
         minor > plan.from_version.minor && minors().of(minor).is_none_or(|row| row.unread.is_some());
     (is_unknown && !plan.policy.accepts(UNKNOWN_MINOR.name) && plan.nodes.iter().any(is_first))
-        .then(|| note(plan.to_version))
-}
-
-/// Says that the rehearsal stands in for Liftlock's knowledge of a version, and what it misses.
-pub(super) fn note(target: KubernetesVersion) -> String {
-    let minor = target.minor_name();
-    format!(
-        "Liftlock does not know all changes of {minor}, so the upgrade starts only if its rehearsal passes. \
-         Note: A rehearsal cannot see which removed APIs your clients call, or what {minor} demands of the \
-         kernel and of the container runtime. Hint: Check Kubernetes' CHANGELOG-1.{}.md for these",
-        target.minor
-    )
+        .then(|| unknown_minor_note(plan.to_version))
 }
 
 /// Why the plan must not start after this rehearsal of one of its nodes. Empty if it may.

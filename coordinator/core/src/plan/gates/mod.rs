@@ -53,7 +53,7 @@ pub(super) use manifests::DRIFT;
 pub(super) use nodes::{NOT_READY as NODE_NOT_READY, not_ready};
 pub(super) use planning::{DOWNGRADE, NO_CONTROL_PLANE, ON_BLOCKED};
 pub use planning::{NOTHING_TO_DO, ROLLOUT_ACTIVE};
-pub(super) use removed::UNKNOWN_MINOR;
+pub(super) use removed::{UNKNOWN_MINOR, unknown_minor_note};
 
 /// A condition that must be true before an upgrade starts.
 pub struct Gate {

@@ -1,6 +1,8 @@
 //! Gates that check whether the cluster still uses flags, APIs or other features that the upgrade
 //! removes.
 
+use liftlock_proto::plan::Policy;
+use liftlock_proto::version::KubernetesVersion;
 use std::collections::BTreeSet;
 
 use super::{Acceptable, Finding, Gate, GateCheck, Situation, When};
@@ -8,7 +10,7 @@ use crate::cluster::edits::Edit;
 use crate::cluster::{ControlPlaneReport, ExtraArgument, Fact, RequestedApi, StoredKind};
 use crate::lists::listed_if_any;
 use crate::plan::minors::{Incomplete, Removed, minors};
-use crate::plan::rehearsal;
+use crate::plan::situation::Candidate;
 
 /// The file into which kubeadm writes the kubelet's flags. An upgrade removes some old flags from
 /// this file.
@@ -27,13 +29,33 @@ pub(in crate::plan) static UNKNOWN_MINOR: Gate = Gate {
         let is_new =
             situation.cluster().is_some_and(|cluster| target.minor > cluster.kubeadm_config_version.minor);
         let Some(why) = why_unknown(target.minor).filter(|_| is_new) else { return Vec::new() };
-        vec![if rehearsal::will_decide(situation, policy) {
-            Finding { deferred: true, ..Finding::closed(rehearsal::note(target)) }
+        vec![if rehearsal_decides(situation, policy) {
+            Finding { deferred: true, ..Finding::closed(unknown_minor_note(target)) }
         } else {
             Finding::unknown(&format!("which features {} removes", target.minor_name()), &why)
         }]
     }),
 };
+
+/// Whether the rehearsal can decide the gate `unknown-minor`. A control plane must take part,
+/// because the new API server matters most.
+fn rehearsal_decides(situation: &Situation<'_>, policy: &Policy) -> bool {
+    !policy.accepts(super::request::REHEARSAL.name)
+        && !policy.accepts(UNKNOWN_MINOR.name)
+        && situation.to_raise().any(Candidate::control_plane)
+        && situation.to_raise().all(|node| node.agent().is_some_and(|agent| agent.findings.rehearses))
+}
+
+/// Says that the rehearsal stands in for Liftlock's knowledge of a version, and what it misses.
+pub(in crate::plan) fn unknown_minor_note(target: KubernetesVersion) -> String {
+    let minor = target.minor_name();
+    format!(
+        "Liftlock does not know all changes of {minor}, so the upgrade starts only if its rehearsal passes. \
+         Note: A rehearsal cannot see which removed APIs your clients call, or what {minor} demands of the \
+         kernel and of the container runtime. Hint: Check Kubernetes' CHANGELOG-1.{}.md for these",
+        target.minor
+    )
+}
 
 /// `None` if minors.toml has everything about this minor version.
 fn why_unknown(target: u16) -> Option<String> {

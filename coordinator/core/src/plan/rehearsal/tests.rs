@@ -1,4 +1,5 @@
 use RehearsalVerdict::{NotRehearsed, Passed, Refused};
+use liftlock_proto::plan::Policy;
 
 use super::*;
 use crate::approval::{Approved, Proposal, Terms};
@@ -6,6 +7,7 @@ use crate::cluster::ClusterReport;
 use crate::fixtures::{accepting, cluster_at, name, rules, version};
 use crate::plan::gates::{Causes, Verdict};
 use crate::plan::planning::make_plan;
+use crate::plan::situation::Situation;
 
 /// A cluster whose next minor is not in the table, and whose agents can rehearse.
 fn before_an_unknown_minor() -> ClusterReport {
@@ -32,7 +34,11 @@ fn unknown_minor_is_left_to_the_rehearsal_only_if_every_node_rehearses() {
     assert_eq!(closed(&report, &[]), [""; 0]);
     let situation = Situation::new(&report, version(39));
     let verdict = UNKNOWN_MINOR.verdict(&situation, &Policy::default(), &mut Causes::new());
-    assert_eq!(verdict, (Verdict::Accepted, vec![note(version(39))]), "the gate has not passed yet");
+    assert_eq!(
+        verdict,
+        (Verdict::Accepted, vec![unknown_minor_note(version(39))]),
+        "the gate has not passed yet"
+    );
     assert_eq!(closed(&report, &["rehearsal"]), ["unknown-minor"]);
     report.agent_mut("w2").findings.rehearses = false;
     assert_eq!(closed(&report, &[]), ["unknown-minor"]);
