@@ -52,10 +52,13 @@ pub enum Verb {
         #[arg(long, value_name = "SOCKET")]
         listen: Option<Utf8PathBuf>,
     },
-    /// Passes connections to other API servers. The agent starts this process while it upgrades a
-    /// control plane.
+    /// Passes connections to other control planes. The agent starts this process while it upgrades
+    /// a control plane.
     Detour {
-        /// The addresses of the other API servers.
+        /// Cuts the open connections when the detour closes.
+        #[arg(long)]
+        cut: bool,
+        /// The addresses of the other API servers or etcd members.
         #[arg(value_name = "IP:PORT", required = true)]
         servers: Vec<SocketAddr>,
     },

@@ -56,8 +56,8 @@ fn main() -> ExitCode {
     let result = match verb {
         Verb::Run { network_socket, node } => with_runtime(run(network_socket.map(Relay), node)),
         Verb::Network { listen } => with_runtime(network(listen)),
-        Verb::Detour { servers } => with_runtime(async {
-            detour_process::run(servers).await.context("cannot pass API clients to other control planes")
+        Verb::Detour { cut, servers } => with_runtime(async {
+            detour_process::run(servers, cut).await.context("cannot pass clients to other control planes")
         }),
         Verb::Sandbox => sandbox::process::run(),
         Verb::Enroll(args) => with_runtime(enroll(args)),

@@ -1,5 +1,7 @@
 //! The API of the cluster's etcd.
 
+use std::net::{IpAddr, SocketAddr};
+
 use async_trait::async_trait;
 use liftlock_proto::v1::EtcdMemberEntry;
 
@@ -20,6 +22,9 @@ pub trait Etcd: Send + Sync {
     async fn put(&self, permit: &Permit, key: &str, value: &[u8]) -> HostResult<()>;
     /// Returns all members of the etcd cluster. Asks each member for its own status.
     async fn members(&self) -> HostResult<Vec<EtcdMember>>;
+    /// The client addresses of the other voting members that are healthy, and whose certificates a
+    /// client accepts that has connected to `address`.
+    async fn other_members_valid_for(&self, address: IpAddr) -> HostResult<Vec<SocketAddr>>;
     /// The active alarms of etcd, such as `NOSPACE on cp2`.
     async fn alarms(&self) -> HostResult<Vec<String>>;
     /// Removes the member with this id from the etcd cluster. Also succeeds if there is no such

@@ -38,7 +38,7 @@ pub use bootstrap_token::BootstrapToken;
 pub use clean_path::clean;
 pub use clock::Clock;
 pub use commands::{Bounds, Commands, Limits, Lines, Silent, UnitState};
-pub use detour::{Detour, Route};
+pub use detour::{Around, Detour, Route};
 pub use error::HostError;
 pub use etcd::{Etcd, EtcdHead, EtcdMember, EtcdStatus, EtcdValue};
 pub use files::{
@@ -84,7 +84,7 @@ pub struct Host {
     pub etcd: Arc<dyn Etcd>,
     /// The container runtime.
     pub runtime: Arc<dyn ContainerRuntime>,
-    /// The way around this node's API server; `None` if the configuration turns it off.
+    /// The ways around this node's servers; `None` if the configuration turns them off.
     pub detour: Option<Arc<dyn Detour>>,
     /// The sandboxes for rehearsals; `None` on a simulated node, whose programs are not real.
     pub sandboxes: Option<Arc<dyn sandbox::Sandboxes>>,
@@ -97,6 +97,14 @@ pub struct Host {
 }
 
 impl Host {
+    /// Whether new connections take the detour around this server.
+    pub async fn has_detour(&self, around: Around) -> bool {
+        match &self.detour {
+            Some(detour) => detour.is_open(around).await,
+            None => false,
+        }
+    }
+
     /// The kernel's identifier of the current boot. Empty if the kernel provides none.
     pub async fn boot_id(&self) -> HostResult<String> {
         let path = Utf8Path::new("/proc/sys/kernel/random/boot_id");

@@ -1,5 +1,5 @@
-//! `liftlock-agent detour`: passes connections to other API servers. It only copies encrypted bytes,
-//! and has neither privileges nor keys.
+//! `liftlock-agent detour`: passes connections to other control planes. It only copies encrypted
+//! bytes, and has neither privileges nor keys.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,9 +19,9 @@ const CONNECT: Duration = Duration::from_secs(2);
 /// After this silence, the kernel checks whether the other end of a connection still exists.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// Runs until the detour is closed and its last connection has ended. Standard input must be the
-/// listening socket, and standard output the lifeline to the agent.
-pub async fn run(servers: Vec<SocketAddr>) -> io::Result<()> {
+/// Runs until the detour is closed and, without `cut`, until its last connection has ended.
+/// Standard input must be the listening socket, and standard output the lifeline to the agent.
+pub async fn run(servers: Vec<SocketAddr>, cut: bool) -> io::Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let listener = std::net::TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
@@ -29,7 +29,7 @@ pub async fn run(servers: Vec<SocketAddr>) -> io::Result<()> {
     listener.local_addr().map_err(|_| io::Error::other("only the agent can start this process"))?;
     listener.set_nonblocking(true)?;
     lifeline.set_nonblocking(true)?;
-    serve(listener.try_into()?, lifeline.try_into()?, servers).await
+    serve(listener.try_into()?, lifeline.try_into()?, servers, cut).await
 }
 
 /// Stops listening as soon as it cannot help, because this node's own server may still answer.
@@ -37,6 +37,7 @@ async fn serve(
     listener: TcpListener,
     mut lifeline: UnixStream,
     mut servers: Vec<SocketAddr>,
+    cut: bool,
 ) -> io::Result<()> {
     let mut connections = JoinSet::new();
     lifeline.write_u8(1).await?;
@@ -63,6 +64,9 @@ async fn serve(
     // Dropping the sockets would not close them, because they are also the standard streams.
     SockRef::from(&listener).shutdown(std::net::Shutdown::Both)?;
     lifeline.shutdown().await?;
+    if cut {
+        connections.abort_all();
+    }
     while connections.join_next().await.is_some() {}
     ended
 }
@@ -76,7 +80,7 @@ async fn pass_on(client: TcpStream, servers: Vec<SocketAddr>) -> io::Result<()> 
             return Ok(());
         }
     }
-    Err(io::Error::other("no other API server accepts connections"))
+    Err(io::Error::other("no other control plane accepts connections"))
 }
 
 async fn copy(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
@@ -102,9 +106,12 @@ mod tests {
         (socket, address)
     }
 
-    async fn detour(servers: Vec<SocketAddr>) -> (SocketAddr, UnixStream, JoinHandle<io::Result<()>>) {
+    async fn detour(
+        servers: Vec<SocketAddr>,
+        cut: bool,
+    ) -> (SocketAddr, UnixStream, JoinHandle<io::Result<()>>) {
         let ((socket, address), (mut lifeline, theirs)) = (port(), UnixStream::pair().unwrap());
-        let process = tokio::spawn(serve(socket.listen(8).unwrap(), theirs, servers));
+        let process = tokio::spawn(serve(socket.listen(8).unwrap(), theirs, servers, cut));
         lifeline.read_u8().await.unwrap();
         (address, lifeline, process)
     }
@@ -114,7 +121,7 @@ mod tests {
     async fn end_of_the_agent_closes_the_listener_but_cuts_no_connection() {
         let ((_dead, dead), (server, alive)) = (port(), port());
         let server = server.listen(8).unwrap();
-        let (address, mut lifeline, process) = detour(vec![dead, alive]).await;
+        let (address, mut lifeline, process) = detour(vec![dead, alive], false).await;
         let mut client = TcpStream::connect(address).await.unwrap();
         let (mut accepted, _) = server.accept().await.unwrap();
         lifeline.shutdown().await.unwrap();
@@ -127,11 +134,24 @@ mod tests {
         process.await.unwrap().unwrap();
     }
 
+    // Invariant: API-4
+    #[tokio::test]
+    async fn end_of_the_agent_cuts_the_connections_to_other_etcd_members() {
+        let (server, alive) = port();
+        let server = server.listen(8).unwrap();
+        let (address, mut lifeline, process) = detour(vec![alive], true).await;
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let _accepted = server.accept().await.unwrap();
+        lifeline.shutdown().await.unwrap();
+        client.read_u8().await.unwrap_err();
+        process.await.unwrap().unwrap();
+    }
+
     // Invariant: API-2
     #[tokio::test]
     async fn detour_closes_when_it_leads_nowhere() {
         let (_dead, dead) = port();
-        let (address, mut lifeline, process) = detour(vec![dead]).await;
+        let (address, mut lifeline, process) = detour(vec![dead], false).await;
         let _client = TcpStream::connect(address).await.unwrap();
         lifeline.read_u8().await.unwrap_err();
         process.await.unwrap().unwrap_err();

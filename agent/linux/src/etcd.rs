@@ -1,11 +1,14 @@
 //! The client for etcd's own API. It supports kubeadm's stacked etcd: one member on each control
 //! plane, with mutual TLS.
 
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
+use hyper_util::rt::TokioIo;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
     ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, EtcdValue, Files, HostError, HostResult, Layout,
@@ -13,6 +16,7 @@ use liftlock_agent_host::{
 use liftlock_agent_node::control_plane_folders;
 use liftlock_agent_node::etcd::manifest::{self, client_url, stacked};
 use liftlock_agent_node::static_pod::StaticPod;
+use liftlock_proto::argv::NO_DETOUR;
 use liftlock_proto::causes::causes;
 use liftlock_proto::etcd::alarm_request::AlarmAction;
 use liftlock_proto::etcd::cluster_client::ClusterClient;
@@ -22,6 +26,8 @@ use liftlock_proto::etcd::{
     AlarmRequest, AlarmType, Member, MemberListRequest, MemberListResponse, MemberRemoveRequest,
     MoveLeaderRequest, PutRequest, RangeRequest, SnapshotRequest, StatusRequest, StatusResponse,
 };
+use socket2::SockRef;
+use tokio::net::{TcpSocket, TcpStream};
 use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
@@ -221,6 +227,21 @@ impl Etcd for RealEtcd {
         Ok(join_all(asked).await)
     }
 
+    async fn other_members_valid_for(&self, address: IpAddr) -> HostResult<Vec<SocketAddr>> {
+        let list = self.local("cannot reach this node's etcd").await?.list().await?;
+        let local = list.header.unwrap_or_default().member_id;
+        let tls = self.tls().await?.domain_name(address.to_string());
+        let others = list.members.iter().filter(|member| member.id != local && !member.is_learner);
+        let asked = others.map(|member| async {
+            let url = member.client_urls.first()?;
+            let status = status(connect(url, tls.clone()).await).await.ok()?;
+            let is_healthy = status.leader != 0 && status.errors.is_empty();
+            // A member that advertises a loopback address would lead back to this node.
+            manifest::address(url).filter(|other| is_healthy && !other.ip().is_loopback())
+        });
+        Ok(join_all(asked).await.into_iter().flatten().collect())
+    }
+
     async fn alarms(&self) -> HostResult<Vec<String>> {
         let etcd = self.local("cannot read etcd's alarms").await?;
         let request = AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() };
@@ -275,10 +296,27 @@ impl Etcd for RealEtcd {
     }
 }
 
-async fn connect(endpoint: &str, tls: ClientTlsConfig) -> Result<Channel, String> {
-    let endpoint = Endpoint::from_shared(endpoint.to_owned()).map_err(|error| causes(&error))?;
-    let endpoint = endpoint.tls_config(tls).map_err(|error| causes(&error))?;
-    endpoint.connect_timeout(STATUS_TIMEOUT).connect().await.map_err(|error| causes(&error))
+async fn connect(url: &str, tls: ClientTlsConfig) -> Result<Channel, String> {
+    let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|error| causes(&error))?;
+    let endpoint = endpoint.tls_config(tls).map_err(|error| causes(&error))?.connect_timeout(STATUS_TIMEOUT);
+    let channel = match manifest::address(url).filter(|address| address.ip().is_loopback()) {
+        Some(own) => endpoint.connect_with_connector(tower::service_fn(move |_| without_detour(own))).await,
+        None => endpoint.connect().await,
+    };
+    channel.map_err(|error| causes(&error))
+}
+
+/// Connects to this node's member also while a detour leads around it. Otherwise the agent would
+/// take another member's health and data for those of this one.
+async fn without_detour(own: SocketAddr) -> io::Result<TokioIo<TcpStream>> {
+    let socket = if own.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    match SockRef::from(&socket).set_priority(NO_DETOUR) {
+        // A process that may not set the priority cannot open a detour either.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+        set => set?,
+    }
+    socket.set_nodelay(true)?;
+    socket.connect(own).await.map(TokioIo::new)
 }
 
 async fn status(channel: Result<Channel, String>) -> Result<StatusResponse, String> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use liftlock_proto::v1::{GracefulReason, GracefulShutdown};
 
-use crate::etcd::manifest::stacked;
+use crate::etcd::manifest::{servers, stacked};
 use crate::static_pod::StaticPod;
 
 /// The default of `terminationGracePeriodSeconds`.
@@ -20,10 +20,8 @@ pub fn reasons(api_server: &StaticPod) -> Vec<GracefulShutdown> {
         api_server.flags().map(|(name, value)| (name, value.unwrap_or("true"))).collect();
     let is_on = |flag: &str| flags.get(flag).is_some_and(|value| !["", "0", "0s", "false"].contains(value));
     let buffers = |mode: &str, default| *flags.get(mode).unwrap_or(&default) == "batch";
-    // `--etcd-servers` is a list, so a repeated flag adds to it.
-    let servers = api_server.flags().filter(|(name, _)| name == "etcd-servers");
-    let servers: Vec<&str> = servers.filter_map(|(_, urls)| urls).flat_map(|urls| urls.split(',')).collect();
-    let only_own_etcd = matches!(servers[..], [only] if stacked(only, api_server.flag("advertise-address")));
+    let only_own_etcd =
+        matches!(servers(api_server)[..], [only] if stacked(only, api_server.flag("advertise-address")));
     let own_grace = api_server.grace_seconds.is_some_and(|seconds| seconds != USUAL_GRACE_SECONDS);
     let webhook_buffers = is_on("audit-webhook-config-file") && buffers("audit-webhook-mode", "batch");
     let log_buffers = is_on("audit-log-path") && buffers("audit-log-mode", "blocking");

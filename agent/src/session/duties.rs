@@ -10,10 +10,10 @@ use liftlock_agent_engine::recovery::{Journals, LeaseAction};
 use liftlock_agent_engine::runner::{Engine, EngineDeps, Stopped};
 use liftlock_agent_engine::step::{Preparation, StepRunner};
 use liftlock_agent_engine::transition::{End, Spent};
-use liftlock_agent_host::Host;
 use liftlock_agent_host::disk::Disk;
 use liftlock_agent_host::idle::WorkLock;
 use liftlock_agent_host::lease::Lease;
+use liftlock_agent_host::{Around, Host};
 use liftlock_agent_node::resources::Resources;
 use liftlock_proto::left_running::left_running;
 use liftlock_proto::name::{FencingToken, NodeName, PlanId};
@@ -504,10 +504,12 @@ impl Duties {
             }
             let gear = engine_deps(&place, &header.plan, held, admitted, outbox, mailbox);
             let outcome = carry_out(&fence, &journals, *header, gear).await;
-            if let Some(detour) = &place.host.detour
-                && let Err(error) = detour.close().await
-            {
-                tracing::warn!(%error, "cannot remove the rules of the API detour; they have no effect");
+            for around in [Around::Etcd, Around::ApiServer] {
+                if let Some(detour) = &place.host.detour
+                    && let Err(error) = detour.close(around).await
+                {
+                    tracing::warn!(%error, "cannot remove the rules of a detour; they have no effect");
+                }
             }
             if matches!(outcome, Outcome::Ended(End { failure: None, .. })) {
                 record_success(&place, token);

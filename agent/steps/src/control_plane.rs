@@ -17,7 +17,7 @@ use super::kubeadm::{self, Command};
 use super::mark::Mark;
 use super::static_pods::OldContainers;
 use super::{
-    controllers, etcd_folders, etcd_witness, heartbeat, kubeadm_addons, kubelet, late_edits,
+    controllers, etcd_detour, etcd_folders, etcd_witness, heartbeat, kubeadm_addons, kubelet, late_edits,
     missing_manifests, missing_mirror_pods, out_of_service, pull_images, shortcuts, static_pods,
 };
 
@@ -52,36 +52,53 @@ pub(super) async fn upgrade(
     pre: &PreState,
 ) -> Result<(), StepFailure> {
     let backup = Backup::require(cx).await?;
-    let mut command = command.clone();
     if command.is_there(cx).await? {
         out_of_service::resume(cx).await?;
+        run_kubeadm(cx, command, pre, &backup).await?;
     } else {
         missing_manifests::restore(cx, Some(&backup)).await?;
         static_pods::settle(cx, Some(&backup)).await?;
         kubeadm::require_space(cx, &backup).await?;
         wait_until_kubeadm_can_run(cx, &backup).await?;
-        let patches = late_edits::patches(cx, &backup).await?;
-        command = kubeadm_addons::skip_unowned(cx, version, command.patched(patches.as_deref())).await?;
-        command = pull_images::unless_pause_is_missing(cx, version, command).await;
+        let patched = command.clone().patched(late_edits::patches(cx, &backup).await?.as_deref());
+        let command = kubeadm_addons::skip_unowned(cx, version, patched).await?;
+        let command = pull_images::unless_pause_is_missing(cx, version, command).await;
         etcd_folders::require_kept_by_kubeadm(cx, &backup).await?;
-        if command.creates_job() {
-            // Before 1.36, kubeadm waits only 15 s for its Job. A leader on this node could take
-            // longer to watch the restarted API server again, so it must make way for another.
-            out_of_service::enter(cx, &controllers::LEADERS).await?;
-            controllers::wait_for_leaders(cx).await?;
-        } else {
-            out_of_service::enter(cx, &[]).await?;
-        }
-        etcd_witness::write(cx).await?;
+        // The API server restarts as it leaves service. All its connections to etcd then take the
+        // detour, and the old member has no client to wait for.
+        let work = async {
+            leave_service(cx, &command).await?;
+            etcd_witness::write(cx).await?;
+            run_kubeadm(cx, &command, pre, &backup).await
+        };
+        etcd_detour::taken_during(cx, Box::pin(work)).await?;
     }
-    let ended = heartbeat::kept_during(cx, shortcuts::taken_during(cx, pre, &backup, command.run(cx))).await;
-    etcd_witness::explain(cx, ended).await?;
     let expected = static_pods::expected(cx, Some(&backup)).await?;
     static_pods::wait_until_like_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;
     static_pods::wait_for_own_api_server(cx).await?;
     etcd_witness::verify(cx).await?;
     warn_of_old_certificates(cx).await?;
     Ok(Mark { version, seen: [].into() }.write(cx).await?)
+}
+
+async fn leave_service(cx: &Context, command: &Command) -> Result<(), StepFailure> {
+    if !command.creates_job() {
+        return out_of_service::enter(cx, &[]).await;
+    }
+    // Before 1.36, kubeadm waits only 15 s for its Job. A leader on this node could take longer to
+    // watch the restarted API server again, so it must make way for another.
+    out_of_service::enter(cx, &controllers::LEADERS).await?;
+    Ok(controllers::wait_for_leaders(cx).await?)
+}
+
+async fn run_kubeadm(
+    cx: &Context,
+    command: &Command,
+    pre: &PreState,
+    backup: &Backup,
+) -> Result<(), StepFailure> {
+    let kubeadm = Box::pin(shortcuts::taken_during(cx, pre, backup, command.run(cx)));
+    etcd_witness::explain(cx, heartbeat::kept_during(cx, kubeadm).await).await
 }
 
 async fn warn_of_old_certificates(cx: &Context) -> HostResult<()> {
@@ -150,9 +167,7 @@ pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFai
     out_of_service::enter(cx, &[]).await?;
     etcd_witness::write_for_rollback(cx).await?;
     restore_files(cx, backup).await?;
-    let expected = static_pods::expected(cx, Some(backup)).await?;
-    static_pods::wait_until_like_manifests(cx, &expected, None, OldContainers::Gone).await?;
-    static_pods::wait_for_own_api_server(cx).await?;
+    heartbeat::kept_during(cx, static_pods::settle(cx, Some(backup))).await?;
     etcd_witness::verify_after_rollback(cx).await?;
     kubelet::restore_node(cx, backup).await?;
     kubeadm_addons::restore(cx, backup).await

@@ -1,34 +1,31 @@
 //! Keeps a control plane Ready while its kubelet cannot reach the API.
 //!
 //! From Kubernetes 1.33 on, the kubelet uses the API server of its own node, which does not answer
-//! while etcd and the server restart. After 50 s without a heartbeat, Kubernetes takes all pods of
+//! while it restarts. After 50 s without a heartbeat, Kubernetes takes all pods of
 //! the node out of their Services, although they run. On a new cluster, these are both pods of
 //! `CoreDNS`. So the agent sends the heartbeat through another API server.
 
 use std::convert::Infallible;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::{Either, select};
 use jiff::Timestamp;
 use liftlock_agent_engine::context::Context;
-use liftlock_agent_host::HostResult;
 use liftlock_agent_host::objects::{ObjectName, Resource};
+use liftlock_agent_host::{Around, HostResult};
 use serde_json::Value;
+
+use super::kubelet;
+use super::meanwhile::meanwhile;
 
 /// A kubelet renews its Lease object every 10 s, so it has missed a renewal after this time.
 const INTERVAL: Duration = Duration::from_secs(12);
 
 /// Waits for `work`. Meanwhile stands in for the kubelet, if the node is out of service.
 pub(super) async fn kept_during<T>(cx: &Context, work: impl Future<Output = T>) -> T {
-    let Some(detour) = &cx.host.detour else { return work.await };
-    if !detour.is_open().await {
+    if !cx.host.has_detour(Around::ApiServer).await {
         return work.await;
     }
-    match select(pin!(work), pin!(keep(cx))).await {
-        Either::Left((ended, _)) => ended,
-        Either::Right((never, _)) => match never {},
-    }
+    meanwhile(work, keep(cx)).await
 }
 
 async fn keep(cx: &Context) -> Infallible {
@@ -54,7 +51,7 @@ async fn renew_if_missed(cx: &Context, seen: &mut Value) -> HostResult<()> {
     let mut lease = cx.host.objects.object(&leases, &name).await?.unwrap_or_default();
     let Some(renewed) = lease.pointer_mut("/spec/renewTime") else { return Ok(()) };
     // A kubelet that has died must show.
-    if renewed != seen || cx.host.commands.unit_state("kubelet.service").await?.main_pid == 0 {
+    if renewed != seen || kubelet::state(cx).await?.main_pid == 0 {
         seen.clone_from(renewed);
         return Ok(());
     }

@@ -7,7 +7,7 @@ use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::backup::packages::PackageState;
 
 use super::install_packages::{InstallPackages, kubernetes_version};
-use super::{etcd_witness, kubelet, out_of_service, static_pods};
+use super::{etcd_witness, heartbeat, kubelet, out_of_service, static_pods};
 
 /// Installs the packages of kubelet and kubectl. Undoing this step reinstalls the earlier packages
 /// and also starts the earlier kubelet.
@@ -51,7 +51,7 @@ impl StepRunner for InstallKubelet {
         kubelet::restart(cx).await?;
         kubelet::wait_until_ready(cx, Some(earlier)).await?;
         if static_pods::is_control_plane(cx).await? {
-            static_pods::settle(cx, Some(&backup)).await?;
+            heartbeat::kept_during(cx, static_pods::settle(cx, Some(&backup))).await?;
             etcd_witness::verify_after_rollback(cx).await?;
         }
         Ok(())

@@ -13,7 +13,8 @@ use super::api::retry_transient;
 use super::kubeadm::{Command, RETRY};
 use super::mark::Mark;
 use super::{
-    control_plane, etcd_witness, install_packages, kubeadm_addons, late_edits, pull_images, shortcuts,
+    control_plane, etcd_witness, heartbeat, install_packages, kubeadm_addons, late_edits, pull_images,
+    shortcuts,
 };
 
 pub(super) struct KubeadmUpgradeApply {
@@ -126,7 +127,8 @@ impl StepRunner for KubeadmUpgradeApply {
             let back = kubeadm_addons::without_restored(cx, &backup, earlier, back).await?;
             let back = pull_images::unless_pause_is_missing(cx, earlier, back).await;
             etcd_witness::write_for_rollback(cx).await?;
-            kubeadm_addons::skip_unowned(cx, earlier, back).await?.run(cx).await?;
+            let back = kubeadm_addons::skip_unowned(cx, earlier, back).await?;
+            heartbeat::kept_during(cx, back.run(cx)).await?;
             control_plane::restore(cx, &backup).await?;
         }
         Ok(Mark::remove(cx).await?)

@@ -15,11 +15,12 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::StepFailure;
-use liftlock_agent_host::{EtcdMember, HostError};
+use liftlock_agent_host::{Around, EtcdMember, HostError};
 use liftlock_agent_node::graceful_shutdown;
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_proto::etcd_release::EtcdRelease;
 
+use super::heartbeat;
 use super::static_pods::{self, Manifest};
 
 const API_SERVER: &str = "kube-apiserver";
@@ -77,7 +78,7 @@ fn next_leader(members: &[EtcdMember]) -> Option<&EtcdMember> {
 /// Returns whether this call has opened the detour.
 async fn open_detour(cx: &Context) -> Result<bool, StepFailure> {
     let Some(detour) = &cx.host.detour else { return Ok(false) };
-    if detour.is_open().await || !static_pods::is_control_plane(cx).await? {
+    if detour.is_open(Around::ApiServer).await || !static_pods::is_control_plane(cx).await? {
         return Ok(false);
     }
     let mut route = match cx.host.kube.route_to_other_api_servers().await {
@@ -91,7 +92,7 @@ async fn open_detour(cx: &Context) -> Result<bool, StepFailure> {
     let pod = StaticPod::read(cx.host.files.as_ref(), &cx.host.layout, API_SERVER).await?;
     let bound = pod.map_or(Some(route.own.ip()), |pod| pod.flag("bind-address")?.parse().ok());
     route.bound = bound.filter(|address: &IpAddr| !address.is_unspecified());
-    detour.open(&cx.permit()?, &route).await?;
+    detour.open(&cx.permit()?, Around::ApiServer, &route).await?;
     let others: Vec<String> = route.others.iter().map(ToString::to_string).collect();
     cx.reporter.remark(cx.step, &format!("passing this node's API clients to {}", others.join(", ")));
     Ok(true)
@@ -110,8 +111,11 @@ async fn dismiss_clients(cx: &Context, also: &[&str]) -> Result<(), StepFailure>
     }
     cx.reporter.line(cx.step, "restarting this node's API server, so that its clients reconnect");
     stop(cx, &[&[KUBE_VIP], also].concat(), GRACE).await?;
-    stop(cx, &[API_SERVER], graceful_shutdown::needed_grace(&pod).unwrap_or(GRACE)).await?;
-    static_pods::wait_for_own_api_server(cx).await
+    let restart = async {
+        stop(cx, &[API_SERVER], graceful_shutdown::needed_grace(&pod).unwrap_or(GRACE)).await?;
+        static_pods::wait_for_own_api_server(cx).await
+    };
+    heartbeat::kept_during(cx, restart).await
 }
 
 async fn stop(cx: &Context, names: &[&str], grace: Duration) -> Result<(), HostError> {

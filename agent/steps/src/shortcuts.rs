@@ -1,15 +1,14 @@
 //! Speeds up kubeadm's upgrade of a control plane. The kubelet spends most of this upgrade waiting.
 //! A shortcut is an action with which the agent ends one of these waits early.
 
-use std::pin::pin;
-
-use futures::future::{Either, join3, select};
+use futures::future::join3;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::{PreState, StepFailure};
 use liftlock_agent_host::Shortcuts;
 use liftlock_agent_node::backup::Backup;
 use liftlock_proto::message;
 
+use super::meanwhile::meanwhile;
 use super::{outdated_mirror_pods, pending_mirror_pods, useless_api_server};
 
 /// Returns the settings for speeding up kubeadm. The step stores these settings
@@ -66,8 +65,5 @@ pub(super) async fn taken_during<T>(
             cx.reporter.line(cx.step, &text);
         }
     };
-    match select(pin!(kubeadm), pin!(join3(api_server, mirror_pods, phases))).await {
-        Either::Left((ended, _)) => ended,
-        Either::Right((_, kubeadm)) => kubeadm.await,
-    }
+    meanwhile(kubeadm, join3(api_server, mirror_pods, phases)).await
 }

@@ -6,7 +6,7 @@
 //!
 //! - Before the kubelet starts the new etcd, it asks the API server to delete the mirror pod of the
 //!   old etcd. The API server cannot answer, because its etcd has just stopped. The kubelet gives
-//!   up after half a minute.
+//!   up after half a minute. This happens only without the [detour](super::etcd_detour).
 //! - When the old API server has to stop, it waits for open watches to end. Watches never end on
 //!   their own, so it waits for its full grace period of 30 s.
 //!
@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
-use liftlock_agent_host::{HostResult, RunningContainer};
+use liftlock_agent_host::{Around, HostResult, RunningContainer};
 use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::graceful_shutdown;
 use liftlock_agent_node::static_pod::StaticPod;
@@ -120,7 +120,7 @@ pub(super) async fn stop_when_useless(cx: &Context, backup: &Backup) -> Result<(
                 }
                 return Ok(());
             }
-            Some((Useless::WithoutEtcd, old)) if !ended => {
+            Some((Useless::WithoutEtcd, old)) if !ended && !cx.host.has_detour(Around::Etcd).await => {
                 let gone = *etcd_gone.get_or_insert(now);
                 if now >= mirror_pod_deletion_time(etcd_replaced.unwrap_or(gone), gone) {
                     stop_api_server(cx, Useless::WithoutEtcd, &old).await?;

@@ -20,7 +20,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::api::retry_transient;
 use super::static_pods::{self, OldContainers};
-use super::{controllers, etcd_witness, kubelet, out_of_service, service_forwarder};
+use super::{controllers, etcd_witness, heartbeat, kubelet, out_of_service, service_forwarder};
 
 pub(super) struct VerifyNode {
     pub(super) version: KubernetesVersion,
@@ -67,12 +67,13 @@ impl StepRunner for VerifyNode {
         let expected = expected(cx).await?;
         let version = Some(self.version);
         let settled = static_pods::wait_until_like_manifests(cx, &expected, version, OldContainers::Gone);
-        let (ready, settled) = join!(kubelet::wait_until_ready(cx, version), settled);
+        let (ready, settled) =
+            join!(kubelet::wait_until_ready(cx, version), heartbeat::kept_during(cx, settled));
         etcd_witness::explain(cx, ready.map_err(Into::into).and(settled)).await?;
         if expected.is_empty() {
             return Ok(());
         }
-        static_pods::wait_for_own_api_server(cx).await?;
+        heartbeat::kept_during(cx, static_pods::wait_for_own_api_server(cx)).await?;
         controllers::wait_for_leaders(cx).await?;
         service_forwarder::wait_until_reconnected(cx).await?;
         Ok(kubelet::wait_until_ready(cx, version).await?)

@@ -82,6 +82,6 @@ answers_itself() { [ "$(answered_by "$1")" = "$(node_address "$1")" ]; } # NODE
 check_no_detour() {
   local node
   for node in $(control_planes); do
-    ! on "$node" nft list table inet liftlock-detour > /dev/null 2>&1 || { echo "$node still has the table liftlock-detour"; return 1; }
+    [[ $(on "$node" nft list tables) != *liftlock-detour* ]] || { echo "$node still has the table of a detour"; return 1; }
   done
 }

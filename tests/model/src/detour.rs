@@ -1,36 +1,33 @@
-//! Simulates the detour around a node's API server.
+//! Simulates the detours around a node's API server and etcd member.
 
 use async_trait::async_trait;
 use liftlock_agent_host::lease::Permit;
-use liftlock_agent_host::{Detour, HostResult, Route};
+use liftlock_agent_host::{Around, Detour, HostResult, Route};
 
+use super::machine::{Clients, Machine};
 use super::node::{NodeTwin, refusal};
-
-/// Where the clients are that connect to a machine's API server.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Clients {
-    /// The machine's own server has all of them.
-    #[default]
-    Here,
-    /// The detour is open, but earlier connections are still with the machine's own server.
-    Leaving,
-    /// All of them have taken the detour.
-    Elsewhere,
-}
 
 #[async_trait]
 impl Detour for NodeTwin {
-    async fn is_open(&self) -> bool {
-        self.machine(|machine| machine.clients).is_ok_and(|clients| clients != Clients::Here)
+    async fn is_open(&self, around: Around) -> bool {
+        self.machine(|machine| *clients_of(machine, around)).is_ok_and(|clients| clients != Clients::Here)
     }
 
-    async fn open(&self, _: &Permit, _: &Route) -> HostResult<()> {
+    async fn open(&self, _: &Permit, around: Around, _: &Route) -> HostResult<()> {
         let refused = || refusal("cannot open the detour", "nft", "the kernel refuses", false);
-        self.change("open the detour", refused, |_| ()).await?;
-        self.machine(|machine| machine.clients = Clients::Leaving)
+        let change = if around == Around::Etcd { "open etcd's detour" } else { "open the detour" };
+        self.change(change, refused, |_| ()).await?;
+        self.machine(|machine| *clients_of(machine, around) = Clients::Leaving)
     }
 
-    async fn close(&self) -> HostResult<()> {
-        self.machine(|machine| machine.clients = Clients::Here)
+    async fn close(&self, around: Around) -> HostResult<()> {
+        self.machine(|machine| *clients_of(machine, around) = Clients::Here)
+    }
+}
+
+fn clients_of(machine: &mut Machine, around: Around) -> &mut Clients {
+    match around {
+        Around::ApiServer => &mut machine.clients,
+        Around::Etcd => &mut machine.etcd_clients,
     }
 }

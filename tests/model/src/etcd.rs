@@ -1,5 +1,6 @@
 //! Simulates etcd: each control plane has a member, which is healthy while its container runs.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 
 use async_trait::async_trait;
@@ -161,6 +162,12 @@ impl Etcd for NodeTwin {
             }
         };
         self.change("remove a member of etcd", refused, remove).await
+    }
+
+    async fn other_members_valid_for(&self, _: IpAddr) -> HostResult<Vec<SocketAddr>> {
+        let others =
+            self.members().await?.into_iter().filter(|member| !member.local && member.status.is_ok());
+        Ok((2..).zip(others).map(|(number, _)| ([192, 0, 2, number], 2379).into()).collect())
     }
 
     async fn move_leader(&self, _: &Permit, id: u64) -> HostResult<()> {

@@ -55,10 +55,9 @@ mod workloads;
 mod world;
 
 pub use cluster::{Budget, NodeObject, Pod};
-pub use detour::Clients;
 pub use disk::Disk;
 pub use fault::{Fault, SnapshotFault, Watch};
-pub use machine::Machine;
+pub use machine::{Clients, Machine};
 use node::NodeTwin;
 pub use objects::Stored;
 pub use rules::patches;

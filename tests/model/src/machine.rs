@@ -8,7 +8,6 @@ use liftlock_agent_host::Space;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::children::Op;
-use super::detour::Clients;
 use super::disk::Disk;
 use crate::rules::manifest::{self, image_of, pod_uid};
 use crate::rules::release::{Release, STATIC_PODS, version_of_package};
@@ -97,6 +96,18 @@ pub(super) enum Failure {
     Silent,
 }
 
+/// Where the clients are that connect to a machine's API server or etcd member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Clients {
+    /// The machine's own server has all of them.
+    #[default]
+    Here,
+    /// The detour is open, but earlier connections are still with the machine's own server.
+    Leaving,
+    /// All of them have taken the detour.
+    Elsewhere,
+}
+
 /// The machine of one node.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
@@ -141,6 +152,8 @@ pub struct Machine {
     pub left_by_download: Option<Space>,
     /// Where the clients of the machine's API server are.
     pub clients: Clients,
+    /// Where the clients of the machine's etcd member are.
+    pub etcd_clients: Clients,
     /// How often the kubelet has replaced etcd or the API server while the server had clients.
     pub disturbances: u32,
     pub(super) units: BTreeMap<String, Unit>,

@@ -13,9 +13,8 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::Shape;
 use super::cluster::{Cluster, Pod};
-use super::detour::Clients;
 use super::fault::{Fault, Faults, SnapshotFault, Watch};
-use super::machine::{BACK_OFF, Machine, Package};
+use super::machine::{BACK_OFF, Clients, Machine, Package};
 use super::redeploy::Replacing;
 use crate::rules::addons::{self, ADDONS};
 use crate::rules::manifest;
@@ -348,7 +347,7 @@ impl World {
             }
             Fault::Fails | Fault::ChildDies => return,
         }
-        machine.clients = Clients::Here;
+        (machine.clients, machine.etcd_clients) = (Clients::Here, Clients::Here);
     }
 
     pub(super) fn restart(&mut self, node: &str) {
@@ -455,8 +454,10 @@ impl World {
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);
-            if name == "kube-apiserver" && machine.clients == Clients::Leaving {
-                machine.clients = Clients::Elsewhere;
+            for clients in [&mut machine.clients, &mut machine.etcd_clients] {
+                if name == "kube-apiserver" && *clients == Clients::Leaving {
+                    *clients = Clients::Elsewhere;
+                }
             }
         }
         let waited = (name == "kube-apiserver").then_some("etcd");
@@ -574,9 +575,11 @@ impl World {
                 machine.containers.remove(*component).is_some() && machine.clients != Clients::Elsewhere;
             machine.disturbances += u32::from(served && ["etcd", "kube-apiserver"].contains(component));
         }
+        let has_other_members = machine.etcd_clients != Clients::Here;
         let asks = machine.containers.contains_key("kube-apiserver");
         for component in changed {
             let after = match component {
+                "etcd" if has_other_members => SECOND_CHECK,
                 "etcd" if asks => MIRROR_POD,
                 "kube-controller-manager" | "kube-scheduler" => SECOND_CHECK,
                 _ => STATIC_POD_DELAY,

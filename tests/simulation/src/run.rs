@@ -1094,8 +1094,11 @@ impl<'a> Simulation<'a> {
         let excluded = nodes
             .clone()
             .filter(|(_, node)| !node.unschedulable && node.labels.contains_key(EXCLUDE_FROM_LOAD_BALANCERS));
-        let detours = nodes
-            .filter(|(name, _)| world.machine(name).is_some_and(|machine| machine.clients != Clients::Here));
+        let detours = nodes.filter(|(name, _)| {
+            world
+                .machine(name)
+                .is_some_and(|machine| [machine.clients, machine.etcd_clients] != [Clients::Here; 2])
+        });
         let detached = world.cluster.pods.values().filter(|pod| pod.detached && !pod.state.terminating);
         tainted
             .chain(excluded.map(|(name, _)| format!("the label of {name}")))

@@ -1,9 +1,10 @@
-//! Opens the detour around this node's API server: starts the process that passes connections on,
+//! Opens a detour around a server of this node: starts the process that passes connections on,
 //! and tells the kernel to hand them to it.
 //!
 //! The process listens only while the agent holds the other end of a socket pair, the lifeline.
 //! Without a listener, the kernel's rule has no effect. So no crash can leave the detour open.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use camino::Utf8PathBuf;
 use liftlock_agent_host::lease::Permit;
-use liftlock_agent_host::{Detour, HostResult, Layout, Route};
+use liftlock_agent_host::{Around, Detour, HostResult, Layout, Route};
 use liftlock_proto::argv;
 use socket2::{Domain, Socket, Type};
 use tokio::io::AsyncReadExt;
@@ -28,45 +29,45 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// All clients of an API server reconnect at the same moment.
 const BACKLOG: i32 = 4096;
 
-/// The detour of a real machine.
+/// The detours of a real machine.
 pub struct RealDetour {
     programs: Programs,
     /// A file that only control planes have.
     kubeconfig: Utf8PathBuf,
-    lifeline: Mutex<Option<UnixStream>>,
+    lifelines: Mutex<BTreeMap<Around, UnixStream>>,
 }
 
 impl RealDetour {
-    /// Creates a closed detour that looks for programs in the folders of `path`.
+    /// Creates closed detours that look for programs in the folders of `path`.
     pub fn new(layout: &Layout, path: Vec<Utf8PathBuf>) -> Self {
         let kubeconfig = layout.at("/etc/kubernetes/controller-manager.conf");
-        Self { programs: Programs::new(layout, path), kubeconfig, lifeline: Mutex::default() }
+        Self { programs: Programs::new(layout, path), kubeconfig, lifelines: Mutex::default() }
     }
 }
 
 #[async_trait]
 impl Detour for RealDetour {
-    async fn is_open(&self) -> bool {
+    async fn is_open(&self, around: Around) -> bool {
         let is_alive = |lifeline: &UnixStream| {
             lifeline.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
         };
-        self.lifeline.lock().await.as_ref().is_some_and(is_alive)
+        self.lifelines.lock().await.get(&around).is_some_and(is_alive)
     }
 
-    async fn open(&self, _: &Permit, route: &Route) -> HostResult<()> {
+    async fn open(&self, _: &Permit, around: Around, route: &Route) -> HostResult<()> {
         let agent = std::env::current_exe().unwrap_or_else(|_| "liftlock-agent".into());
-        let argv = argv::detour_process(&agent.to_string_lossy(), &route.others);
+        let argv = argv::detour_process(&agent.to_string_lossy(), around, &route.others);
         let started = start(self.programs.command(&argv)?, route.own).await;
         let (listener, lifeline) = started.map_err(|error| not_started(&argv, &error.to_string()))?;
-        self.programs.output(&argv::nft_open_detour(route.own, route.bound, listener), LIMIT).await?;
-        *self.lifeline.lock().await = Some(lifeline);
+        self.programs.output(&argv::nft_open_detour(around, route.own, route.bound, listener), LIMIT).await?;
+        self.lifelines.lock().await.insert(around, lifeline);
         Ok(())
     }
 
-    async fn close(&self) -> HostResult<()> {
+    async fn close(&self, around: Around) -> HostResult<()> {
         // The rule goes first. Otherwise a connection could arrive just as the listener closes.
-        let _lifeline = self.lifeline.lock().await.take();
-        let argv = argv::nft_close_detour();
+        let _lifeline = self.lifelines.lock().await.remove(&around);
+        let argv = argv::nft_close_detour(around);
         if self.kubeconfig.exists() && self.programs.find(&argv).is_ok() {
             self.programs.output(&argv, LIMIT).await?;
         }
@@ -93,7 +94,7 @@ fn transparent_listener(like: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(like), Type::STREAM, None)?;
     // This option has the same effect on an IPv6 socket.
     socket.set_ip_transparent_v4(true)?;
-    // Accepted connections occupy the API server's port, and inherit this option. Without it, the
+    // Accepted connections occupy the server's port, and inherit this option. Without it, the
     // server could not listen again after its restart.
     socket.set_reuse_address(true)?;
     let loopback: IpAddr =

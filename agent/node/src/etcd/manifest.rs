@@ -1,6 +1,6 @@
-//! Finds etcd's client URL in its manifest.
+//! Finds etcd's client URLs in the manifests.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use http::Uri;
 
@@ -17,6 +17,18 @@ pub fn client_url(etcd: &StaticPod) -> String {
     let here = urls.iter().find(|url| host(url).is_some_and(|host| is_loopback(&host)));
     let first = || urls.iter().find_map(|url| reachable(url));
     here.map(|url| (*url).to_owned()).or_else(first).unwrap_or_else(|| DEFAULT_CLIENT_URL.to_owned())
+}
+
+/// The address in a URL such as `https://127.0.0.1:2379`; `None` if the URL has a host name.
+pub fn address(url: &str) -> Option<SocketAddr> {
+    url.trim().parse::<Uri>().ok()?.authority()?.as_str().parse().ok()
+}
+
+/// The URLs of the etcd members that an API server uses.
+pub fn servers(api_server: &StaticPod) -> Vec<&str> {
+    // `--etcd-servers` is a list, so a repeated flag adds to it.
+    let lists = api_server.flags().filter(|(name, _)| name == "etcd-servers");
+    lists.filter_map(|(_, urls)| urls).flat_map(|urls| urls.split(',')).collect()
 }
 
 /// The host in a URL. An IPv6 address is returned without brackets.

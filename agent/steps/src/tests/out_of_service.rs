@@ -1,9 +1,16 @@
 //! Tests that a control plane has no clients when its API server or its etcd restarts.
 
+use std::time::Duration;
+
 use liftlock_model::{Clients, Fault, Meanwhile, Twin};
 use liftlock_proto::plan::Role;
+use serde_json::json;
 
-use super::harness::{Leased, shape};
+use super::harness::{End, Leased, shape};
+use crate::heartbeat;
+use crate::meanwhile::meanwhile;
+
+const KUBEADM: &str = "kubeadm-upgrade-apply";
 
 fn first_of(control_planes: usize) -> Leased {
     Leased::new(&Twin::new(shape(control_planes, 2)), "cp1", Role::FirstControlPlane)
@@ -58,19 +65,89 @@ fn upgrade_continues_with_a_warning_if_the_detour_cannot_be_opened() {
     leased.reported("requests to the API may fail while cp1 is changed. Cause: cannot open the detour");
 }
 
+// Invariant: API-4
+#[test]
+fn api_server_uses_the_other_etcd_members_only_if_they_have_a_quorum() {
+    for (control_planes, opened, stopped) in [(3, 1, 1), (2, 0, 2)] {
+        let mut leased = first_of(control_planes);
+        leased.captured.insert(KUBEADM.to_owned(), json!({"endUselessApiServer": true}));
+        leased.carry_until("verify-control-plane");
+        let found = (leased.count("open etcd's detour"), leased.count("stop the container kube-apiserver"));
+        assert_eq!(found, (opened, stopped));
+        assert_eq!(leased.meddle(|machine| machine.etcd_clients), Clients::Here);
+    }
+}
+
+// Invariant: API-4
+#[test]
+fn new_api_server_starts_on_its_own_etcd_member() {
+    let mut leased = first_of(3);
+    leased.carry_until(KUBEADM);
+    let step = leased.step(KUBEADM);
+    let (cx, runner, mut seen) = (leased.context(&step), leased.runner(&step), Vec::new());
+    let watch = async {
+        while leased.count("to /etc/kubernetes/manifests/kube-controller-manager.yaml") == 0 {
+            seen.push(leased.meddle(|machine| machine.etcd_clients));
+            cx.host.clock.sleep(Duration::from_millis(100)).await;
+        }
+    };
+    leased.twin.drive(meanwhile(runner.run(&cx, &json!({})), watch)).done().unwrap().unwrap();
+    seen.dedup();
+    assert!(seen.ends_with(&[Clients::Elsewhere, Clients::Here]), "{seen:?}");
+}
+
+#[test]
+fn api_server_that_knows_other_etcd_members_gets_no_detour_to_them() {
+    let mut leased = first_of(3);
+    leased.carry_until(KUBEADM);
+    let command = "    - kube-apiserver\n";
+    leased.edit_manifest(
+        "kube-apiserver",
+        command,
+        &format!("{command}    - --etcd-servers=https://cp2:2379\n"),
+    );
+    leased.twin.settle(Duration::from_mins(1));
+    assert_eq!(leased.carry(&leased.step(KUBEADM)), End::Done);
+    assert_eq!((leased.count("open the detour"), leased.count("open etcd's detour")), (1, 0));
+}
+
+/// Whether the agent renews the Lease object of a silent kubelet during `work`.
+fn sends_heartbeat(leased: &mut Leased, work: impl FnOnce(&mut Leased)) -> bool {
+    const PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/cp1";
+    let lease = json!({"metadata": {"name": "cp1"}, "spec": {"renewTime": "long ago"}});
+    leased.twin.world().cluster.stored.put(PATH, Some("kubelet"), lease);
+    work(leased);
+    let renewed = leased.twin.world().cluster.stored.get(PATH).unwrap()["spec"]["renewTime"].clone();
+    // Kubernetes demands exactly six decimal places.
+    renewed.as_str().unwrap().len() == "2026-01-01T00:00:00.000000Z".len()
+}
+
 // Invariant: API-3
 #[test]
 fn missed_heartbeat_is_sent_only_while_the_node_is_out_of_service() {
-    const PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/cp1";
     for (control_planes, is_sent) in [(3, true), (1, false)] {
         let mut leased = first_of(control_planes);
-        leased.captured.insert("kubeadm-upgrade-apply".to_owned(), serde_json::json!({}));
-        let lease = serde_json::json!({"metadata": {"name": "cp1"}, "spec": {"renewTime": "long ago"}});
-        leased.twin.world().cluster.stored.put(PATH, Some("kubelet"), lease);
-        leased.carry_all();
-        let renewed = leased.twin.world().cluster.stored.get(PATH).unwrap()["spec"]["renewTime"].clone();
-        // Kubernetes demands exactly six decimal places.
-        let is_time = renewed.as_str().unwrap().len() == "2026-01-01T00:00:00.000000Z".len();
-        assert_eq!(is_time, is_sent, "{renewed}");
+        leased.captured.insert(KUBEADM.to_owned(), json!({}));
+        assert_eq!(sends_heartbeat(&mut leased, Leased::carry_all), is_sent);
+        let roll_back = |leased: &mut Leased| assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
+        assert_eq!(sends_heartbeat(&mut leased, roll_back), is_sent);
     }
+}
+
+// Invariant: API-3
+#[test]
+fn no_heartbeat_hides_a_dead_kubelet() {
+    let mut leased = first_of(3);
+    leased.carry_until("drain");
+    let wait = |leased: &mut Leased| {
+        let cx = leased.context(&leased.step(KUBEADM));
+        leased
+            .twin
+            .drive(heartbeat::kept_during(&cx, cx.host.clock.sleep(Duration::from_mins(1))))
+            .done()
+            .unwrap();
+    };
+    assert!(sends_heartbeat(&mut leased, wait));
+    leased.meddle(|machine| machine.kubelet = None);
+    assert!(!sends_heartbeat(&mut leased, wait));
 }
