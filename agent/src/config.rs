@@ -80,8 +80,8 @@ pub struct Settings {
     /// fails. Example: 90s. The default is 3m.
     #[arg(long, value_name = "DURATION")]
     pub api_timeout: Option<SignedDuration>,
-    /// While this control plane is upgraded, pass its API clients to the other control planes. This
-    /// needs the program nft. The default is true.
+    /// While this control plane is upgraded, pass its API clients to the other control planes, and
+    /// its API server to the other etcd members. This needs the program nft. The default is true.
     #[arg(long, value_name = "BOOL")]
     pub api_detour: Option<bool>,
     /// While kubeadm upgrades this control plane, stop the old API server as soon as it can no

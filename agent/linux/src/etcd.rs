@@ -27,9 +27,9 @@ use liftlock_proto::etcd::{
     MoveLeaderRequest, PutRequest, RangeRequest, SnapshotRequest, StatusRequest, StatusResponse,
 };
 use socket2::SockRef;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tonic::Code;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity, Uri};
 
 /// The time limit for a status request to an etcd member. A member that exceeds this limit does not
 /// count as healthy.
@@ -299,24 +299,35 @@ impl Etcd for RealEtcd {
 async fn connect(url: &str, tls: ClientTlsConfig) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|error| causes(&error))?;
     let endpoint = endpoint.tls_config(tls).map_err(|error| causes(&error))?.connect_timeout(STATUS_TIMEOUT);
-    let channel = match manifest::address(url).filter(|address| address.ip().is_loopback()) {
-        Some(own) => endpoint.connect_with_connector(tower::service_fn(move |_| without_detour(own))).await,
-        None => endpoint.connect().await,
-    };
-    channel.map_err(|error| causes(&error))
+    endpoint.connect_with_connector(tower::service_fn(open_socket)).await.map_err(|error| causes(&error))
 }
 
-/// Connects to this node's member also while a detour leads around it. Otherwise the agent would
-/// take another member's health and data for those of this one.
-async fn without_detour(own: SocketAddr) -> io::Result<TokioIo<TcpStream>> {
-    let socket = if own.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    match SockRef::from(&socket).set_priority(NO_DETOUR) {
-        // A process that may not set the priority cannot open a detour either.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-        set => set?,
+/// Connects to the first address of the URL's host that accepts.
+async fn open_socket(url: Uri) -> io::Result<TokioIo<TcpStream>> {
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
+    for address in lookup_host((host, url.port_u16().unwrap_or(443))).await? {
+        match without_detour(address).await {
+            Ok(socket) => return Ok(TokioIo::new(socket)),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+/// Reaches this node's member also while a detour leads around it. Otherwise the agent would take
+/// another member's health and data for those of this one.
+async fn without_detour(member: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if member.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if member.ip().is_loopback() || member.ip().is_unspecified() {
+        match SockRef::from(&socket).set_priority(NO_DETOUR) {
+            // A process that may not set the priority cannot open a detour either.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            set => set?,
+        }
     }
     socket.set_nodelay(true)?;
-    socket.connect(own).await.map(TokioIo::new)
+    socket.connect(member).await
 }
 
 async fn status(channel: Result<Channel, String>) -> Result<StatusResponse, String> {
@@ -377,6 +388,18 @@ mod tests {
         folder.put("etc/kubernetes/manifests/etcd.yaml", manifest, 0o600);
         assert_eq!(endpoint(None).await, "https://[::1]:2379");
         assert_eq!(endpoint(Some("https://cp1:1")).await, "https://cp1:1");
+    }
+
+    // Invariant: API-4
+    #[tokio::test]
+    async fn agent_takes_no_detour_to_its_own_member_under_any_name() {
+        let member = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let expected = SockRef::from(&member).set_priority(NO_DETOUR).map_or(0, |()| NO_DETOUR);
+        for host in ["127.0.0.1", "localhost"] {
+            let url = format!("https://{host}:{}", member.local_addr().unwrap().port());
+            let socket = open_socket(url.parse().unwrap()).await.unwrap();
+            assert_eq!(SockRef::from(socket.inner()).priority().unwrap(), expected, "{host}");
+        }
     }
 
     #[tokio::test]

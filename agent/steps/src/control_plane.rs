@@ -17,8 +17,8 @@ use super::kubeadm::{self, Command};
 use super::mark::Mark;
 use super::static_pods::OldContainers;
 use super::{
-    controllers, etcd_detour, etcd_folders, etcd_witness, heartbeat, kubeadm_addons, kubelet, late_edits,
-    missing_manifests, missing_mirror_pods, out_of_service, pull_images, shortcuts, static_pods,
+    controllers, etcd_detour, etcd_folders, etcd_witness, failed_etcd, heartbeat, kubeadm_addons, kubelet,
+    late_edits, missing_manifests, missing_mirror_pods, out_of_service, pull_images, shortcuts, static_pods,
 };
 
 /// How long a control plane may take to become Ready after a power cut.
@@ -71,7 +71,7 @@ pub(super) async fn upgrade(
             etcd_witness::write(cx).await?;
             run_kubeadm(cx, &command, pre, &backup).await
         };
-        etcd_detour::taken_during(cx, Box::pin(work)).await?;
+        etcd_detour::taken_during(cx, &backup, Box::pin(work)).await?;
     }
     let expected = static_pods::expected(cx, Some(&backup)).await?;
     static_pods::wait_until_like_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;
@@ -97,7 +97,13 @@ async fn run_kubeadm(
     pre: &PreState,
     backup: &Backup,
 ) -> Result<(), StepFailure> {
-    let kubeadm = Box::pin(shortcuts::taken_during(cx, pre, backup, command.run(cx)));
+    let kubeadm = Box::pin(async {
+        let ended = shortcuts::taken_during(cx, pre, backup, command.run(cx)).await;
+        if ended.is_err() && cx.permit().is_ok() {
+            failed_etcd::restore_unless_it_starts(cx, backup).await?;
+        }
+        ended
+    });
     etcd_witness::explain(cx, heartbeat::kept_during(cx, kubeadm).await).await
 }
 

@@ -13,27 +13,32 @@ use std::time::Duration;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::{Around, Detour, HostResult, Route};
+use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::etcd::manifest::{address, servers};
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_proto::message;
 
 use super::meanwhile::meanwhile;
-use super::static_pods::{Manifest, has_changed, path_of};
+use super::static_pods::{Manifest, has_changed, path_of, refuse_etcd_downgrade};
 
 const API_SERVER: &str = "kube-apiserver";
 
-/// Fewer other members have no quorum without this one.
+/// A single other member has no quorum. The step `etcd-quorum-gate` has checked larger clusters.
 const FEWEST_OTHERS: usize = 2;
 
-/// How often the agent reads the API server's manifest. The kubelet needs seconds to replace a pod.
+/// How often the agent reads the manifests. The kubelet needs seconds to replace a pod.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Opens the detour, if the other members can stand in, and waits for `kubeadm`.
 ///
 /// The detour closes as soon as kubeadm turns from etcd to the API server. So the new server has to
 /// work with this node's new member, and every later check sees the two together.
+///
+/// It closes earlier if etcd gets a new minor. The agent could not [undo](super::failed_etcd) that
+/// change, and with the detour, kubeadm would not notice a member that fails to start.
 pub(super) async fn taken_during(
     cx: &Context,
+    backup: &Backup,
     kubeadm: impl Future<Output = Result<(), StepFailure>>,
 ) -> Result<(), StepFailure> {
     let Some(detour) = cx.host.detour.as_deref() else { return kubeadm.await };
@@ -44,7 +49,9 @@ pub(super) async fn taken_during(
     }
     let close = || async { or_log(cx, "remove the rules of", detour.close(Around::Etcd).await) };
     let close_in_time = async {
-        while matches!(has_changed(cx, API_SERVER, before.as_deref()).await, Ok(false)) {
+        while matches!(has_changed(cx, API_SERVER, before.as_deref()).await, Ok(false))
+            && refuse_etcd_downgrade(cx, backup).await.is_ok()
+        {
             cx.host.clock.sleep(POLL_INTERVAL).await;
         }
         close().await;

@@ -49,7 +49,7 @@ impl StepRunner for InstallKubelet {
         // process may have left a restart unfinished. `kubelet::restart` waits for such a restart
         // to end. It then removes the restart's temporary systemd unit.
         kubelet::restart(cx).await?;
-        kubelet::wait_until_ready(cx, Some(earlier)).await?;
+        heartbeat::kept_during(cx, kubelet::wait_until_ready(cx, Some(earlier))).await?;
         if static_pods::is_control_plane(cx).await? {
             heartbeat::kept_during(cx, static_pods::settle(cx, Some(&backup))).await?;
             etcd_witness::verify_after_rollback(cx).await?;

@@ -24,6 +24,7 @@ mod etcd_folders;
 mod etcd_quorum_gate;
 mod etcd_snapshot;
 mod etcd_witness;
+mod failed_etcd;
 mod fetch_packages;
 mod heartbeat;
 mod install_kubelet;

@@ -93,11 +93,12 @@ async fn still_running(cx: &Context, missing: &[&str]) -> HostResult<Vec<String>
     Ok(left.map(|component| format!("{component} still runs, but has no valid manifest")).collect())
 }
 
-async fn replacement(
+/// The newest valid copy of a manifest that kubeadm has saved since `backup` was made.
+pub(super) async fn kubeadms_copy(
     cx: &Context,
     backup: Option<&Backup>,
     component: &str,
-) -> Result<Utf8PathBuf, StepFailure> {
+) -> HostResult<Option<Utf8PathBuf>> {
     let backups = cx.host.layout.backups();
     for name in kubeadm_backups(cx).await?.iter().rev() {
         let earlier = backup.is_some_and(|backup| backup.index.earlier_kubeadm_backups.contains(name));
@@ -105,9 +106,20 @@ async fn replacement(
             let path = backups.join(name).join(format!("{component}.yaml"));
             let yaml = cx.host.files.read(&path).await?;
             if yaml.is_some_and(|yaml| Manifest::parse(component, &yaml).is_some()) {
-                return Ok(path);
+                return Ok(Some(path));
             }
         }
+    }
+    Ok(None)
+}
+
+async fn replacement(
+    cx: &Context,
+    backup: Option<&Backup>,
+    component: &str,
+) -> Result<Utf8PathBuf, StepFailure> {
+    if let Some(copy) = kubeadms_copy(cx, backup, component).await? {
+        return Ok(copy);
     }
     if let Some(backup) = backup
         && Manifest::in_backup(cx, backup, component).await?.is_some()
@@ -115,9 +127,10 @@ async fn replacement(
         return Ok(backup.folder.copy_of(&path_of(component)));
     }
     Err(StepFailure::Refused(format!(
-        "{0} has no valid manifest for {component} in {1} or in {backups}. Hint: Restore this manifest \
+        "{0} has no valid manifest for {component} in {1} or in {2}. Hint: Restore this manifest \
          yourself, then run `liftlock retry {0}`",
         cx.node,
-        cx.host.layout.manifests()
+        cx.host.layout.manifests(),
+        cx.host.layout.backups()
     )))
 }

@@ -5,10 +5,9 @@
 //! `pkg/kubelet/pod_workers.go`). At that time it also deletes the old mirror pod. If the agent
 //! deletes the mirror pod first, the kubelet skips the rest of this wait.
 //!
-//! For etcd and the API server, this works only if the kubelet uses a load balancer. The node's own
-//! API server does not answer while either of them restarts. Deleting etcd's mirror pod once that
-//! server is back does not help: the kubelet misses the deletion, and needs one more period of 60 to
-//! 90 s.
+//! For the API server, this works only if the kubelet uses a load balancer. etcd's mirror pod stays:
+//! the API server has just restarted to leave service, and nothing shows whether the kubelet watches
+//! pods again. A kubelet that learns of the deletion late needs one more period of 60 to 90 s.
 //!
 //! A restart of the API server interrupts the kubelet's watch on pods. The agent deletes the mirror
 //! pods only after this watch works again. Otherwise the kubelet would not notice the deletion, and
@@ -49,7 +48,7 @@ struct Old {
 /// container has stopped. A component is skipped if kubeadm replaced it before this function was
 /// called.
 pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
-    // No component waits for the one before it, because kubeadm may skip etcd.
+    // No component waits for the one before it, because kubeadm skips unchanged manifests.
     let deletions = find(cx).await?.into_iter().map(|old| async move {
         if old.wait_until_stopped(cx).await? {
             let text = format!(
@@ -75,7 +74,7 @@ async fn find(cx: &Context) -> HostResult<Vec<Old>> {
     let mirrors = cx.host.kube.pods().await?;
     let running = cx.host.runtime.running().await?;
     let mut found = Vec::new();
-    for component in COMPONENTS {
+    for component in COMPONENTS.into_iter().filter(|component| *component != "etcd") {
         let pod = name_of(cx, component);
         let mirror = mirrors.iter().find(|other| other.mirror && other.name == pod);
         let container = running.iter().find(|container| container.pod == pod && container.name == component);

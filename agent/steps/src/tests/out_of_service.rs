@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use liftlock_agent_node::backup::Backup;
 use liftlock_model::{Clients, Fault, Meanwhile, Twin};
 use liftlock_proto::plan::Role;
 use serde_json::json;
 
 use super::harness::{End, Leased, shape};
-use crate::heartbeat;
 use crate::meanwhile::meanwhile;
+use crate::{failed_etcd, heartbeat};
 
 const KUBEADM: &str = "kubeadm-upgrade-apply";
 
@@ -67,7 +68,7 @@ fn upgrade_continues_with_a_warning_if_the_detour_cannot_be_opened() {
 
 // Invariant: API-4
 #[test]
-fn api_server_uses_the_other_etcd_members_only_if_they_have_a_quorum() {
+fn api_server_uses_the_other_etcd_members_only_if_there_are_two() {
     for (control_planes, opened, stopped) in [(3, 1, 1), (2, 0, 2)] {
         let mut leased = first_of(control_planes);
         leased.captured.insert(KUBEADM.to_owned(), json!({"endUselessApiServer": true}));
@@ -78,22 +79,57 @@ fn api_server_uses_the_other_etcd_members_only_if_they_have_a_quorum() {
     }
 }
 
-// Invariant: API-4
-#[test]
-fn new_api_server_starts_on_its_own_etcd_member() {
-    let mut leased = first_of(3);
+/// Where the clients of cp1's etcd are when the new container of `component` starts.
+fn etcd_clients_at_start_of(component: &str, mut leased: Leased) -> Option<Clients> {
     leased.carry_until(KUBEADM);
     let step = leased.step(KUBEADM);
-    let (cx, runner, mut seen) = (leased.context(&step), leased.runner(&step), Vec::new());
+    let (cx, runner, mut seen) = (leased.context(&step), leased.runner(&step), None);
+    let image = || leased.meddle(|machine| Some(machine.containers.get(component)?.image.clone()));
+    let old = image();
     let watch = async {
-        while leased.count("to /etc/kubernetes/manifests/kube-controller-manager.yaml") == 0 {
-            seen.push(leased.meddle(|machine| machine.etcd_clients));
+        while image().is_none() || image() == old {
             cx.host.clock.sleep(Duration::from_millis(100)).await;
         }
+        seen = Some(leased.meddle(|machine| machine.etcd_clients));
     };
     leased.twin.drive(meanwhile(runner.run(&cx, &json!({})), watch)).done().unwrap().unwrap();
-    seen.dedup();
-    assert!(seen.ends_with(&[Clients::Elsewhere, Clients::Here]), "{seen:?}");
+    seen
+}
+
+/// cp1 with an etcd whose minor the upgrade changes.
+fn with_older_minor_of_etcd() -> Leased {
+    let leased = first_of(3);
+    leased.edit_manifest("etcd", "/etcd:3.5.", "/etcd:3.4.");
+    leased.twin.settle(Duration::from_mins(2));
+    leased
+}
+
+// Invariant: API-4
+#[test]
+fn detour_around_etcd_closes_before_a_new_api_server_or_a_new_minor_of_etcd_starts() {
+    assert_eq!(etcd_clients_at_start_of("etcd", first_of(3)), Some(Clients::Elsewhere));
+    assert_eq!(etcd_clients_at_start_of("kube-apiserver", first_of(3)), Some(Clients::Here));
+    assert_eq!(etcd_clients_at_start_of("etcd", with_older_minor_of_etcd()), Some(Clients::Here));
+}
+
+// Invariant: ETCD-3
+#[test]
+fn etcd_that_does_not_start_gets_its_old_manifest_back_but_never_an_older_minor() {
+    const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
+    for (mut leased, is_restored) in [(first_of(3), true), (with_older_minor_of_etcd(), false)] {
+        let old = leased.read(MANIFEST);
+        leased.carry_until("verify-control-plane");
+        let cx = leased.context(&leased.step(KUBEADM));
+        let after_failure = || {
+            let work =
+                async { failed_etcd::restore_unless_it_starts(&cx, &Backup::require(&cx).await?).await };
+            (leased.twin.drive(work).done().unwrap().is_err(), leased.read(MANIFEST) == old)
+        };
+        assert_eq!(after_failure(), (false, false), "the new member answers");
+        leased.twin.settle(Duration::from_mins(2));
+        leased.meddle(|machine| (machine.stuck.insert("etcd".to_owned()), machine.containers.remove("etcd")));
+        assert_eq!(after_failure(), (is_restored, is_restored));
+    }
 }
 
 #[test]

@@ -40,11 +40,11 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_the_static_pod_manifest() {
 }
 
 #[test]
-fn mirror_pod_of_etcd_is_deleted_only_if_the_kubelet_reaches_another_api_server() {
-    for (control_planes, deletions) in [(1, 0), (3, 1)] {
+fn mirror_pod_of_etcd_is_left_to_the_kubelet() {
+    for control_planes in [1, 3] {
         let twin = Twin::new(shape(control_planes, 1));
         let (leased, _) = upgrade(Leased::new(&twin, "cp1", Role::FirstControlPlane));
-        assert_eq!(leased.count("delete kube-system/etcd-cp1"), deletions);
+        assert_eq!(leased.count("delete kube-system/etcd-cp1"), 0);
     }
 }
 
