@@ -102,11 +102,18 @@ killed() {
   ! on cp1 touch "/proc/$pid/root/var/lib/etcd/x" || die "the sandbox can write to etcd's folder"
   on cp1 systemctl kill --signal KILL liftlock-agent
   on cp1 kill -CONT "$pid"
-  within 10 "the end of the sandbox" on cp1 sh -c '! grep -ls liftlock-rehearsal /proc/[0-9]*/cgroup'
+  within 10 "the end of the sandbox" sandbox_has_ended
   ! on cp1 sh -c 'systemctl list-units --all; ctr --namespace k8s.io snapshots list; ls /tmp; cat /proc/mounts' | grep -E 'liftlock-rehearsal|process-0' ||
     die "the sandbox has left something behind"
   wait
   within 60 "the agents" agents_connected
+}
+
+# Without --quiet, grep would also fail if any other process ends meanwhile. systemd removes the
+# unit only after the last process.
+sandbox_has_ended() {
+  on cp1 sh -c '! grep --quiet --no-messages liftlock-rehearsal /proc/[0-9]*/cgroup' &&
+    [ "$(on cp1 systemctl show --property LoadState --value liftlock-rehearsal)" = not-found ]
 }
 
 proof() {
