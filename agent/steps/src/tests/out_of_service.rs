@@ -7,7 +7,7 @@ use liftlock_model::{Clients, Fault, Meanwhile, Twin};
 use liftlock_proto::plan::Role;
 use serde_json::json;
 
-use super::harness::{End, Leased, shape};
+use super::harness::{End, Leased, TO, shape};
 use crate::meanwhile::meanwhile;
 use crate::{failed_etcd, heartbeat};
 
@@ -163,10 +163,18 @@ fn sends_heartbeat(leased: &mut Leased, work: impl FnOnce(&mut Leased)) -> bool 
 fn missed_heartbeat_is_sent_only_while_the_node_is_out_of_service() {
     for (control_planes, is_sent) in [(3, true), (1, false)] {
         let mut leased = first_of(control_planes);
+        let step = leased.step(KUBEADM);
+        leased.carry_until(KUBEADM);
         leased.captured.insert(KUBEADM.to_owned(), json!({}));
-        assert_eq!(sends_heartbeat(&mut leased, Leased::carry_all), is_sent);
-        let roll_back = |leased: &mut Leased| assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
-        assert_eq!(sends_heartbeat(&mut leased, roll_back), is_sent);
+        assert_eq!(
+            sends_heartbeat(&mut leased, |leased| assert_eq!(leased.carry(&step), End::Done)),
+            is_sent
+        );
+        // In the rollback, the new API server uses its whole grace period.
+        let (image, until) =
+            (format!("kube-apiserver:{TO}"), leased.twin.world().now() + Duration::from_secs(30));
+        leased.meddle(|machine| machine.lingering.push(("kube-apiserver".to_owned(), image, until)));
+        assert_eq!(sends_heartbeat(&mut leased, |leased| assert_eq!(leased.undo(&step), End::Done)), is_sent);
     }
 }
 
