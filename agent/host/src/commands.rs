@@ -19,6 +19,9 @@ use crate::outputs::Origin;
 pub trait Commands: Send + Sync {
     /// Runs a short command that changes nothing, and returns its standard output.
     async fn read(&self, argv: &Argv, limit: Duration) -> HostResult<String>;
+    /// Lets the installed kubeadm, which has the version `kubeadm`, render a template as YAML.
+    /// Changes nothing on the node. The text is empty if kubeadm would not write this file.
+    async fn render(&self, kubeadm: KubernetesVersion, template: &Template) -> HostResult<String>;
     /// Runs a command that changes the node, and waits until it exits. The command runs as the
     /// transient systemd unit `unit`. The unit may already be running if the agent has restarted.
     /// In that case, this method waits for the unit and does not start the command again.
@@ -56,6 +59,23 @@ pub trait Commands: Send + Sync {
     async fn upload_certificates(&self, by: &Idle, version: KubernetesVersion) -> HostResult<SecretString>;
     /// The state of a unit such as `kubelet.service`, and when its main process started.
     async fn unit_state(&self, unit: &str) -> HostResult<UnitState>;
+}
+
+/// Something that kubeadm writes, and that `kubeadm upgrade diff` does not show.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Template {
+    /// etcd's manifest.
+    Etcd {
+        /// An `InitConfiguration` and a `ClusterConfiguration`.
+        configuration: String,
+    },
+    /// The objects of an add-on. Needs kubeadm 1.25 or later.
+    Addon {
+        /// `coredns` or `kube-proxy`.
+        name: &'static str,
+        /// The registry of the add-on's image.
+        registry: String,
+    },
 }
 
 /// Limits how long a command may run in total, and how long it may run without printing anything.

@@ -37,7 +37,7 @@ pub mod trees;
 pub use bootstrap_token::BootstrapToken;
 pub use clean_path::clean;
 pub use clock::Clock;
-pub use commands::{Bounds, Commands, Limits, Lines, Silent, UnitState};
+pub use commands::{Bounds, Commands, Limits, Lines, Silent, Template, UnitState};
 pub use detour::{Around, Detour, Route};
 pub use error::HostError;
 pub use etcd::{Etcd, EtcdHead, EtcdMember, EtcdStatus, EtcdValue};

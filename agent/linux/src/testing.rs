@@ -13,7 +13,7 @@ use camino::Utf8PathBuf;
 use liftlock_agent_host::idle::Idle;
 use liftlock_agent_host::lease::{Lease, Permit};
 use liftlock_agent_host::outputs::Origin;
-use liftlock_agent_host::{Bounds, Commands, HostResult, Layout, Limits, Lines, Silent, UnitState};
+use liftlock_agent_host::{Bounds, Commands, HostResult, Layout, Limits, Lines, Silent, Template, UnitState};
 use liftlock_proto::argv::Argv;
 use liftlock_proto::name::FencingToken;
 use liftlock_proto::version::KubernetesVersion;
@@ -113,6 +113,10 @@ where
 
     async fn until_idle(&self, _: &(dyn for<'a> Fn(&'a str) + Send + Sync)) -> HostResult<()> {
         Ok(())
+    }
+
+    async fn render(&self, _: KubernetesVersion, _: &Template) -> HostResult<String> {
+        unreachable!("no test renders a template")
     }
 
     async fn upload_certificates(&self, _: &Idle, _: KubernetesVersion) -> HostResult<SecretString> {

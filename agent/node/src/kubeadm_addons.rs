@@ -4,6 +4,8 @@ use liftlock_agent_host::objects::{ObjectName, Resource};
 use liftlock_agent_host::{Host, HostResult};
 use serde_json::Value;
 
+use crate::yaml;
+
 /// An add-on that kubeadm installs. It consists of a workload in kube-system and a `ConfigMap` with
 /// the same name.
 pub struct Addon {
@@ -57,6 +59,13 @@ impl Addon {
     pub async fn read(&self, host: &Host) -> HostResult<Option<Value>> {
         let (resource, name) = self.workload();
         host.objects.object(&resource, &name).await
+    }
+
+    /// Parses what `kubeadm init phase addon … --print-manifest` has printed.
+    pub fn printed_objects(&self, printed: &str) -> HostResult<Vec<Value>> {
+        // Before the first object, kubeadm says which patches it has applied.
+        let documents = format!("\n{printed}");
+        documents.split("\n---").skip(1).map(|document| yaml::parse(self.name, document.as_bytes())).collect()
     }
 
     /// Returns the add-on's workload as a pair: API resource type and object name.

@@ -10,11 +10,14 @@
 //! upgrade.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use liftlock_agent_host::{Host, HostError, HostResult};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
+use crate::static_pod::StaticPod;
 use crate::yaml;
 
 /// How error messages refer to the `ConfigMap`.
@@ -31,7 +34,6 @@ pub struct ClusterConfiguration {
     dns: Addon,
     proxy: Addon,
     image_repository: Option<String>,
-    certificates_dir: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -44,7 +46,6 @@ struct Etcd {
 #[serde(rename_all = "camelCase", default)]
 struct Component {
     extra_args: ExtraArgs,
-    extra_envs: Vec<Named>,
     /// Only etcd has this field.
     data_dir: Option<String>,
 }
@@ -54,11 +55,6 @@ struct Component {
 struct Addon {
     disabled: bool,
     image_repository: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Named {
-    name: String,
 }
 
 /// The extra flags of a component. In kubeadm's API v1beta3 and earlier, the flags are a map. In
@@ -100,6 +96,35 @@ pub fn parse<T: DeserializeOwned>(config_map: &str) -> HostResult<T> {
     yaml::parse(&format!("ClusterConfiguration in {NAME}"), map.data.cluster_configuration.as_bytes())
 }
 
+/// An address that is reserved for examples. kubeadm demands one also where it does not use it.
+const NO_ADDRESS: &str = "192.0.2.1";
+
+/// The `InitConfiguration` with which `kubeadm init` renders the same files for this node as
+/// `kubeadm upgrade`. `api_version` is that of the `ClusterConfiguration`. Fails if the API server's
+/// manifest cannot be read.
+pub async fn init_configuration(host: &Host, node: &str, api_version: Option<&Value>) -> HostResult<Value> {
+    let manifest = host.files.read(&host.layout.manifests().join("kube-apiserver.yaml")).await?;
+    let endpoint = manifest.as_deref().and_then(api_endpoint);
+    Ok(json!({
+        "apiVersion": api_version,
+        "kind": "InitConfiguration",
+        "localAPIEndpoint": endpoint.unwrap_or_else(|| json!({"advertiseAddress": NO_ADDRESS})),
+        "nodeRegistration": {"name": node},
+    }))
+}
+
+/// kubeadm takes the endpoint from its annotation, because `extraArgs` can override the flag.
+fn api_endpoint(manifest: &[u8]) -> Option<Value> {
+    let annotation = "/metadata/annotations/kubeadm.kubernetes.io~1kube-apiserver.advertise-address.endpoint";
+    let pod: Value = yaml::parse("", manifest).ok()?;
+    Some(match pod.pointer(annotation).and_then(|text| text.as_str()?.parse::<SocketAddr>().ok()) {
+        Some(endpoint) => json!({"advertiseAddress": endpoint.ip(), "bindPort": endpoint.port()}),
+        None => {
+            json!({"advertiseAddress": StaticPod::parse("kube-apiserver", manifest).ok()?.flag("advertise-address")?})
+        }
+    })
+}
+
 /// The error for an invalid `ConfigMap`.
 pub fn malformed(why: String) -> HostError {
     HostError::Malformed { what: format!("{NAME} is invalid"), why }
@@ -116,14 +141,10 @@ impl ClusterConfiguration {
         if addon == "coredns" { self.dns.disabled } else { self.proxy.disabled }
     }
 
-    /// The registry for the image of `CoreDNS`.
-    pub fn dns_image_repository(&self) -> &str {
-        self.dns.image_repository.as_deref().filter(|own| !own.is_empty()).unwrap_or(self.image_repository())
-    }
-
-    /// The folder of the certificates, if the configuration names one.
-    pub fn certificates_dir(&self) -> Option<&str> {
-        self.certificates_dir.as_deref().filter(|folder| !folder.is_empty())
+    /// The registry for the image of this add-on: `coredns` or `kube-proxy`.
+    pub fn image_repository_of(&self, addon: &str) -> &str {
+        let own = self.dns.image_repository.as_deref().filter(|own| addon == "coredns" && !own.is_empty());
+        own.unwrap_or(self.image_repository())
     }
 
     /// The data folder of a local etcd, if the configuration names one.
@@ -145,12 +166,6 @@ impl ClusterConfiguration {
             Some(ExtraArgs::Map(map)) => map.iter().map(|(name, value)| flag(name, value)).collect(),
             Some(ExtraArgs::List(list)) => list.iter().map(|one| flag(&one.name, &one.value)).collect(),
         }
-    }
-
-    /// The names of the extra environment variables of a component.
-    pub fn variables(&self, component: &str) -> Vec<&str> {
-        let variables = self.component(component).map(|component| &component.extra_envs);
-        variables.into_iter().flatten().map(|one| one.name.as_str()).collect()
     }
 
     fn component(&self, name: &str) -> Option<&Component> {

@@ -88,12 +88,7 @@ fn changes_of_pods(name: &str, now: &Value, future: &Value, baseline: Option<&Va
 
 async fn objects_of(stage: &Stage<'_>, files: &Files, addon: &Addon) -> Attempt<Vec<Value>> {
     let print = argv::kubeadm_print_addon(&files.kubeadm, addon.name, files.configuration.as_str());
-    let printed = stage.succeeds(&on_node(print)).await?;
-    // Before the first object, kubeadm says which patches it has applied.
-    let documents = format!("\n{printed}");
-    let documents =
-        documents.split("\n---").skip(1).map(|document| yaml::parse(addon.name, document.as_bytes()));
-    Ok(documents.collect::<Result<_, _>>()?)
+    Ok(addon.printed_objects(&stage.succeeds(&on_node(print)).await?)?)
 }
 
 /// Asks the real API server, because the cluster's admission rules and webhooks decide.

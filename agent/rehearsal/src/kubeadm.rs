@@ -23,9 +23,6 @@ use crate::stage::{Attempt, Stage, Trouble, in_sandbox, judge, on_node, passed};
 
 const KUBEADM: &str = "kubeadm";
 
-/// An address that is reserved for examples. kubeadm demands one also on a worker.
-const NO_ADDRESS: &str = "192.0.2.1";
-
 /// What one kubeadm has rendered.
 pub(crate) struct Files {
     /// The path of this kubeadm, or its name if it is the installed one.
@@ -144,9 +141,7 @@ impl Input {
             why: "the ConfigMap kubelet-config is missing".to_owned(),
         })?];
         let mut phases: Vec<&[&str]> = vec![&["kubelet-start"]];
-        let mut endpoint = json!({"advertiseAddress": NO_ADDRESS});
         if target.role.is_control_plane() {
-            endpoint = api_endpoint(host).await?;
             components.extend(config_map_text(host, "kube-proxy", "config.conf").await?);
             phases.extend([&["control-plane", "all"] as &[&str], &["etcd", "local"]]);
         } else {
@@ -154,12 +149,11 @@ impl Input {
             // external CA that lacks the control plane's certificates.
             cluster.insert("certificatesDir".to_owned(), in_sandbox("no-certificates").as_str().into());
         }
-        let init = json!({
-            "apiVersion": cluster.get("apiVersion"),
-            "kind": "InitConfiguration",
-            "localAPIEndpoint": endpoint,
-            "nodeRegistration": {"name": node.as_str(), "criSocket": host.runtime.endpoint().await?.url},
-        });
+        let mut init =
+            kubeadm_config::init_configuration(host, node.as_str(), cluster.get("apiVersion")).await?;
+        if let Some(registration) = init.get_mut("nodeRegistration").and_then(Value::as_object_mut) {
+            registration.insert("criSocket".to_owned(), json!(host.runtime.endpoint().await?.url));
+        }
         Ok(Self { init, cluster: cluster.into(), components, phases })
     }
 
@@ -195,17 +189,4 @@ impl Input {
         }
         Ok(Files { kubeadm, configuration, folder })
     }
-}
-
-/// This node's API endpoint. kubeadm takes it from the annotation, and not from the flags.
-async fn api_endpoint(host: &Host) -> HostResult<Value> {
-    let path = host.layout.manifests().join("kube-apiserver.yaml");
-    let manifest: Value = yaml::parse(path.as_str(), &host.files.read(&path).await?.unwrap_or_default())?;
-    let annotation = "/metadata/annotations/kubeadm.kubernetes.io~1kube-apiserver.advertise-address.endpoint";
-    let endpoint = manifest.pointer(annotation).and_then(Value::as_str).and_then(|text| text.parse().ok());
-    let endpoint: std::net::SocketAddr = endpoint.ok_or_else(|| HostError::Malformed {
-        what: format!("cannot use {path}"),
-        why: "it lacks kubeadm's annotation with the API server's address".to_owned(),
-    })?;
-    Ok(json!({"advertiseAddress": endpoint.ip(), "bindPort": endpoint.port()}))
 }

@@ -167,8 +167,8 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
 /// data and reports them, and the agent checks the folders again before it runs kubeadm.
 async fn etcd_folder_refusal(host: &Host, cluster: Option<&ClusterFacts>, kubeadm: &str) -> Option<String> {
     cluster?.etcd.as_ref()?;
-    let patched = kubeadm.parse::<KubernetesVersion>().ok()?.minor >= edits::FIRST_WITH_PATCHES;
-    edits::etcd_folder_refusal(host, patched).await.ok()?
+    let kubeadm: KubernetesVersion = kubeadm.parse().ok()?;
+    edits::etcd_folder_refusal(host, kubeadm, kubeadm.minor >= edits::FIRST_WITH_PATCHES).await.ok()?
 }
 
 /// An identifier of this machine, derived from its machine-id. Empty if the machine has no

@@ -11,7 +11,7 @@ use liftlock_agent_engine::step::{Observed, PreState, Preparation, StepFailure, 
 use liftlock_agent_host::disk::Disk;
 use liftlock_agent_host::idle::Idle;
 use liftlock_agent_host::lease::Permit;
-use liftlock_agent_host::{Bounds, Clock, Commands, Host, HostResult, Limits, Lines, UnitState};
+use liftlock_agent_host::{Bounds, Clock, Commands, Host, HostResult, Limits, Lines, Template, UnitState};
 use liftlock_agent_linux::LocalDisk;
 use liftlock_agent_linux::system::RealClock;
 use liftlock_agent_node::resources::Resources;
@@ -242,6 +242,10 @@ impl Commands for CommandLeftRunning {
 
     async fn read(&self, argv: &Argv, limit: Duration) -> HostResult<String> {
         self.others.read(argv, limit).await
+    }
+
+    async fn render(&self, kubeadm: KubernetesVersion, template: &Template) -> HostResult<String> {
+        self.others.render(kubeadm, template).await
     }
 
     async fn run(&self, _: &Permit, _: &str, _: &Argv, _: &Bounds, _: &dyn Lines) -> HostResult<()> {

@@ -16,7 +16,8 @@ use super::static_pods::{Manifest, path_of};
 pub(super) async fn require_kept_by_kubeadm(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let patches = cx.host.files.list(&backup.folder.path().join(PATCHES)).await?;
     let has_patch = patches.iter().any(|name| name.starts_with("etcd"));
-    let Some(why) = retry_transient(cx, || etcd_folder_refusal(&cx.host, has_patch)).await? else {
+    let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
+    let Some(why) = retry_transient(cx, || etcd_folder_refusal(&cx.host, kubeadm, has_patch)).await? else {
         return Ok(());
     };
     Err(StepFailure::Refused(format!(

@@ -219,6 +219,33 @@ pub fn kubeadm_print_addon(kubeadm: &str, addon: &str, configuration: &str) -> A
     ])
 }
 
+/// The path of kubeadm's configuration below the root folder of [`kubeadm_write_etcd_manifest`].
+pub const ROOTED_CONFIGURATION: &str = "kubeadm.yaml";
+
+/// `kubeadm init phase etcd local`: writes etcd's manifest. kubeadm first makes `root` its root
+/// folder, so it cannot reach the node's own files.
+pub fn kubeadm_write_etcd_manifest(root: &str) -> Argv {
+    let (root, configuration) = (format!("--rootfs={root}"), format!("--config=/{ROOTED_CONFIGURATION}"));
+    argv(&["kubeadm", "init", "phase", "etcd", "local", &root, &configuration])
+}
+
+/// Like [`kubeadm_print_addon`], but with default settings, because kubeadm before 1.32 refuses a
+/// configuration here. In the empty folder `root`, kubeadm finds no container runtime and no route
+/// that it could object to.
+pub fn kubeadm_print_default_addon(
+    root: &str,
+    addon: &str,
+    version: KubernetesVersion,
+    registry: &str,
+) -> Argv {
+    let options = vec![
+        format!("--rootfs={root}"),
+        format!("--kubernetes-version={version}"),
+        format!("--image-repository={registry}"),
+    ];
+    [argv(&["kubeadm", "init", "phase", "addon", addon, "--print-manifest"]), options].concat()
+}
+
 /// `kubeadm version --output=short`: prints kubeadm's version.
 pub fn kubeadm_version() -> Argv {
     argv(&["kubeadm", "version", "--output=short"])

@@ -8,8 +8,10 @@ before() {
   # manifest restarts etcd, and the API server is then briefly unavailable.
   kubectl_ --namespace kube-system set resources deployment coredns --limits=memory=300Mi
   kubectl_ --namespace kube-system patch deployment coredns --patch '{"spec": {"template": {"spec": {
-    "volumes": [{"name": "zones", "configMap": {"name": "zones", "optional": true}}],
+    "terminationGracePeriodSeconds": 7, "volumes": [{"name": "zones", "configMap": {"name": "zones", "optional": true}}],
     "containers": [{"name": "coredns", "volumeMounts": [{"name": "zones", "mountPath": "/zones"}]}]}}}}'
+  kubectl_ --namespace kube-system patch deployment coredns --type json \
+    --patch '[{"op": "replace", "path": "/spec/template/spec/containers/0/ports/1/name", "value": "own-tcp"}]'
   kubectl_ --namespace kube-system scale deployment coredns --replicas=3
   change_map coredns '.data.Corefile |= sub("cache 30"; "cache 60")'
   change_map kube-proxy '.data["config.conf"] |= sub("metricsBindAddress: .*"; "metricsBindAddress: 0.0.0.0:10249")'
@@ -18,6 +20,7 @@ before() {
   # The kubelet ignores subfolders of the manifest folder.
   on cp1 sh -c 'cp -r "$0" /srv/old && mv /srv/old "$0/old"' "$manifests"
   on cp1 sed -i "s/^    - --name=.*/&\n    - --quota-backend-bytes=8589934592/
+    s/failureThreshold: 8/failureThreshold: 9/
     s|--listen-metrics-urls=.*|&,http://$(node_address cp1):2381|" "$manifests/etcd.yaml"
   # NO_PROXY matches every address. Otherwise the controller manager would try to reach the API
   # server through the proxy.
@@ -41,7 +44,7 @@ before() {
   client_stop > /dev/null 2>&1
   client_start > /dev/null
 }
-EDITS="--bind-address kept, --listen-metrics-urls kept, --quota-backend-bytes kept, env[HTTPS_PROXY] kept, env[NO_PROXY] kept, maxPods kept, resources.limits.memory kept, volumeMounts[/zones] kept, volumes[zones] kept"
+EDITS="--bind-address kept, --listen-metrics-urls kept, --quota-backend-bytes kept, env[HTTPS_PROXY] kept, env[NO_PROXY] kept, livenessProbe.failureThreshold kept, maxPods kept, ports kept, resources.limits.memory kept, terminationGracePeriodSeconds kept, volumeMounts[/zones] kept, volumes[zones] kept"
 
 # change_map NAME FILTER: changes a ConfigMap in kube-system with jq
 change_map() {
@@ -75,6 +78,8 @@ settings() {
   kubectl_ --namespace kube-system get deployment coredns \
     -o 'jsonpath={.spec.template.spec.containers[0].resources.limits.memory}{" for each of "}{.spec.replicas}{" CoreDNS pods\n"}'
   kubectl_ --namespace kube-system get deployment coredns -o 'jsonpath={..mountPath}' | grep -o /zones
+  kubectl_ --namespace kube-system get deployment coredns -o 'jsonpath={..terminationGracePeriodSeconds}{" s; "}{..ports[0:2].name}{"\n"}'
+  on cp1 grep -o 'failureThreshold: 9' /etc/kubernetes/manifests/etcd.yaml
   kubectl_ --namespace kube-system get configmap coredns -o 'jsonpath={.data.Corefile}' | grep -o 'cache [0-9]*'
   on cp1 sh -c 'tr "\0" "\n" < "/proc/$(pgrep --oldest kube-controller)/environ" | grep _PROXY | sort'
 }
@@ -84,6 +89,8 @@ ok says the scheduler to others
 iptables says kube-proxy to others
 300Mi for each of 3 CoreDNS pods
 /zones
+7 s; dns own-tcp
+failureThreshold: 9
 cache 60
 HTTPS_PROXY=http://proxy.invalid:3128
 NO_PROXY=*'

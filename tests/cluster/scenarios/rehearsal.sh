@@ -80,14 +80,17 @@ bad_data() {
   kubectl_ delete validatingadmissionpolicybinding,validatingadmissionpolicy,validatingwebhookconfiguration --all
 }
 
-# No table of Liftlock has this setting.
+# No patch keeps an edit of kube-proxy. The plan knows this from the installed kubeadm, and the
+# rehearsal from the target's.
 lost_edit() {
-  local patch=(kubectl_ --namespace kube-system patch deployment coredns --patch)
-  "${patch[@]}" '{"spec": {"template": {"spec": {"terminationGracePeriodSeconds": 77}}}}'
+  local patch=(kubectl_ --namespace kube-system patch daemonset kube-proxy --patch)
   within 120 "the open gates" planned
-  rehearsed edit
-  holds '[.refusals[].rule] == ["drift"] and [.rehearsal[].checks[].changes[] | select(.lost) | .before] == ["77"]' < "$LOGS/edit.json" ||
-    die "the rehearsal does not say that the edit of CoreDNS is lost"
+  "${patch[@]}" '{"spec": {"template": {"spec": {"terminationGracePeriodSeconds": 77}}}}'
+  within 120 "the open gates" planned --accept drift
+  { planned -o json || true; } | holds '[.refusals[].rule] == ["drift"]' || die "the plan does not refuse to lose the edit of kube-proxy"
+  rehearsed edit --accept drift
+  holds '[.rehearsal[].checks[].changes[] | select(.lost) | .before] == ["77"]' < "$LOGS/edit.json" ||
+    die "the rehearsal does not say that the edit of kube-proxy is lost"
   "${patch[@]}" '{"spec": {"template": {"spec": {"terminationGracePeriodSeconds": null}}}}'
   within 120 "the open gates" planned
 }

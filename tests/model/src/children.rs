@@ -7,7 +7,9 @@ use async_trait::async_trait;
 use camino::Utf8Path;
 use liftlock_agent_host::idle::Idle;
 use liftlock_agent_host::lease::Permit;
-use liftlock_agent_host::{Bounds, Clock as _, Commands, HostError, HostResult, Limits, Lines, UnitState};
+use liftlock_agent_host::{
+    Bounds, Clock as _, Commands, HostError, HostResult, Limits, Lines, Template, UnitState,
+};
 use liftlock_proto::argv::Argv;
 use liftlock_proto::version::KubernetesVersion;
 use secrecy::SecretString;
@@ -321,6 +323,15 @@ impl Commands for NodeTwin {
             argv: argv.clone(),
             status: "it was not started".to_owned(),
             output: "the simulated node has no such program".to_owned(),
+        })
+    }
+
+    async fn render(&self, kubeadm: KubernetesVersion, template: &Template) -> HostResult<String> {
+        Ok(match template {
+            Template::Etcd { configuration } => crate::rules::manifest::of_etcd(configuration),
+            Template::Addon { name, registry } => {
+                crate::rules::addons::printed(name, crate::rules::release::Release(kubeadm), registry)
+            }
         })
     }
 

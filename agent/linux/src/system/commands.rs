@@ -1,6 +1,7 @@
 //! Runs commands in two ways. Short commands run as child processes of the agent. Commands that
 //! change the node run as transient systemd units.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,7 +10,7 @@ use liftlock_agent_host::idle::Idle;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::outputs;
 use liftlock_agent_host::{
-    Bounds, Commands, HostError, HostResult, Layout, Limits, Lines, Silent, UnitState,
+    Bounds, Commands, HostError, HostResult, Layout, Limits, Lines, Silent, Template, UnitState,
 };
 use liftlock_proto::argv::{self, Argv, kubeadm_api_version};
 use liftlock_proto::version::KubernetesVersion;
@@ -19,6 +20,7 @@ use super::clean_output::is_key;
 use super::outputs::Outputs;
 use super::programs::Programs;
 use super::scratch::Scratch;
+use super::templates::Templates;
 use super::units::{Allowed, Units};
 
 /// How long systemd may take to restart journald.
@@ -38,6 +40,7 @@ const UPLOAD_CERTS_TIMEOUT: Duration = Duration::from_mins(2);
 pub struct RealCommands {
     programs: Programs,
     units: Units,
+    templates: Arc<Templates>,
     state_dir: Utf8PathBuf,
 }
 
@@ -47,7 +50,8 @@ impl RealCommands {
         let programs = Programs::new(layout, path);
         let outputs = Outputs::new(outputs::folder(layout));
         let units = Units::new(programs.clone(), layout.state_dir.join("run"), outputs);
-        Self { programs, units, state_dir: layout.state_dir.clone() }
+        let templates = Arc::new(Templates::new(layout));
+        Self { programs, units, templates, state_dir: layout.state_dir.clone() }
     }
 
     /// Cleans up after a restart of the agent. Stops the leftover systemd units whose commands run
@@ -75,6 +79,10 @@ impl RealCommands {
 impl Commands for RealCommands {
     async fn read(&self, argv: &Argv, limit: Duration) -> HostResult<String> {
         self.programs.output(argv, limit).await
+    }
+
+    async fn render(&self, kubeadm: KubernetesVersion, template: &Template) -> HostResult<String> {
+        self.templates.render(&self.programs, kubeadm, template).await
     }
 
     async fn run(

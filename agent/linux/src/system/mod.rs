@@ -20,6 +20,7 @@ mod restore_entry;
 pub(crate) mod scratch;
 mod special_file;
 mod survey;
+mod templates;
 mod tree;
 mod trees;
 #[cfg(test)]

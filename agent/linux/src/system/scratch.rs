@@ -45,6 +45,12 @@ impl Scratch {
         self.0.write(name, content)
     }
 
+    /// The text of a file in the folder; `None` if there is no such file.
+    pub(crate) fn read(&self, name: &str) -> HostResult<Option<String>> {
+        let path = self.path().join(name);
+        found(std::fs::read_to_string(&path)).map_err(failed("cannot read", &path))
+    }
+
     /// Copies a program to the folder and makes it executable.
     pub(crate) fn program(&self, name: &str, from: &Utf8Path) -> HostResult<Utf8PathBuf> {
         let path = self.path().join(name);

@@ -1,84 +1,248 @@
-//! Finds an operator's edits to the pods of one of kubeadm's add-ons.
+//! Finds an operator's edits to the pods of kubeadm's add-ons. kubeadm overwrites both workloads,
+//! except for the number of replicas. It takes a patch only for `CoreDNS`.
 
+use std::sync::LazyLock;
+
+use liftlock_proto::image::repository;
 use liftlock_proto::v1::{Edit, EditFate};
 use serde_json::{Map, Value, json};
 
-use super::{edit, pod};
+use super::{Compared, Patch, PatchType, edit, pod};
+use crate::kubeadm_addons::{Addon, COREDNS};
 
-/// The fields of a pod that kubeadm sets for neither add-on.
-const UNSET_IN_PODS: [&str; 6] = [
-    "dnsConfig",
-    "hostAliases",
-    "imagePullSecrets",
-    "initContainers",
-    "runtimeClassName",
-    "topologySpreadConstraints",
-];
+/// The first minor version in which kubeadm can patch the Deployment of `CoreDNS`.
+const FIRST_PATCHABLE_MINOR: u16 = 32;
 
-/// The fields of a container that kubeadm sets for neither add-on.
-const UNSET_IN_CONTAINERS: [&str; 3] = ["envFrom", "lifecycle", "startupProbe"];
+/// The values that the API server gives to fields that kubeadm omits. They belong to the stable API
+/// `v1`. A dry run would show them too, but then an admission webhook could stop every plan.
+static API_DEFAULTS: LazyLock<Value> = LazyLock::new(|| {
+    json!({
+        "apiVersion": "v1", "defaultMode": 420, "dnsPolicy": "ClusterFirst", "failureThreshold": 3,
+        "periodSeconds": 10, "protocol": "TCP", "resources": {}, "restartPolicy": "Always",
+        "schedulerName": "default-scheduler", "scheme": "HTTP", "securityContext": {},
+        "successThreshold": 1, "terminationGracePeriodSeconds": 30,
+        "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "File",
+        "timeoutSeconds": 1, "type": "",
+    })
+});
 
-/// What kubeadm writes, with the defaults that the API server adds. Null is a field that it omits.
-pub(super) struct Generated<'a> {
-    /// The name of the add-on's container.
-    pub(super) name: &'a str,
-    /// The registry that kubeadm-config names for the image.
-    pub(super) registry: &'a str,
-    pub(super) pods: Value,
-    pub(super) container: Value,
+/// Compares an add-on's workload with `made`, which are the pods that the kubeadm of the minor
+/// version `kubeadm` writes.
+pub(super) fn compare(addon: &Addon, kubeadm: u16, mut made: Value, workload: &Value) -> Compared {
+    let is_patchable = addon.name == COREDNS.name && kubeadm >= FIRST_PATCHABLE_MINOR;
+    let fate = if is_patchable { EditFate::Kept } else { EditFate::Lost };
+    let mut found = workload.pointer("/spec/template/spec").cloned().unwrap_or_default();
+    // While kubeadm converts the Corefile, it points the volume at a copy. That is nobody's edit.
+    let volumes = found.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten();
+    let keys = volumes.filter_map(|volume| volume.pointer_mut("/configMap/items/0/key"));
+    keys.filter(|key| **key == "Corefile-backup").for_each(|key| *key = "Corefile".into());
+    add_api_defaults(&mut made, &found);
+
+    let (mut edits, mut containers) = (Vec::new(), Vec::new());
+    // The API server copies `serviceAccountName` to `serviceAccount`.
+    let mut patch = differences(&made, &found, &["containers", "serviceAccount"], fate, &mut edits);
+    let ours = made.pointer("/containers/0").unwrap_or(&Value::Null);
+    let all = found.get("containers").and_then(Value::as_array).into_iter().flatten();
+    // A renamed container would run beside kubeadm's, on the same ports.
+    let of_others = if all.clone().any(|one| one["name"] == ours["name"]) { fate } else { EditFate::Lost };
+    for theirs in all {
+        if theirs["name"] != ours["name"] {
+            let setting = format!("containers[{}]", theirs["name"].as_str().unwrap_or_default());
+            edits.push(edit(&setting, theirs, of_others, &Value::Null));
+            containers.extend((of_others == fate).then(|| theirs.clone()));
+            continue;
+        }
+        let mut own = differences(ours, theirs, &["image"], fate, &mut edits);
+        own.insert("name".to_owned(), ours["name"].clone());
+        // kubeadm reads the add-on's version from the first container.
+        containers.insert(0, own.into());
+        // Another image is always lost, because a patch would also keep its version.
+        let [usual, image] = [ours, theirs].map(|one| repository(one["image"].as_str().unwrap_or_default()));
+        if image != usual {
+            edits.push(edit("image", &theirs["image"], EditFate::Lost, &usual.into()));
+        }
+    }
+    if containers.iter().any(|container| *container != json!({"name": ours["name"]})) {
+        patch.insert("containers".to_owned(), containers.into());
+    }
+    let patch = (is_patchable && !patch.is_empty()).then(|| {
+        let content = json!({"spec": {"template": {"spec": patch}}});
+        Patch { target: "corednsdeployment".to_owned(), kind: PatchType::Strategic, content }
+    });
+    Compared { edits, patches: patch.into_iter().collect() }
 }
 
-impl Generated<'_> {
-    /// Returns the edits, and the patch of the pods that would keep them. `fate` is that of the
-    /// edits in the patch. Another image is always lost, because a patch would also keep its version.
-    pub(super) fn compare(&self, workload: &Value, fate: EditFate) -> (Vec<Edit>, Map<String, Value>) {
-        let pods = workload.pointer("/spec/template/spec").unwrap_or(&Value::Null);
-        let mut edits = Vec::new();
-        let mut patch = differences(&self.pods, &UNSET_IN_PODS, pods, fate, &mut edits);
-        let mut containers = Vec::new();
-        let all = pods["containers"].as_array().into_iter().flatten();
-        // A renamed container would run beside kubeadm's, on the same ports.
-        let of_others = if all.clone().any(|one| one["name"] == self.name) { fate } else { EditFate::Lost };
-        for found in all {
-            let name = found["name"].as_str().unwrap_or_default();
-            if name != self.name {
-                edits.push(edit(&format!("containers[{name}]"), found, of_others, &Value::Null));
-                containers.extend((of_others == fate).then(|| found.clone()));
-                continue;
-            }
-            let mut own = differences(&self.container, &UNSET_IN_CONTAINERS, found, fate, &mut edits);
-            own.insert("name".to_owned(), name.into());
-            // kubeadm reads the add-on's version from the first container.
-            containers.insert(0, own.into());
-            let registry = format!("{}/", self.registry.trim_end_matches('/'));
-            if found["image"].as_str().is_some_and(|image| !image.starts_with(&registry)) {
-                edits.push(edit("image", &found["image"], EditFate::Lost, &format!("{registry}…").into()));
+/// Makes `made` look as the API server has stored it, wherever `found` shows no edit.
+fn add_api_defaults(made: &mut Value, found: &Value) {
+    match (made, found) {
+        (Value::Object(made), Value::Object(found)) => {
+            // The API server leaves out most fields that are false.
+            made.retain(|field, value| *value != false || found.contains_key(field));
+            for (field, value) in found {
+                if let Some(inner) = made.get_mut(field) {
+                    add_api_defaults(inner, value);
+                } else if API_DEFAULTS.get(field) == Some(value) {
+                    made.insert(field.clone(), value.clone());
+                }
             }
         }
-        if containers.iter().any(|container| *container != json!({"name": self.name})) {
-            patch.insert("containers".to_owned(), containers.into());
+        (Value::Array(made), Value::Array(found)) => {
+            for item in made {
+                if let Some(same) = found.iter().find(|other| other.get("name") == item.get("name")) {
+                    add_api_defaults(item, same);
+                }
+            }
         }
-        (edits, patch)
+        _ => {}
     }
 }
 
+/// Adds the edits of all fields but `except` to `edits`, and returns the patch that keeps them.
 fn differences(
     made: &Value,
-    unset: &[&str],
     found: &Value,
+    except: &[&str],
     fate: EditFate,
     edits: &mut Vec<Edit>,
 ) -> Map<String, Value> {
-    let (mut changes, mut patch) = (Vec::new(), Map::new());
-    let set = made.as_object().into_iter().flat_map(Map::keys).map(String::as_str);
-    for field in set.chain(unset.iter().copied()) {
-        let change = pod::difference(&made[field], &found[field], field, &mut changes);
-        patch.extend(change.map(|change| (field.to_owned(), change)));
-    }
+    let [made, found] = [made, found].map(|object| {
+        let mut fields = object.as_object().cloned().unwrap_or_default();
+        fields.retain(|field, _| !except.contains(&field.as_str()));
+        Value::from(fields)
+    });
+    let mut changes = Vec::new();
+    let patch = pod::difference(&made, &found, "", &mut changes);
     edits.extend(changes.into_iter().map(|(field, value)| {
         let instead =
             made.pointer(&format!("/{}", field.replace('.', "/"))).filter(|_| fate == EditFate::Lost);
         edit(&field, &value, fate, instead.unwrap_or(&Value::Null))
     }));
-    patch
+    patch.as_ref().and_then(Value::as_object).cloned().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use liftlock_proto::v1::EditFate::{Kept, Lost};
+
+    use super::*;
+    use crate::edits::baseline::pods_in;
+    use crate::kubeadm_addons::KUBE_PROXY;
+
+    macro_rules! recorded {
+        ($name:literal) => {
+            include_str!(concat!("../../../../tests/fixtures/v1.33/", $name, "/stdout"))
+        };
+    }
+
+    /// Compares what a real kubeadm has printed with what a real API server has stored, after an edit.
+    fn compared(addon: &Addon, kubeadm: u16, change: impl Fn(&mut Value)) -> Compared {
+        let (printed, stored) = if addon.name == COREDNS.name {
+            (recorded!("kubeadm/print-coredns"), recorded!("api/deployment-coredns"))
+        } else {
+            (recorded!("kubeadm/print-kube-proxy"), recorded!("api/daemonset-kube-proxy"))
+        };
+        let mut workload: Value = serde_json::from_str(stored).unwrap();
+        change(&mut workload["spec"]["template"]["spec"]);
+        compare(addon, kubeadm, pods_in(addon, printed).unwrap(), &workload)
+    }
+
+    fn fates(edits: &[Edit]) -> Vec<(&str, EditFate)> {
+        let mut fates: Vec<_> = edits.iter().map(|edit| (edit.setting.as_str(), edit.fate())).collect();
+        fates.sort_unstable();
+        fates
+    }
+
+    fn push(list: &mut Value, item: Value) {
+        list.as_array_mut().unwrap().push(item);
+    }
+
+    #[test]
+    fn unchanged_add_ons_have_no_edits() {
+        for addon in [COREDNS, KUBE_PROXY] {
+            let Compared { edits, patches } = compared(&addon, 33, |_| {});
+            assert!(edits.is_empty() && patches.is_empty(), "{edits:?}");
+        }
+    }
+
+    #[test]
+    fn patch_keeps_any_field_of_coredns() {
+        let Compared { edits, patches } = compared(&COREDNS, 33, |pods| {
+            pods["terminationGracePeriodSeconds"] = json!(77);
+            pods.as_object_mut().unwrap().remove("nodeSelector");
+            pods["containers"][0]["resources"]["limits"]["memory"] = json!("1Gi");
+            pods["containers"][0]["livenessProbe"]["timeoutSeconds"] = json!(1);
+        });
+        let settings = [
+            "livenessProbe.timeoutSeconds",
+            "nodeSelector",
+            "resources.limits.memory",
+            "terminationGracePeriodSeconds",
+        ];
+        assert_eq!(fates(&edits), settings.map(|setting| (setting, Kept)));
+        let container = json!({
+            "name": "coredns", "livenessProbe": {"timeoutSeconds": 1}, "resources": {"limits": {"memory": "1Gi"}},
+        });
+        let pods =
+            json!({"containers": [container], "nodeSelector": null, "terminationGracePeriodSeconds": 77});
+        assert_eq!(patches[0].content, json!({"spec": {"template": {"spec": pods}}}));
+        assert_eq!(patches[0].file_name(), "corednsdeployment+strategic.json");
+    }
+
+    #[test]
+    fn ports_are_replaced_as_a_whole_if_one_of_the_two_with_number_53_changes() {
+        let Compared { patches, .. } =
+            compared(&COREDNS, 33, |pods| pods["containers"][0]["ports"][1]["hostPort"] = json!(53));
+        let ports = &patches[0].content["spec"]["template"]["spec"]["containers"][0]["ports"];
+        assert_eq!((ports[0].get("hostPort"), &ports[1]["hostPort"]), (None, &json!(53)));
+        assert_eq!(ports[3], json!({"$patch": "replace"}));
+    }
+
+    #[test]
+    fn added_port_leaves_the_others_to_kubeadm() {
+        let port = json!({"containerPort": 853, "protocol": "TCP"});
+        let Compared { edits, patches } =
+            compared(&COREDNS, 33, |pods| push(&mut pods["containers"][0]["ports"], port.clone()));
+        assert_eq!(fates(&edits), [("ports[853]", Kept)]);
+        assert_eq!(patches[0].content["spec"]["template"]["spec"]["containers"][0]["ports"], json!([port]));
+    }
+
+    #[test]
+    fn extra_mount_is_kept_and_a_private_image_is_listed_as_lost() {
+        let (volume, mount) =
+            (json!({"name": "zones", "emptyDir": {}}), json!({"name": "zones", "mountPath": "/z"}));
+        let Compared { edits, patches } = compared(&COREDNS, 33, |pods| {
+            push(&mut pods["volumes"], volume.clone());
+            push(&mut pods["containers"][0]["volumeMounts"], mount.clone());
+            pods["containers"][0]["image"] = json!("shop.example/coredns:v1.13.1");
+        });
+        assert_eq!(fates(&edits), [("image", Lost), ("volumeMounts[/z]", Kept), ("volumes[zones]", Kept)]);
+        let pods = json!({"volumes": [volume], "containers": [{"name": "coredns", "volumeMounts": [mount]}]});
+        assert_eq!(patches[0].content["spec"]["template"]["spec"], pods);
+    }
+
+    #[test]
+    fn edit_of_coredns_is_lost_if_kubeadm_cannot_patch_it() {
+        let Compared { edits, patches } = compared(&COREDNS, FIRST_PATCHABLE_MINOR - 1, |pods| {
+            pods["containers"][0]["resources"]["limits"]["memory"] = json!("1Gi");
+        });
+        let limit = edit("resources.limits.memory", &json!("1Gi"), Lost, &json!("170Mi"));
+        assert_eq!((edits, patches), (vec![limit], Vec::new()));
+    }
+
+    #[test]
+    fn every_edit_of_kube_proxy_is_lost() {
+        let Compared { edits, patches } = compared(&KUBE_PROXY, 33, |pods| {
+            pods["priorityClassName"] = json!("own");
+            pods["containers"][0]["resources"] = json!({"requests": {"memory": "64Mi"}});
+            push(
+                &mut pods["containers"][0]["env"],
+                json!({"name": "HTTPS_PROXY", "value": "http://proxy:3128"}),
+            );
+        });
+        assert_eq!(
+            fates(&edits),
+            [("env[HTTPS_PROXY]", Lost), ("priorityClassName", Lost), ("resources", Lost)]
+        );
+        assert_eq!(patches, []);
+    }
 }

@@ -48,7 +48,7 @@ pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion
 /// version `running`. Returns the differences. The installed kubeadm must have the same minor
 /// version as `running`.
 ///
-/// `kubeadm upgrade diff` skips etcd's manifest, so the agent has its own comparison for it. This
+/// `kubeadm upgrade diff` skips etcd's manifest, so the agent compares that separately. This
 /// function includes that comparison if kubeadm is older than [`FIRST_WITH_PATCHES`]. For a newer
 /// kubeadm, see [`super::Edits::find`].
 pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Difference>> {
@@ -59,7 +59,7 @@ pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Dif
         diff => parse(&diff?),
     };
     if running.minor < FIRST_WITH_PATCHES {
-        found.extend(etcd::difference(host).await?);
+        found.extend(etcd::difference(host, running).await?);
     }
     Ok(found)
 }

@@ -9,16 +9,15 @@ use liftlock_proto::v1::{Edit, EditFacts, EditFate, EditedFile};
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
-use crate::kubeadm_addons::{ADDONS, COREDNS, Installed};
+use crate::kubeadm_addons::{ADDONS, Installed};
 use crate::kubeadm_config::ClusterConfiguration;
 use crate::static_pod::StaticPod;
 use crate::yaml::parse;
 
 mod addon;
-mod coredns;
+mod baseline;
 pub mod diff;
 mod etcd;
-mod kube_proxy;
 mod kubelet;
 mod masking;
 mod pod;
@@ -131,17 +130,16 @@ impl Edits {
             let made = parse(path, made.as_bytes())?;
             edits.add(path, pod::compare(component, &made, &found, &configuration.arguments(component)));
         }
-        if let Some(found) = pod(host, "etcd", etcd::MANIFEST).await? {
-            edits.add(etcd::MANIFEST, etcd::compare(&found, &configuration));
-        }
+        edits.add(etcd::MANIFEST, etcd::find(host, kubeadm, &configuration).await?);
         for addon in ADDONS {
             let compared = match addon.installed(host).await? {
                 Installed::Not => continue,
                 _ if configuration.disables(addon.name) => continue,
-                Installed::ByKubeadm(found) if addon.name == COREDNS.name => {
-                    coredns::compare(&found, kubeadm.minor, configuration.dns_image_repository())
+                Installed::ByKubeadm(found) => {
+                    let registry = configuration.image_repository_of(addon.name);
+                    let made = baseline::pods(host, kubeadm, &addon, registry).await?;
+                    addon::compare(&addon, kubeadm.minor, made, &found)
                 }
-                Installed::ByKubeadm(found) => kube_proxy::compare(&found, configuration.image_repository()),
                 Installed::ByOther(sign) => {
                     let owner = edit("owner", &sign.into(), EditFate::LeftAlone, &Value::Null);
                     Compared { edits: vec![owner], patches: Vec::new() }

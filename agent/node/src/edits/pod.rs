@@ -158,15 +158,16 @@ pub(super) fn difference(
         _ if made == found => None,
         (Value::Object(made), Value::Object(found)) => {
             let mut patch = Map::new();
+            let inner =
+                |name: &str| if field.is_empty() { name.to_owned() } else { format!("{field}.{name}") };
             for (name, value) in found {
-                let inner = if field.is_empty() { name.clone() } else { format!("{field}.{name}") };
                 let before = made.get(name).unwrap_or(&Value::Null);
-                if let Some(change) = difference(before, value, &inner, changes) {
+                if let Some(change) = difference(before, value, &inner(name), changes) {
                     patch.insert(name.clone(), change);
                 }
             }
             for name in made.keys().filter(|name| !found.contains_key(*name)) {
-                changes.push((format!("{field}.{name}"), Value::Null));
+                changes.push((inner(name), Value::Null));
                 patch.insert(name.clone(), Value::Null);
             }
             if patch.is_empty() { None } else { Some(Value::Object(patch)) }
@@ -175,8 +176,9 @@ pub(super) fn difference(
             let key = key_of(field)?;
             let empty = Vec::new();
             let made = made.as_array().unwrap_or(&empty);
-            let mut patch = Vec::new();
-            for item in found {
+            let (mut patch, known) = (Vec::new(), changes.len());
+            // An unchanged item is skipped first, because two ports can share a number.
+            for item in found.iter().filter(|item| !made.contains(item)) {
                 let inner = format!("{field}[{}]", display_value(&item[key]));
                 match made.iter().find(|other| other[key] == item[key]) {
                     None => {
@@ -191,9 +193,19 @@ pub(super) fn difference(
                     }
                 }
             }
-            for gone in made.iter().filter(|item| !found.iter().any(|other| other[key] == item[key])) {
+            let count =
+                |list: &[Value], item: &Value| list.iter().filter(|other| other[key] == item[key]).count();
+            for gone in
+                made.iter().filter(|item| !found.contains(item) && count(found, item) < count(made, item))
+            {
                 changes.push((format!("{field}[{}]", display_value(&gone[key])), Value::Null));
                 patch.push(json!({"$patch": "delete", key: gone[key]}));
+            }
+            // A patch finds an item only by its key. If that is ambiguous, it replaces the list.
+            if patch.iter().any(|change| count(made, change) > 1 || count(found, change) > 1) {
+                changes.truncate(known);
+                changes.push((field.to_owned(), found.clone().into()));
+                return Some(found.iter().cloned().chain([json!({"$patch": "replace"})]).collect());
             }
             // If the patch is empty, the two lists differ only in their order, which does not count
             // as a change.

@@ -39,7 +39,16 @@ static RECORDED: LazyLock<[Value; 2]> = LazyLock::new(|| {
 
 /// The `ConfigMap` and the workload of an add-on, each with its path in the API.
 pub fn objects(name: &str, release: Release) -> [(String, Value); 2] {
-    let image = release.image(name, release.registry());
+    objects_from(name, release, release.registry())
+}
+
+/// What `kubeadm init phase addon NAME --print-manifest` prints.
+pub fn printed(name: &str, release: Release, registry: &str) -> String {
+    objects_from(name, release, registry).map(|(_, object)| format!("---\n{object}\n")).concat()
+}
+
+fn objects_from(name: &str, release: Release, registry: &str) -> [(String, Value); 2] {
+    let image = release.image(name, registry);
     let [dns, proxy] = &*RECORDED;
     let (kind, label, mut pods) = if name == "coredns" {
         ("Deployment", "kube-dns", dns.clone())

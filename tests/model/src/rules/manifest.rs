@@ -3,7 +3,9 @@
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
+use serde_json::Value;
 
+use super::membership::ETCD_DATA;
 use super::release::Release;
 
 /// The folder of the static pods' manifests.
@@ -89,6 +91,25 @@ pub fn render(component: &str, image: &str, node: &Node, members: &[Node], confi
          - {command}\n    image: {image}\n    imagePullPolicy: IfNotPresent\n    name: {component}\n    \
          resources: {{}}\n{mounts}  hostNetwork: true\n  priorityClassName: system-node-critical\n{volumes}status: {{}}\n"
     )
+}
+
+/// The manifest that `kubeadm init phase etcd local` writes; empty if etcd is external.
+/// `configuration` has two documents in JSON: an `InitConfiguration` and a `ClusterConfiguration`.
+pub fn of_etcd(configuration: &str) -> String {
+    let (init, cluster) = configuration.split_once("\n---\n").unwrap_or_default();
+    let documents: [Value; 2] = [init, cluster].map(|json| serde_json::from_str(json).unwrap_or_default());
+    let text = |pointer: &str| documents.iter().find_map(|document| document.pointer(pointer)?.as_str());
+    let release = text("/kubernetesVersion").and_then(|version| version.parse().ok()).map(Release);
+    let Some(release) = release.filter(|_| text("/etcd/external/endpoints/0").is_none()) else {
+        return String::new();
+    };
+    let [name, address] = ["/nodeRegistration/name", "/localAPIEndpoint/advertiseAddress"]
+        .map(|pointer| text(pointer).unwrap_or_default().to_owned());
+    let (node, registry) = (Node { name, address }, text("/imageRepository").unwrap_or(release.registry()));
+    let image = text("/etcd/local/imageTag")
+        .map_or_else(|| release.image("etcd", registry), |tag| format!("{registry}/etcd:{tag}"));
+    let manifest = render("etcd", &image, &node, std::slice::from_ref(&node), cluster);
+    manifest.replace(ETCD_DATA, text("/etcd/local/dataDir").unwrap_or(ETCD_DATA))
 }
 
 /// The flags that the configuration sets for a component.

@@ -53,6 +53,9 @@ pub fn merge(object: &mut Value, patch: &Value, field: &str, strategic: bool) {
                 }
             }
         }
+        (Value::Array(items), Some(_)) if items.iter().any(|item| item["$patch"] == "replace") => {
+            *object = items.iter().filter(|item| item.get("$patch").is_none()).cloned().collect();
+        }
         (Value::Array(items), Some(key)) => {
             let mut list = object.as_array().cloned().unwrap_or_default();
             for item in items {

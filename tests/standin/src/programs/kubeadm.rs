@@ -6,7 +6,7 @@ use std::fs;
 
 use anyhow::{Context as _, Error, Result, bail};
 use liftlock_model::rules::addons;
-use liftlock_model::rules::manifest::{INSTANCE_CONFIG, images, setting};
+use liftlock_model::rules::manifest::{INSTANCE_CONFIG, MANIFESTS, images, of_etcd, setting};
 use liftlock_model::rules::membership::{AUTHORITY, Newcomer, reset};
 use liftlock_model::rules::upgrade::{Cluster, State, upgrade};
 use serde::Deserialize;
@@ -28,7 +28,10 @@ const CERTS: &str = "/api/v1/namespaces/kube-system/secrets/kubeadm-certs";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 const API_SERVERS: &str = "/api/v1/namespaces/kube-system/pods?labelSelector=component%3Dkube-apiserver";
 
-const FLAGS: [&str; 13] = [
+const FLAGS: [&str; 16] = [
+    "--rootfs",
+    "--print-manifest",
+    "--image-repository",
     "--skip-phases",
     "--upload-certs",
     "-y",
@@ -69,6 +72,10 @@ fn run(call: &Call) -> Result<()> {
         ["version", ..] => out(serde_json::to_string_pretty(&json!({"clientVersion": version(own)}))?),
         ["config", "images", "list", ..] => list_images(call, own)?,
         ["init", "phase", "upload-certs"] => upload_certs(call)?,
+        ["init", "phase", "etcd", "local"] => write_etcd_manifest(call)?,
+        ["init", "phase", "addon", name] if arguments.contains(&"--print-manifest") => {
+            out(addons::printed(name, own, call.value(&["--image-repository"]).unwrap_or(own.registry())));
+        }
         ["upgrade", "diff", target] => diff(call, own, target)?,
         ["upgrade", "apply", _] if !admin => bail!(
             "couldn't create a Kubernetes client from file \"/etc/kubernetes/admin.conf\": failed to load admin kubeconfig: \
@@ -116,6 +123,18 @@ fn list_images(call: &Call, own: Release) -> Result<()> {
     let release = version.map_or(Ok(own), |version| version.parse().map(Release))?;
     for image in images(release, &configuration) {
         out(image);
+    }
+    Ok(())
+}
+
+fn write_etcd_manifest(call: &Call) -> Result<()> {
+    let root = call.value(&["--rootfs"]).context("the stand-in writes etcd's manifest only with --rootfs")?;
+    let configuration =
+        fs::read_to_string(format!("{root}{}", call.value(&["--config"]).unwrap_or_default()))?;
+    let manifest = of_etcd(&configuration);
+    if !manifest.is_empty() {
+        fs::create_dir_all(format!("{root}{MANIFESTS}"))?;
+        fs::write(format!("{root}{MANIFESTS}/etcd.yaml"), manifest)?;
     }
     Ok(())
 }
