@@ -60,7 +60,7 @@ struct Addon {
 /// The extra flags of a component. In kubeadm's API v1beta3 and earlier, the flags are a map. In
 /// v1beta4 and later, they are a list of names and values.
 #[derive(Debug, Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "each entry of `extraArgs` needs a name and a value; put a number in quotes")]
 enum ExtraArgs {
     Map(BTreeMap<String, String>),
     List(Vec<ExtraArg>),
@@ -224,5 +224,8 @@ mod tests {
     fn invalid_kubeadm_config_is_reported() {
         let error = parse::<ClusterConfiguration>("data: {}").unwrap_err().to_string();
         assert!(error.contains("kubeadm-config"), "{error}");
+        let unquoted = "etcd: {local: {extraArgs: [{name: quota-backend-bytes, value: 8}]}}";
+        let error = yaml::read::<ClusterConfiguration>(unquoted).unwrap_err();
+        assert!(error.contains("put a number in quotes"), "{error}");
     }
 }

@@ -19,6 +19,9 @@ const SIGNS: [&str; 9] = [
     "\"error\":",
 ];
 
+/// kubeadm prints this after every error. Before 1.34, the error itself has none of the signs.
+const KUBEADMS_LAST_LINE: &str = "To see the stack trace";
+
 const MAX_QUOTE_CHARS: usize = 500;
 
 /// A shorter word would be found by chance.
@@ -122,7 +125,7 @@ impl Suspects {
 
 /// The line that says why a program has exited, without the prefixes of its log.
 fn reason(output: &str) -> String {
-    let lines: Vec<&str> = output.lines().collect();
+    let lines: Vec<&str> = output.lines().filter(|line| !line.starts_with(KUBEADMS_LAST_LINE)).collect();
     // Usage texts and stack traces are indented.
     let last = |sign: &str| {
         lines.iter().rposition(|line| line.starts_with(|c: char| !c.is_whitespace()) && line.contains(sign))
@@ -161,6 +164,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn quote_of_kubeadm_is_its_error_and_not_its_advice() {
+        let output = include_str!("../../../tests/fixtures/real/kubeadm/not-a-flag/stderr");
+        assert_eq!(reason(output), "unknown flag: --no-such-flag");
+    }
 
     macro_rules! recorded {
         ($name:literal) => {

@@ -7,7 +7,7 @@ before() {
   # Edit the Kubernetes objects first and the static pod manifests afterwards. The edit of etcd's
   # manifest restarts etcd, and the API server is then briefly unavailable.
   kubectl_ --namespace kube-system set resources deployment coredns --limits=memory=300Mi
-  kubectl_ --namespace kube-system patch deployment coredns --patch '{"spec": {"template": {"spec": {
+  kubectl_ --namespace kube-system patch deployment coredns --patch '{"spec": {"revisionHistoryLimit": 4, "template": {"spec": {
     "terminationGracePeriodSeconds": 7, "volumes": [{"name": "zones", "configMap": {"name": "zones", "optional": true}}],
     "containers": [{"name": "coredns", "volumeMounts": [{"name": "zones", "mountPath": "/zones"}]}]}}}}'
   kubectl_ --namespace kube-system patch deployment coredns --type json \
@@ -44,7 +44,7 @@ before() {
   client_stop > /dev/null 2>&1
   client_start > /dev/null
 }
-EDITS="--bind-address kept, --listen-metrics-urls kept, --quota-backend-bytes kept, env[HTTPS_PROXY] kept, env[NO_PROXY] kept, livenessProbe.failureThreshold kept, maxPods kept, ports kept, resources.limits.memory kept, terminationGracePeriodSeconds kept, volumeMounts[/zones] kept, volumes[zones] kept"
+EDITS="--bind-address kept, --listen-metrics-urls kept, --quota-backend-bytes kept, env[HTTPS_PROXY] kept, env[NO_PROXY] kept, livenessProbe.failureThreshold kept, maxPods kept, ports kept, resources.limits.memory kept, revisionHistoryLimit kept, terminationGracePeriodSeconds kept, volumeMounts[/zones] kept, volumes[zones] kept"
 
 # change_map NAME FILTER: changes a ConfigMap in kube-system with jq
 change_map() {
@@ -78,7 +78,7 @@ settings() {
   kubectl_ --namespace kube-system get deployment coredns \
     -o 'jsonpath={.spec.template.spec.containers[0].resources.limits.memory}{" for each of "}{.spec.replicas}{" CoreDNS pods\n"}'
   kubectl_ --namespace kube-system get deployment coredns -o 'jsonpath={..mountPath}' | grep -o /zones
-  kubectl_ --namespace kube-system get deployment coredns -o 'jsonpath={..terminationGracePeriodSeconds}{" s; "}{..ports[0:2].name}{"\n"}'
+  kubectl_ --namespace kube-system get deployment coredns -o 'jsonpath={..terminationGracePeriodSeconds}{" s; "}{.spec.revisionHistoryLimit}{" revisions; "}{..ports[0:2].name}{"\n"}'
   on cp1 grep -o 'failureThreshold: 9' /etc/kubernetes/manifests/etcd.yaml
   kubectl_ --namespace kube-system get configmap coredns -o 'jsonpath={.data.Corefile}' | grep -o 'cache [0-9]*'
   on cp1 sh -c 'tr "\0" "\n" < "/proc/$(pgrep --oldest kube-controller)/environ" | grep _PROXY | sort'
@@ -89,7 +89,7 @@ ok says the scheduler to others
 iptables says kube-proxy to others
 300Mi for each of 3 CoreDNS pods
 /zones
-7 s; dns own-tcp
+7 s; 4 revisions; dns own-tcp
 failureThreshold: 9
 cache 60
 HTTPS_PROXY=http://proxy.invalid:3128

@@ -10,6 +10,7 @@ before() {
   forget_the_target
   bad_settings
   bad_data
+  rejected_configuration
   lost_edit
   killed
 }
@@ -78,6 +79,13 @@ bad_data() {
   holds '[.refusals[].message] | any(names("podtemplates")) and any(names("coredns"))' < "$LOGS/data.json" || die "the refusals name other objects"
   etcdctl_ cp1 del "$DAMAGED"
   kubectl_ delete validatingadmissionpolicybinding,validatingadmissionpolicy,validatingwebhookconfiguration --all
+}
+
+rejected_configuration() {
+  config_map_edit kubeadm-config ClusterConfiguration 'sub("dataDir: /"; "dataDir: ")'
+  { planned --accept drift -o json || true; } | holds 'any(.refusals[]; .rule == "drift" and (.message | names("dataDir")))' ||
+    die "a kubeadm-config that kubeadm rejects can be accepted"
+  config_map_edit kubeadm-config ClusterConfiguration 'sub("dataDir: "; "dataDir: /")'
 }
 
 # No patch keeps an edit of kube-proxy. The plan knows this from the installed kubeadm, and the

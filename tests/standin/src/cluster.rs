@@ -585,7 +585,6 @@ fn put_addons(objects: &Objects, release: Release, nodes: usize) {
         "status": {"replicas": 2, "readyReplicas": 2, "updatedReplicas": 2},
     });
     let proxies = json!({
-        "spec": {"updateStrategy": {"type": "RollingUpdate"}},
         "status": {
             "desiredNumberScheduled": nodes, "updatedNumberScheduled": nodes, "numberReady": nodes,
             "numberAvailable": nodes,

@@ -1,4 +1,4 @@
-//! Finds an operator's edits to the pods of kubeadm's add-ons. kubeadm overwrites both workloads,
+//! Finds an operator's edits to the workloads of kubeadm's add-ons. kubeadm overwrites both,
 //! except for the number of replicas. It takes a patch only for `CoreDNS`.
 
 use std::sync::LazyLock;
@@ -23,24 +23,50 @@ static API_DEFAULTS: LazyLock<Value> = LazyLock::new(|| {
         "successThreshold": 1, "terminationGracePeriodSeconds": 30,
         "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "File",
         "timeoutSeconds": 1, "type": "",
+        "maxSurge": "25%", "progressDeadlineSeconds": 600, "revisionHistoryLimit": 10,
+        "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1},
     })
 });
 
-/// Compares an add-on's workload with `made`, which are the pods that the kubeadm of the minor
+/// kubeadm keeps the number of replicas, and the selector cannot change. A paused Deployment would
+/// never get its new version. Of the template, only the pods' specification is compared, because
+/// other programs write labels and annotations.
+const NOT_COMPARED: [&str; 4] = ["paused", "replicas", "selector", "template"];
+
+/// Compares an add-on's workload with `made`, which is the `spec` that the kubeadm of the minor
 /// version `kubeadm` writes.
 pub(super) fn compare(addon: &Addon, kubeadm: u16, mut made: Value, workload: &Value) -> Compared {
     let is_patchable = addon.name == COREDNS.name && kubeadm >= FIRST_PATCHABLE_MINOR;
     let fate = if is_patchable { EditFate::Kept } else { EditFate::Lost };
-    let mut found = workload.pointer("/spec/template/spec").cloned().unwrap_or_default();
+    let (found, mut edits) = (&workload["spec"], Vec::new());
+    add_api_defaults(&mut made, found);
+    let mut spec = differences(&made, found, &NOT_COMPARED, fate, &mut edits);
+    let [made, found] = [&made, found].map(|spec| spec.pointer("/template/spec").unwrap_or(&Value::Null));
+    let pods = differences_of_pods(made, found.clone(), fate, &mut edits);
+    spec.extend((!pods.is_empty()).then(|| ("template".to_owned(), json!({"spec": pods}))));
+    let patch = (is_patchable && !spec.is_empty()).then(|| Patch {
+        target: "corednsdeployment".to_owned(),
+        kind: PatchType::Strategic,
+        content: json!({"spec": spec}),
+    });
+    Compared { edits, patches: patch.into_iter().collect() }
+}
+
+/// Like [`differences`], for the specification of the pods.
+fn differences_of_pods(
+    made: &Value,
+    mut found: Value,
+    fate: EditFate,
+    edits: &mut Vec<Edit>,
+) -> Map<String, Value> {
     // While kubeadm converts the Corefile, it points the volume at a copy. That is nobody's edit.
     let volumes = found.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten();
     let keys = volumes.filter_map(|volume| volume.pointer_mut("/configMap/items/0/key"));
     keys.filter(|key| **key == "Corefile-backup").for_each(|key| *key = "Corefile".into());
-    add_api_defaults(&mut made, &found);
 
-    let (mut edits, mut containers) = (Vec::new(), Vec::new());
+    let mut containers = Vec::new();
     // The API server copies `serviceAccountName` to `serviceAccount`.
-    let mut patch = differences(&made, &found, &["containers", "serviceAccount"], fate, &mut edits);
+    let mut patch = differences(made, &found, &["containers", "serviceAccount"], fate, edits);
     let ours = made.pointer("/containers/0").unwrap_or(&Value::Null);
     let all = found.get("containers").and_then(Value::as_array).into_iter().flatten();
     // A renamed container would run beside kubeadm's, on the same ports.
@@ -52,7 +78,7 @@ pub(super) fn compare(addon: &Addon, kubeadm: u16, mut made: Value, workload: &V
             containers.extend((of_others == fate).then(|| theirs.clone()));
             continue;
         }
-        let mut own = differences(ours, theirs, &["image"], fate, &mut edits);
+        let mut own = differences(ours, theirs, &["image"], fate, edits);
         own.insert("name".to_owned(), ours["name"].clone());
         // kubeadm reads the add-on's version from the first container.
         containers.insert(0, own.into());
@@ -65,11 +91,7 @@ pub(super) fn compare(addon: &Addon, kubeadm: u16, mut made: Value, workload: &V
     if containers.iter().any(|container| *container != json!({"name": ours["name"]})) {
         patch.insert("containers".to_owned(), containers.into());
     }
-    let patch = (is_patchable && !patch.is_empty()).then(|| {
-        let content = json!({"spec": {"template": {"spec": patch}}});
-        Patch { target: "corednsdeployment".to_owned(), kind: PatchType::Strategic, content }
-    });
-    Compared { edits, patches: patch.into_iter().collect() }
+    patch
 }
 
 /// Makes `made` look as the API server has stored it, wherever `found` shows no edit.
@@ -125,7 +147,7 @@ mod tests {
     use liftlock_proto::v1::EditFate::{Kept, Lost};
 
     use super::*;
-    use crate::edits::baseline::pods_in;
+    use crate::edits::baseline::spec_in;
     use crate::kubeadm_addons::KUBE_PROXY;
 
     macro_rules! recorded {
@@ -134,16 +156,20 @@ mod tests {
         };
     }
 
-    /// Compares what a real kubeadm has printed with what a real API server has stored, after an edit.
     fn compared(addon: &Addon, kubeadm: u16, change: impl Fn(&mut Value)) -> Compared {
+        compared_spec(addon, kubeadm, |spec| change(&mut spec["template"]["spec"]))
+    }
+
+    /// Compares what a real kubeadm has printed with what a real API server has stored, after an edit.
+    fn compared_spec(addon: &Addon, kubeadm: u16, change: impl Fn(&mut Value)) -> Compared {
         let (printed, stored) = if addon.name == COREDNS.name {
             (recorded!("kubeadm/print-coredns"), recorded!("api/deployment-coredns"))
         } else {
             (recorded!("kubeadm/print-kube-proxy"), recorded!("api/daemonset-kube-proxy"))
         };
         let mut workload: Value = serde_json::from_str(stored).unwrap();
-        change(&mut workload["spec"]["template"]["spec"]);
-        compare(addon, kubeadm, pods_in(addon, printed).unwrap(), &workload)
+        change(&mut workload["spec"]);
+        compare(addon, kubeadm, spec_in(addon, printed).unwrap(), &workload)
     }
 
     fn fates(edits: &[Edit]) -> Vec<(&str, EditFate)> {
@@ -227,6 +253,25 @@ mod tests {
         });
         let limit = edit("resources.limits.memory", &json!("1Gi"), Lost, &json!("170Mi"));
         assert_eq!((edits, patches), (vec![limit], Vec::new()));
+    }
+
+    #[test]
+    fn update_strategy_is_an_edit_but_replicas_and_a_restart_are_not() {
+        let Compared { edits, patches } = compared_spec(&COREDNS, 33, |spec| {
+            spec["strategy"]["rollingUpdate"]["maxUnavailable"] = json!(0);
+            spec["replicas"] = json!(9);
+            spec["template"]["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/restartedAt": "now"});
+        });
+        assert_eq!(fates(&edits), [("strategy.rollingUpdate.maxUnavailable", Kept)]);
+        assert_eq!(
+            patches[0].content,
+            json!({"spec": {"strategy": {"rollingUpdate": {"maxUnavailable": 0}}}})
+        );
+        let faster = |spec: &mut Value| spec["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = json!(2);
+        assert_eq!(
+            fates(&compared_spec(&KUBE_PROXY, 33, faster).edits),
+            [("updateStrategy.rollingUpdate", Lost)]
+        );
     }
 
     #[test]

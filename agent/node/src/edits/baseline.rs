@@ -37,22 +37,23 @@ async fn written_for(host: &Host, kubeadm: KubernetesVersion) -> KubernetesVersi
     written.filter(|written| written.minor.saturating_add(1) == kubeadm.minor).unwrap_or(kubeadm)
 }
 
-/// The specification of an add-on's pods, with the image from `registry`.
-pub(super) async fn pods(
+/// The `spec` of an add-on's workload, with the image from `registry`.
+pub(super) async fn addon(
     host: &Host,
     kubeadm: KubernetesVersion,
     addon: &Addon,
     registry: &str,
 ) -> HostResult<Value> {
     let template = Template::Addon { name: addon.name, registry: registry.to_owned() };
-    pods_in(addon, &host.commands.render(kubeadm, &template).await?)
+    spec_in(addon, &host.commands.render(kubeadm, &template).await?)
 }
 
-/// Finds the specification of the pods in what kubeadm has printed.
-pub(super) fn pods_in(addon: &Addon, printed: &str) -> HostResult<Value> {
+/// Finds the workload's `spec` in what kubeadm has printed.
+pub(super) fn spec_in(addon: &Addon, printed: &str) -> HostResult<Value> {
     let objects = addon.printed_objects(printed)?;
-    let pods = objects.iter().find_map(|object| object.pointer("/spec/template/spec"));
-    pods.cloned().ok_or_else(|| HostError::Malformed {
+    let spec =
+        objects.iter().filter_map(|object| object.get("spec")).find(|spec| spec.get("template").is_some());
+    spec.cloned().ok_or_else(|| HostError::Malformed {
         what: format!("cannot look for edits of {}", addon.name),
         why: "kubeadm prints no workload for this add-on".to_owned(),
     })

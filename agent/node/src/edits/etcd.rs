@@ -1,6 +1,6 @@
 //! Finds changes in etcd's manifest. `kubeadm upgrade diff` does not compare this manifest.
 
-use liftlock_agent_host::{Host, HostResult};
+use liftlock_agent_host::{Host, HostError, HostResult};
 use liftlock_proto::image::{repository, tag};
 use liftlock_proto::v1::{Edit, EditFate};
 use liftlock_proto::version::KubernetesVersion;
@@ -75,23 +75,31 @@ pub async fn etcd_folder_refusal(
     kubeadm: KubernetesVersion,
     patched: bool,
 ) -> HostResult<Option<String>> {
-    let Some((made, found)) = manifests(host, kubeadm).await? else { return Ok(None) };
+    let (made, found) = match manifests(host, kubeadm).await {
+        Ok(Some(both)) => both,
+        Ok(None) => return Ok(None),
+        Err(error @ HostError::Command { .. }) => {
+            return Ok(Some(format!(
+                "it cannot write etcd's manifest from the ConfigMap kubeadm-config. Cause: {error}. Hint: Correct \
+                 the ConfigMap"
+            )));
+        }
+        Err(error) => return Err(error),
+    };
     let configuration = ClusterConfiguration::read(host).await?;
     let (now, after) = (folders(&found)?, folders_after_upgrade(&made, &found, &configuration, patched)?);
     let configured = configuration.etcd_data_dir().unwrap_or(ETCD_DATA);
-    let problem = if now != after {
-        format!("kubeadm would start it on {after}. Note: The cluster would lose data")
+    let (problem, other_way) = if now != after {
+        (format!("kubeadm would start it on {after}. Note: The cluster would lose data"), String::new())
     } else if now.data != configured && !host.files.exists(&host.layout.at(configured)).await? {
-        format!(
-            "kubeadm would fail to copy {configured}, which does not exist. Hint: Create {configured} as an \
-             empty folder"
-        )
+        let other_way = format!(". Hint: Or create {configured} as an empty folder");
+        (format!("kubeadm would fail to copy {configured}, which does not exist"), other_way)
     } else {
         return Ok(None);
     };
     Ok(Some(format!(
         "etcd keeps its data in {now}, but {problem}. Hint: Name the folders that etcd uses in the ConfigMap \
-         kubeadm-config (`etcd.local.dataDir` and `etcd.local.extraArgs`)"
+         kubeadm-config (`etcd.local.dataDir` and `etcd.local.extraArgs`){other_way}"
     )))
 }
 

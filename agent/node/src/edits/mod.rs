@@ -137,7 +137,7 @@ impl Edits {
                 _ if configuration.disables(addon.name) => continue,
                 Installed::ByKubeadm(found) => {
                     let registry = configuration.image_repository_of(addon.name);
-                    let made = baseline::pods(host, kubeadm, &addon, registry).await?;
+                    let made = baseline::addon(host, kubeadm, &addon, registry).await?;
                     addon::compare(&addon, kubeadm.minor, made, &found)
                 }
                 Installed::ByOther(sign) => {

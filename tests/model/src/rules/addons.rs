@@ -63,9 +63,10 @@ fn objects_from(name: &str, release: Release, registry: &str) -> [(String, Value
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata,
         "data": {"configuration": format!("for {image}")},
     });
+    let strategy = if name == "coredns" { "strategy" } else { "updateStrategy" };
     let workload = json!({
         "apiVersion": "apps/v1", "kind": kind, "metadata": metadata,
-        "spec": {"template": {"spec": pods}},
+        "spec": {strategy: {"type": "RollingUpdate"}, "template": {"spec": pods}},
     });
     [(config_map(name), settings), (self::workload(name), workload)]
 }
