@@ -38,12 +38,7 @@ async fn manifests(host: &Host, kubeadm: KubernetesVersion) -> HostResult<Option
 
 fn compare(made: &Value, found: &Value, configuration: &ClusterConfiguration) -> Compared {
     let [ours, theirs] = [made, found].map(|manifest| image(manifest).unwrap_or_default());
-    let mut compared = pod::compare(
-        "etcd",
-        &without_first_start(made),
-        &without_first_start(found),
-        &configuration.arguments("etcd"),
-    );
+    let mut compared = all_differences(made, found, configuration);
     compared.edits.retain(|edit| match edit.setting.as_str() {
         // A newer release of etcd is no edit: kubeadm never replaces it with an older one.
         "image" => repository(ours) != repository(theirs),
@@ -51,6 +46,11 @@ fn compare(made: &Value, found: &Value, configuration: &ClusterConfiguration) ->
         _ => tag(ours) == tag(theirs) || edit.fate() != EditFate::Lost || !edit.value.is_empty(),
     });
     compared
+}
+
+fn all_differences(made: &Value, found: &Value, configuration: &ClusterConfiguration) -> Compared {
+    let [made, found] = [made, found].map(without_first_start);
+    pod::compare("etcd", &made, &found, &configuration.arguments("etcd"))
 }
 
 fn image(manifest: &Value) -> Option<&str> {
@@ -117,7 +117,7 @@ fn folders_after_upgrade(
         return folders(made);
     }
     // Patches keep all volumes and mounts, but not all flags.
-    let Compared { edits, .. } = compare(made, found, configuration);
+    let Compared { edits, .. } = all_differences(made, found, configuration);
     let lost = edits.iter().filter(|edit| edit.fate() == EditFate::Lost && edit.setting.starts_with("--"));
     let mut after = found.clone();
     if let Some(command) = container(&mut after).and_then(|etcd| etcd["command"].as_array_mut()) {
@@ -266,6 +266,10 @@ mod tests {
             stays(REAL, &REAL.replace("--name=cp1", "--wal-dir=/var/lib/etcd/x"), "{}"),
             [true, false]
         );
+        let by_variable = REAL
+            .replace("    - --data-dir=/var/lib/etcd\n", "")
+            .replace("    image: ", "    env: [{name: ETCD_DATA_DIR, value: /var/lib/etcd/x}]\n    image: ");
+        assert_eq!(stays(&REAL.replace("/etcd:3.", "/etcd:4."), &by_variable, "{}"), [false, false]);
         for flag in ["data-dir", "wal-dir"] {
             let made = REAL.replace("--name=cp1", &format!("--name=cp1\n    - --{flag}=/x"));
             let configuration = format!("etcd: {{local: {{extraArgs: {{{flag}: /x}}}}}}");
