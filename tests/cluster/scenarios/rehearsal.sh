@@ -107,12 +107,17 @@ killed() {
   local pid
   rehearsed killed &
   within 120 "the API server in the sandbox" sandbox_runs cp1 kube-apiserver
+  pid=$(sandbox_runs cp1 kube-apiserver)
+  # A stopped server that listens never answers, so the agent dies in the middle of a request.
+  # shellcheck disable=SC2016 # the shell on the node expands this
+  on cp1 timeout 120 sh -c 'until cat /proc/$0/net/tcp* | grep -q ":192B .* 0A "; do sleep 0.05; done; kill -STOP $0' "$pid" ||
+    die "the API server in the sandbox does not listen"
+  # shellcheck disable=SC2016
+  within 10 "a request to the stopped server" on cp1 sh -c 'cat /proc/$0/net/tcp* | grep -q ":192B 01 "' "$pid"
   pid=$(on cp1 systemctl show --property MainPID --value liftlock-rehearsal)
-  on cp1 kill -STOP "$pid"
   ! on cp1 grep eth0 "/proc/$pid/net/dev" || die "the sandbox has the node's network"
   ! on cp1 touch "/proc/$pid/root/var/lib/etcd/x" || die "the sandbox can write to etcd's folder"
   on cp1 systemctl kill --signal KILL liftlock-agent
-  on cp1 kill -CONT "$pid"
   within 10 "the end of the sandbox" sandbox_has_ended
   ! on cp1 sh -c 'systemctl list-units --all; ctr --namespace k8s.io snapshots list; ls /tmp; cat /proc/mounts' | grep -E 'liftlock-rehearsal|process-0' ||
     die "the sandbox has left something behind"

@@ -7,6 +7,8 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use camino::{Utf8Path, Utf8PathBuf};
@@ -25,17 +27,22 @@ const OUTPUT_BYTES: u64 = 32 << 10;
 
 /// Answers requests until the standard input ends. Refuses all of them unless it is sealed off.
 pub fn run() -> Result<()> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let mut inside = Inside { runtime, children: Vec::new(), probes: BTreeMap::new() };
-    let (mut input, mut output) = (io::stdin().lock(), io::stdout().lock());
     check_seal().context("only the agent can start this process, in a sealed unit")?;
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let (requests, inbox) = mpsc::channel();
+    // A request to a server can hang. This thread must still notice at once that the agent has ended.
+    thread::spawn(move || Inside { runtime, children: Vec::new(), probes: BTreeMap::new() }.serve(&inbox));
+    let mut input = io::stdin().lock();
     loop {
-        let mut line = String::new();
+        let (mut line, mut bytes) = (String::new(), Vec::new());
         if input.read_line(&mut line)? == 0 {
             return Ok(());
         }
-        let answer = inside.answer(serde_json::from_str(&line)?, &mut input);
-        writeln!(output, "{}", json!(answer.map_err(|error| format!("{error:#}"))))?;
+        let request = serde_json::from_str(&line)?;
+        if let Request::Append { length, .. } = request {
+            input.by_ref().take(length).read_to_end(&mut bytes)?;
+        }
+        requests.send((request, bytes)).ok().context("the agent takes no more answers")?;
     }
 }
 
@@ -62,13 +69,20 @@ struct Inside {
 }
 
 impl Inside {
-    fn answer(&mut self, request: Request, input: &mut impl Read) -> Result<Value> {
+    /// Each request comes with the bytes that have followed it.
+    fn serve(mut self, inbox: &Receiver<(Request, Vec<u8>)>) -> io::Result<()> {
+        for (request, bytes) in inbox {
+            let answer = self.answer(request, &bytes);
+            writeln!(io::stdout(), "{}", json!(answer.map_err(|error| format!("{error:#}"))))?;
+        }
+        Ok(())
+    }
+
+    fn answer(&mut self, request: Request, bytes: &[u8]) -> Result<Value> {
         Ok(match request {
             Request::Ping => Value::Null,
-            Request::Append { path, length } => {
-                let mut bytes = Vec::new();
-                input.take(length).read_to_end(&mut bytes)?;
-                json!(append(&path, &bytes).with_context(|| format!("cannot write {path}"))?)
+            Request::Append { path, .. } => {
+                json!(append(&path, bytes).with_context(|| format!("cannot write {path}"))?)
             }
             Request::Find { folder, name } => json!(find(&folder, &name)?),
             Request::Remove { path } => json!(fs::remove_file(path)?),
