@@ -1,6 +1,7 @@
 //! Starts the target's kubelet with its future flags and configuration. It gets a kubeconfig that
 //! does not exist, so it ends before it looks at pods, cgroups or the container runtime.
 
+use camino::Utf8PathBuf;
 use liftlock_agent_node::edits::KUBELET_CONFIGURATION;
 use liftlock_agent_node::kubelet::{Settings, flags_in_environment_file};
 use liftlock_agent_node::{flags, yaml};
@@ -32,7 +33,7 @@ async fn try_check(stage: &Stage<'_>, rendered: &Rendered) -> Attempt<RehearsalC
     // The real kubelet may exit if another process opens its lock file.
     let mut own =
         ["bootstrap-kubeconfig", "lock-file", "exit-on-lock-contention"].map(str::to_owned).to_vec();
-    own.extend([format!("kubeconfig={NO_FILE}"), format!("cert-dir={}", in_sandbox("kubelet-pki"))]);
+    own.extend([format!("kubeconfig={NO_FILE}"), format!("cert-dir={}", copy_of_keys(stage, &now).await?)]);
     let [today, bare] =
         [&now.command, &vec![kubelet.clone()]].map(|command| on_node(with_flags(command, &own)));
 
@@ -68,6 +69,21 @@ async fn try_check(stage: &Stage<'_>, rendered: &Rendered) -> Attempt<RehearsalC
         }
     };
     Ok(RehearsalCheck { changes, ..check })
+}
+
+/// Returns a folder that the kubelet may write to, with the node's serving certificate if it has one.
+/// Otherwise the kubelet first generates RSA keys, which takes most of its time.
+async fn copy_of_keys(stage: &Stage<'_>, now: &Settings) -> Attempt<Utf8PathBuf> {
+    let (host, copy) = (stage.host, in_sandbox("kubelet-pki"));
+    let folder = host.layout.at(now.flag("cert-dir").unwrap_or("/var/lib/kubelet/pki"));
+    let read = async |name| Some((name, host.files.read(&folder.join(name)).await.ok()??));
+    // The kubelet refuses one of these files without the other.
+    if let Some(pair) = read("kubelet.crt").await.zip(read("kubelet.key").await) {
+        for (name, bytes) in <[_; 2]>::from(pair) {
+            stage.sandbox.append(&copy.join(name), &bytes).await?;
+        }
+    }
+    Ok(copy)
 }
 
 /// The upgrade removes those flags from kubeadm's file that today's kubeadm still writes, but the

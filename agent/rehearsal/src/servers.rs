@@ -74,7 +74,7 @@ pub(crate) async fn check(
             objects
         }
         Err(why) => {
-            checks.push(api_server.check_up_to(stage, "tls-cert-file", "accepts its flags").await);
+            checks.push(api_server.check_up_to(stage, "tls-cert-file", &[], "accepts its flags").await);
             not_rehearsed(STORED_OBJECTS, why)
         }
     };

@@ -18,6 +18,9 @@ use crate::{changes, servers};
 
 pub(crate) const ETCD: &str = "etcd";
 
+/// With a port, a component first generates RSA keys for it, which takes most of its time.
+const NO_PORT: &str = "secure-port=0";
+
 /// A static pod, as it runs now and as it will run.
 pub(crate) struct Component {
     pub(crate) name: &'static str,
@@ -39,9 +42,10 @@ pub(crate) async fn check(
         (required("kube-controller-manager").await?, required("kube-scheduler").await?);
     let (etcd, api_server) = (Component::read(stage, rendered, ETCD).await?, required(API_SERVER).await?);
 
-    let mut checks = vec![controllers.check_up_to(stage, "kubeconfig", "accepts its settings").await];
+    let mut checks =
+        vec![controllers.check_up_to(stage, "kubeconfig", &[NO_PORT], "accepts its settings").await];
     // The scheduler builds its profiles and their plug-ins before it writes its configuration.
-    let own = ["write-config-to=/dev/null", "secure-port=0"];
+    let own = ["write-config-to=/dev/null", NO_PORT];
     stage.announce(scheduler.name);
     let tried = stage.succeeds(&program(&scheduler.future, &own)).await.map(|_| "accepts its settings");
     let control = async { stage.succeeds(&program(&scheduler.now, &own)).await.map(drop) };
@@ -136,10 +140,18 @@ impl Component {
         Self { name, future: now.clone(), now, changes: Vec::new(), configured }
     }
 
-    /// Lets the component go as far as the file that `flag` names. `shown` says what that proves.
-    pub(crate) async fn check_up_to(&self, stage: &Stage<'_>, flag: &str, shown: &str) -> RehearsalCheck {
+    /// Lets the component go as far as the file that `flag` names, with the `other` flags replaced
+    /// too. `shown` says what that proves.
+    pub(crate) async fn check_up_to(
+        &self,
+        stage: &Stage<'_>,
+        flag: &str,
+        other: &[&str],
+        shown: &str,
+    ) -> RehearsalCheck {
         stage.announce(self.name);
-        let own = [format!("{flag}={NO_FILE}")];
+        let last = format!("{flag}={NO_FILE}");
+        let own = [other, &[&last]].concat();
         let (future, now) = (program(&self.future, &own), program(&self.now, &own));
         self.verdict(stage.misses_the_file(&future).await.map(|()| shown), &own, stage.misses_the_file(&now))
             .await

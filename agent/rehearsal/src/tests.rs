@@ -42,11 +42,12 @@ struct Script {
     fails: fn(&str) -> Option<Exit>,
     answers: fn(&str) -> Option<Result<Value, Denial>>,
     started: Arc<Mutex<Vec<String>>>,
+    written: Arc<Mutex<Vec<String>>>,
 }
 
 impl Default for Script {
     fn default() -> Self {
-        Self { fails: |_| None, answers: |_| None, started: Arc::default() }
+        Self { fails: |_| None, answers: |_| None, started: Arc::default(), written: Arc::default() }
     }
 }
 
@@ -59,7 +60,8 @@ impl Sandboxes for Script {
 
 #[async_trait]
 impl Sandbox for Script {
-    async fn append(&self, _: &Utf8Path, _: &[u8]) -> HostResult<()> {
+    async fn append(&self, path: &Utf8Path, _: &[u8]) -> HostResult<()> {
+        self.written.lock().unwrap().push(path.to_string());
         Ok(())
     }
 
@@ -273,4 +275,17 @@ fn kubelet_loses_an_obsolete_flag_only_from_the_file_of_kubeadm() {
          --cert-dir=/tmp/kubelet-pki --config=/tmp/kubelet.yaml"
     );
     assert_eq!(script.started("--node-ip"), expected);
+}
+
+#[test]
+fn kubelet_gets_the_serving_certificate_only_together_with_its_key() {
+    let copied = |files: &[(&str, &str)]| {
+        let script = Script::default();
+        assert!(script.rehearse(Role::Worker, None, files).iter().all(|check| check.verdict() == Passed));
+        script.written.lock().unwrap().iter().filter(|path| path.starts_with("/tmp/kubelet-pki/")).count()
+    };
+    let usual = [("/var/lib/kubelet/pki/kubelet.crt", "a"), ("/var/lib/kubelet/pki/kubelet.key", "b")];
+    assert_eq!((copied(&usual), copied(&usual[..1]), copied(&[])), (2, 0, 0));
+    let flag = ("/etc/default/kubelet", "KUBELET_EXTRA_ARGS=--cert-dir=/srv");
+    assert_eq!(copied(&[flag, ("/srv/kubelet.crt", "a"), ("/srv/kubelet.key", "b")]), 2);
 }
