@@ -136,6 +136,8 @@ pub struct UnitState {
     pub main_pid: u32,
     /// `ExecMainStartTimestampMonotonic`, microseconds since boot; 0 if the unit never started.
     pub started_monotonic_us: u64,
+    /// The time since then; zero if the unit never started.
+    pub age: Duration,
     /// The unit's `Description`. If the agent started the unit to run a command, this is the
     /// command line.
     pub description: String,

@@ -296,6 +296,8 @@ pub struct PodState {
     pub safe_to_evict: bool,
     /// Whether the pod has a `PersistentVolumeClaim`.
     pub has_claims: bool,
+    /// The longest period of the pod's readiness probes; `None` if it has none.
+    pub readiness_period: Option<Duration>,
     /// Whether the pod's phase is `Succeeded` or `Failed`.
     pub finished: bool,
     /// Whether the pod has a deletion timestamp.

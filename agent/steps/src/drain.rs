@@ -20,7 +20,7 @@ use super::api::retry_transient;
 use super::displaced::Displaced;
 use super::kubeadm_join::has_cluster_files;
 use super::waiting::{LOG_INTERVAL, NAMES, Progress, some_of};
-use super::{controllers, load_balancers, volumes};
+use super::{controllers, kubelet, load_balancers, volumes};
 
 /// How many evictions run at the same time.
 const MAX_CONCURRENT_EVICTIONS: usize = 32;
@@ -480,6 +480,7 @@ impl StepRunner for Drain {
         }
         if !pre.is_null() {
             load_balancers::leave(cx, &self.displaced, half).await?;
+            kubelet::wait_for_first_probes(cx, &going, half).await?;
         }
         if !going.is_empty() {
             controllers::wait_until_services_follow(cx, &going, half).await?;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::StepFailure;
-use liftlock_agent_host::{HostError, HostResult, Limits, NodeCondition, RuntimeEndpoint, UnitState};
+use liftlock_agent_host::{
+    HostError, HostResult, Limits, NodeCondition, PodState, RuntimeEndpoint, UnitState,
+};
 use liftlock_agent_node::backup::digest::FileDigest;
 use liftlock_agent_node::backup::index::Entry;
 use liftlock_agent_node::backup::{Backup, Folder, KUBELET_FILES};
@@ -22,6 +24,12 @@ const GRACE: Duration = Duration::from_secs(30);
 
 /// How long the agent waits for the Node to be Ready and to report the kubelet's version.
 const READY_WITHIN: Duration = Duration::from_mins(5);
+
+/// How long a kubelet takes from its start to its first probe, and from a probe to the pod's status.
+const PROBE_LAG: Duration = Duration::from_secs(5);
+
+/// A rarer probe is unlikely to fall into a drain.
+const LONGEST_PROBE_PERIOD: Duration = Duration::from_secs(30);
 
 pub(super) async fn state(cx: &Context) -> HostResult<UnitState> {
     cx.timed(TimeSpent::Child, cx.host.commands.unit_state("kubelet.service")).await
@@ -41,6 +49,26 @@ pub(super) async fn restart(cx: &Context) -> Result<(), StepFailure> {
          kubelet.service` on {}",
         state.active, cx.node
     )))
+}
+
+/// Waits, for at most `limit`, until a kubelet that has just restarted has probed these pods.
+///
+/// kubeadm 1.33 restarts the kubelet right before the drain. At a random moment in the first period
+/// of each readiness probe, the kubelet then reports the pod as not ready. If the workload's other
+/// pod is evicted by then, its Service has no endpoint. Nothing shows that this moment is still to come.
+pub(super) async fn wait_for_first_probes(
+    cx: &Context,
+    pods: &[PodState],
+    limit: Duration,
+) -> HostResult<()> {
+    let Some(period) = pods.iter().filter_map(|pod| pod.readiness_period).max() else { return Ok(()) };
+    let kubelet = state(cx).await?;
+    let left = (period.min(LONGEST_PROBE_PERIOD) + PROBE_LAG).saturating_sub(kubelet.age).min(limit);
+    if kubelet.main_pid != 0 && !left.is_zero() {
+        cx.reporter.waiting(cx.step, "waiting for the restarted kubelet to probe its pods");
+        cx.timed(TimeSpent::Wait, cx.host.clock.sleep(left)).await;
+    }
+    Ok(())
 }
 
 /// Stops the kubelet and then all containers.

@@ -371,10 +371,16 @@ impl Commands for NodeTwin {
     }
 
     async fn unit_state(&self, unit: &str) -> HostResult<UnitState> {
+        let now = self.world(|world| world.now());
         let state = |active: &str, main_pid, started_monotonic_us, description| UnitState {
             active: active.to_owned(),
             main_pid,
             started_monotonic_us,
+            age: if main_pid == 0 {
+                Duration::ZERO
+            } else {
+                now.saturating_sub(Duration::from_micros(started_monotonic_us))
+            },
             description,
         };
         let inactive = || state("inactive", 0, 0, String::new());

@@ -2,6 +2,7 @@
 //! from 1.19 on.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use liftlock_agent_host::{CORDONED_BY, CRI_SOCKET, MirrorPod, NodeState, PodState};
 use liftlock_proto::blocked::ON_BLOCKED;
@@ -203,11 +204,32 @@ pub(super) struct Pod {
 pub(super) struct PodSpec {
     pub(super) node_name: String,
     priority_class_name: String,
-    containers: Vec<Named>,
+    containers: Vec<Container>,
+    init_containers: Vec<Container>,
     volumes: Vec<Volume>,
 }
 
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Container {
+    name: String,
+    readiness_probe: Option<Probe>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Probe {
+    period_seconds: u32,
+}
+
 impl PodSpec {
+    /// An init container can have a probe if it is a sidecar.
+    fn readiness_period(&self) -> Option<Duration> {
+        let containers = self.containers.iter().chain(&self.init_containers);
+        let probes = containers.filter_map(|container| container.readiness_probe.as_ref());
+        probes.map(|probe| Duration::from_secs(probe.period_seconds.into())).max()
+    }
+
     pub(super) fn has_claims(&self) -> bool {
         self.volumes.iter().any(|volume| volume.claim().is_some())
     }
@@ -352,6 +374,7 @@ impl From<Pod> for PodState {
             empty_dir: spec.volumes.iter().any(Volume::is_empty_dir),
             safe_to_evict: metadata.is_safe_to_evict(&spec.volumes),
             has_claims: spec.has_claims(),
+            readiness_period: spec.readiness_period(),
             finished: status.is_finished(),
             terminating: metadata.deletion_timestamp.is_some(),
             namespace: metadata.namespace,
@@ -414,6 +437,8 @@ mod tests {
         let of = |start: &str| pods.iter().find(|pod| pod.name.starts_with(start)).unwrap();
         assert_eq!(of("coredns-").controller.as_deref(), Some("ReplicaSet"));
         assert_eq!(of("kube-proxy-").controller.as_deref(), Some("DaemonSet"));
+        assert_eq!(of("coredns-").readiness_period, Some(Duration::from_secs(10)));
+        assert_eq!(of("kube-proxy-").readiness_period, None);
         let static_pod = of("kube-apiserver-");
         assert_eq!((static_pod.controller.as_deref(), static_pod.mirror), (Some("Node"), true));
         let failed = of("upgrade-health-check-");

@@ -165,6 +165,7 @@ impl Units {
     pub(super) async fn state(&self, unit: &str) -> HostResult<UnitState> {
         let shown = self.show(unit).await?;
         Ok(UnitState {
+            age: shown.age(),
             active: shown.active,
             main_pid: shown.main_pid,
             started_monotonic_us: shown.started_monotonic_us,

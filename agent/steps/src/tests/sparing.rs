@@ -54,6 +54,28 @@ fn drain_is_blocked_if_a_replacement_never_becomes_ready() {
     assert_eq!(ready(&forced), 0);
 }
 
+// Invariant: DRAIN-6
+#[test]
+fn drain_waits_only_for_a_restarted_kubelet_to_probe_its_pods() {
+    let drain_s = |period_s: Option<u64>, kubelet_has_restarted: bool| {
+        let mut leased = with_app(2, 0, Duration::ZERO);
+        let clock = leased.twin.host("w1").clock;
+        leased.twin.drive(clock.sleep(Duration::from_mins(1))).done().unwrap();
+        let mut world = leased.twin.world();
+        world.cluster.add_pod("app", "w1", |pod| pod.readiness_period = period_s.map(Duration::from_secs));
+        let started = world.now();
+        if kubelet_has_restarted {
+            world.change("w1", |machine| machine.kubelet.as_mut().unwrap().started = started);
+        }
+        drop(world);
+        assert_eq!(leased.carry(&drain_step()), End::Done);
+        leased.since(started).as_secs()
+    };
+    let usual = drain_s(None, false);
+    let waits = [(None, true), (Some(10), false), (Some(10), true), (Some(3600), true)];
+    assert_eq!(waits.map(|(period_s, restarted)| drain_s(period_s, restarted) - usual), [0, 0, 15, 35]);
+}
+
 // Invariant: DRAIN-7
 #[test]
 fn pods_without_room_leave_at_once_and_come_back_after_the_uncordon() {
