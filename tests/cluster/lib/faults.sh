@@ -17,18 +17,22 @@ kubeadm_upgrades() {
 }
 
 # kill_between_renames NODE COMPONENT: kills the running kubeadm after it has moved the component's
-# manifest away and before it moves the new one in. strace stops kubeadm at the entry of the second
-# rename, makes the call fail and sends SIGKILL, so the result does not depend on timing.
+# manifest away and before it moves the new one in. strace does not let the first rename return, so
+# the result does not depend on timing. It cannot pick the second rename instead: strace counts
+# calls for each thread, and kubeadm may make the two calls on different threads.
 kill_between_renames() {
-  local pid
+  local pid tracer manifest=/etc/kubernetes/manifests/$2.yaml
   pid=$(kubeadm_upgrade_pid "$1") || die "kubeadm upgrade does not run on $1"
-  timeout 300 strace --follow-forks --attach "$pid" --output "$LOGS/strace.txt" --trace-path "/etc/kubernetes/manifests/$2.yaml" \
-    --trace rename,renameat,renameat2 --inject rename,renameat,renameat2:error=EIO:signal=SIGKILL:when=2 || true
-  # Check that the first rename returned and the second did not. The patterns also match a call that
-  # strace has split into two lines, which it does if another thread makes a call in between.
-  if ! grep -qE "\"/etc/kubernetes/manifests/$2\.yaml\"(\) += \?| <unfinished \.\.\.>)" "$LOGS/strace.txt" ||
-    grep -qE 'rename[a-z0-9]* resumed>.* = -?[0-9]' "$LOGS/strace.txt"; then
-    die "kubeadm on $1 was not killed between its renames of $2.yaml"
+  strace --follow-forks --attach "$pid" --output "$LOGS/strace.txt" --trace-path "$manifest" \
+    --trace rename,renameat,renameat2 --inject rename,renameat,renameat2:delay_exit=300s &
+  tracer=$!
+  within 300 "the first rename of $manifest on $1" test ! -e "/proc/$pid/root$manifest"
+  kill -KILL "$pid" || die "kubeadm on $1 ended before it moved $manifest"
+  # Otherwise strace would sit out the delay, and the killed kubeadm could not exit.
+  kill -KILL "$tracer" || true
+  wait "$tracer" || true
+  if ! grep -q kubeadm-backup-manifests "$LOGS/strace.txt" || grep -q kubeadm-upgraded-manifests "$LOGS/strace.txt"; then
+    die "kubeadm on $1 was not killed between its renames of $manifest"
   fi
 }
 
