@@ -1,7 +1,9 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="a DaemonSet breaks on the first worker during its upgrade, and later on the control plane: the second worker is untouched until both pods are repaired"
 CONTROL_PLANES=1 WORKERS=2
-POLICY=(--drain-timeout 60s)
+# The only API server has just been down. A worker's kubelet can need 90 s to watch its pods again,
+# and until then it ends no evicted pod.
+POLICY=(--drain-timeout 150s)
 ASKS_FIRST=yes
 
 before() {
