@@ -480,6 +480,8 @@ impl StepRunner for Drain {
         }
         if !pre.is_null() {
             load_balancers::leave(cx, &self.displaced, half).await?;
+            // kubeadm 1.33 restarts the kubelet right before the drain. A Service has no endpoint if
+            // one of its pods turns unready while the other one is evicted.
             kubelet::wait_for_first_probes(cx, &going, half).await?;
         }
         if !going.is_empty() {

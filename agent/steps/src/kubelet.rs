@@ -28,7 +28,7 @@ const READY_WITHIN: Duration = Duration::from_mins(5);
 /// How long a kubelet takes from its start to its first probe, and from a probe to the pod's status.
 const PROBE_LAG: Duration = Duration::from_secs(5);
 
-/// A rarer probe is unlikely to fall into a drain.
+/// An upgrade does not wait for a rarer probe, because every node would pay for it.
 const LONGEST_PROBE_PERIOD: Duration = Duration::from_secs(30);
 
 pub(super) async fn state(cx: &Context) -> HostResult<UnitState> {
@@ -53,9 +53,9 @@ pub(super) async fn restart(cx: &Context) -> Result<(), StepFailure> {
 
 /// Waits, for at most `limit`, until a kubelet that has just restarted has probed these pods.
 ///
-/// kubeadm 1.33 restarts the kubelet right before the drain. At a random moment in the first period
-/// of each readiness probe, the kubelet then reports the pod as not ready. If the workload's other
-/// pod is evicted by then, its Service has no endpoint. Nothing shows that this moment is still to come.
+/// Such a kubelet first reports every running pod as ready, also a broken one. At a random moment in
+/// the first period of each readiness probe, it reports the pod as not ready, also a healthy one.
+/// Nothing shows that this moment is still to come.
 pub(super) async fn wait_for_first_probes(
     cx: &Context,
     pods: &[PodState],

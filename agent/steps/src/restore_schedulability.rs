@@ -11,6 +11,7 @@ use liftlock_proto::v1::DrainPhase;
 
 use super::api::retry_transient;
 use super::displaced::Displaced;
+use super::kubelet;
 use super::mark::Mark;
 
 /// How long to wait, after an uncordon, for the node controller to remove the `unschedulable`
@@ -41,6 +42,14 @@ async fn uncordon(cx: &Context) -> HostResult<()> {
     Ok(())
 }
 
+/// The `DaemonSet` pods are the ones that have lived through the kubelet's restart. Their status
+/// proves nothing until the new kubelet has probed them.
+async fn wait_for_probes_of_daemon_sets(cx: &Context) -> HostResult<()> {
+    let mut pods = retry_transient(cx, || cx.host.kube.pods()).await?;
+    pods.retain(|pod| pod.controller.as_deref() == Some("DaemonSet"));
+    kubelet::wait_for_first_probes(cx, &pods, Duration::MAX).await
+}
+
 #[async_trait]
 impl StepRunner for RestoreSchedulability {
     /// A [`Mark`] records the recovery, because a pod that fails later does not undo it.
@@ -67,6 +76,7 @@ impl StepRunner for RestoreSchedulability {
         if displaced.is_empty() {
             return Ok(());
         }
+        wait_for_probes_of_daemon_sets(cx).await?;
         let recovered = self.displaced.wait_for_recovery(cx, DrainPhase::Upgraded, displaced).await;
         if let Err(HostError::Timeout { .. }) = recovered {
             // The node itself may be what breaks its pods, so it must not get more of them.

@@ -26,8 +26,9 @@ spec:
           image: liftlock.test/app:1
           imagePullPolicy: Never
           resources: {requests: {cpu: 50m}}
-          # The pod is ready while it serves this file of its node.
-          readinessProbe: {httpGet: {path: /host/works, port: 8080}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 1}
+          # The pod is ready while it serves this file of its node. The long period leaves time in
+          # which a restarted kubelet reports the broken pod as ready.
+          readinessProbe: {httpGet: {path: /host/works, port: 8080}, periodSeconds: 20, timeoutSeconds: 5, failureThreshold: 1}
           volumeMounts: [{name: host, mountPath: /www/host}]
       volumes: [{name: host, hostPath: {path: /srv/plug-in, type: DirectoryOrCreate}}]
 END
@@ -54,6 +55,8 @@ after() {
   liftlock status -o json | tee "$LOGS/status-halted.json"
   w2_now > "$LOGS/w2"
   damage cp1
+  kubectl_ --namespace network wait pod --selector app=plug-in --field-selector "spec.nodeName=$(named cp1)" \
+    --for condition=Ready=false --timeout=60s
   repair w1
   liftlock retry "$(named w1)"
   within 300 "w2 to wait for the DaemonSet" status_is '.reason | names("workloads-worse") and names("network/plug-in")'

@@ -115,6 +115,24 @@ fn node_fails_and_is_cordoned_again_if_its_daemon_set_pod_stays_unready() {
     assert_eq!(leased.carry(&UNCORDON), End::Done);
 }
 
+// Invariant: DRAIN-7
+#[test]
+fn node_is_not_done_before_its_restarted_kubelet_has_probed_the_daemon_sets() {
+    let uncordon_s = |period_s: Option<u64>| {
+        let mut leased = with_app(2, 0, Duration::ZERO);
+        assert_eq!(leased.carry(&drain_step()), End::Done);
+        let mut world = leased.twin.world();
+        let started = world.now();
+        world.change("w1", |machine| machine.kubelet.as_mut().unwrap().started = started);
+        world.cluster.pods.get_mut("kube-proxy-w1-3").unwrap().readiness_period =
+            period_s.map(Duration::from_secs);
+        drop(world);
+        assert_eq!(leased.carry(&UNCORDON), End::Done);
+        leased.since(started).as_secs()
+    };
+    assert_eq!([None, Some(10), Some(3600)].map(uncordon_s), [0, 15, 35]);
+}
+
 #[test]
 fn uncordoned_node_is_not_done_if_a_crash_has_cut_its_wait_short() {
     let mut leased = with_app(2, 1, Duration::from_secs(40));
