@@ -18,7 +18,7 @@ use crate::context::{Context, Reporter};
 use crate::journal::{Journal, JournalError};
 use crate::meter::Meter;
 use crate::step::{Observed, PreState, StepFailure, StepRunner};
-use crate::transition::{End, Event, Runs, StepState};
+use crate::transition::{End, Event, Runs, Spent, StepState};
 
 /// If crashes interrupt a step this many times in one lease, the step fails. The limit protects
 /// the disk: each interrupted `kubeadm upgrade` leaves another copy of etcd's data behind.
@@ -110,6 +110,9 @@ pub struct Engine {
     meter: Arc<Meter>,
     /// The monotonic time at which this engine was created, and the age of the lease at that time.
     began: (Duration, Duration),
+    /// If the lease is resumed: its earlier time that no step accounts for, such as a power cut. It
+    /// counts as waiting, because it is not Liftlock's overhead.
+    interrupted: Spent,
 }
 
 impl Engine {
@@ -119,7 +122,10 @@ impl Engine {
         let before = clock.unix_ms().saturating_sub(journal.header().granted_at_ms);
         let began = (clock.monotonic(), Duration::from_millis(before));
         let meter = Arc::new(Meter::new(Arc::clone(&gear.reporter)));
-        Self { journal, gear, meter, began }
+        let Spent { child_ms, wait_ms, snapshot_ms } = journal.state().spent();
+        let unaccounted = [child_ms, wait_ms, snapshot_ms].into_iter().fold(before, u64::saturating_sub);
+        let wait_ms = if journal.state().has_begun() { unaccounted } else { 0 };
+        Self { journal, gear, meter, began, interrupted: Spent { wait_ms, ..Spent::default() } }
     }
 
     /// Runs the lease to its end. An upgrade runs the steps in order. A rollback undoes the steps
@@ -257,7 +263,8 @@ impl Engine {
         let (from, before) = self.began;
         let lease = self.gear.host.clock.monotonic().saturating_sub(from).saturating_add(before);
         let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
-        let end = End { failure, lease_ms, spent: self.journal.state().spent(), blocked };
+        let end =
+            End { failure, lease_ms, spent: self.journal.state().spent().plus(self.interrupted), blocked };
         self.journal.append(self.gear.host.clock.unix_ms(), &Event::Ended(end.clone()))?;
         Ok(end)
     }

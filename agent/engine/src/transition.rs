@@ -171,6 +171,11 @@ impl From<&str> for Illegal {
 }
 
 impl State {
+    /// Whether the journal has a record about any step.
+    pub fn has_begun(&self) -> bool {
+        self.steps.iter().any(|step| step.state != StepState::Pending)
+    }
+
     /// Creates the initial state of a lease. `inherited` is the rollback data that steps saved
     /// during earlier leases of the same plan.
     pub fn new<'a>(

@@ -33,6 +33,8 @@ pub struct ClusterConfiguration {
     etcd: Etcd,
     dns: Addon,
     proxy: Addon,
+    cluster_name: Option<String>,
+    control_plane_endpoint: Option<String>,
     image_repository: Option<String>,
 }
 
@@ -40,6 +42,7 @@ pub struct ClusterConfiguration {
 #[serde(default)]
 struct Etcd {
     local: Option<Component>,
+    external: Option<Value>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -155,6 +158,18 @@ impl ClusterConfiguration {
     /// Reads the current configuration from the cluster.
     pub async fn read(host: &Host) -> HostResult<Self> {
         parse(&host.kube.config_map("kubeadm-config").await?.unwrap_or_default())
+    }
+
+    /// What to call the cluster: its name, or the host of its API if it has kubeadm's default name.
+    pub fn name(&self) -> Option<&str> {
+        let endpoint = self.control_plane_endpoint.as_deref();
+        let host = endpoint.map(|endpoint| endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host));
+        self.cluster_name.as_deref().filter(|name| *name != "kubernetes").or(host)
+    }
+
+    /// Whether etcd runs outside the control planes.
+    pub fn has_external_etcd(&self) -> bool {
+        self.etcd.external.is_some()
     }
 
     /// The extra flags of a component, in order. Each entry is a name and a value, such as

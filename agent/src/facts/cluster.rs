@@ -1,13 +1,11 @@
-//! Facts that a control plane reads about the cluster: etcd, the workloads of kube-system, and
-//! kubeadm-config.
+//! Facts that a control plane reads about the cluster: etcd, the health of workloads, and kured.
+//! `liftlock-agent-survey` reads the others.
 
-use liftlock_agent_host::{EtcdMember, Host, HostResult, Replicas};
+use liftlock_agent_host::{EtcdMember, Host, HostResult};
 use liftlock_agent_node::edits::FIRST_WITH_PATCHES;
 use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
 use liftlock_agent_node::static_pod::StaticPod;
-use liftlock_proto::v1::{
-    self, ArgumentFacts, EtcdFacts, EtcdMemberFacts, EtcdPinFacts, ExtraArgument, HealthFacts, WorkloadFacts,
-};
+use liftlock_proto::v1::{self, EtcdFacts, EtcdMemberFacts, EtcdPinFacts, HealthFacts};
 
 use super::or_unread;
 
@@ -67,18 +65,6 @@ fn quota_after_upgrade(configured: &[(String, String)], manifest: Option<&Static
     given.unwrap_or(DEFAULT_QUOTA_BYTES)
 }
 
-/// The workloads of kube-system whose pods are not all ready.
-pub(crate) async fn workloads(host: &Host) -> WorkloadFacts {
-    let found = host.kube.unready_system_workloads().await.map(|unready| {
-        let unready = unready.into_iter().map(|(name, Replicas { wanted, ready })| v1::Workload {
-            name,
-            pods: Some(v1::Replicas { wanted, ready }),
-        });
-        WorkloadFacts { unread: String::new(), unready: unready.collect() }
-    });
-    or_unread(found, |facts| &mut facts.unread)
-}
-
 /// The health of all workloads.
 pub(crate) async fn health(host: &Host) -> HealthFacts {
     let found = host.kube.workload_health().await.map(|all| match all.len() {
@@ -99,15 +85,6 @@ pub(crate) async fn kured(host: &Host) -> v1::KuredFacts {
     or_unread(found, |facts| &mut facts.unread)
 }
 
-/// The flags that kubeadm-config sets for the components of the control plane.
-pub(crate) async fn arguments(host: &Host) -> ArgumentFacts {
-    let found = ClusterConfiguration::read(host).await.map(|configuration| ArgumentFacts {
-        unread: String::new(),
-        arguments: extra_arguments(&configuration),
-    });
-    or_unread(found, |facts| &mut facts.unread)
-}
-
 /// The etcd release that is pinned in the `ConfigMap` `kubeadm-config`.
 pub(crate) async fn etcd_pin(host: &Host) -> EtcdPinFacts {
     let found = host.kube.etcd_pin().await.map(|pin| EtcdPinFacts {
@@ -116,14 +93,6 @@ pub(crate) async fn etcd_pin(host: &Host) -> EtcdPinFacts {
         replaced_by: pin.replaced_by.unwrap_or_default(),
     });
     or_unread(found, |facts| &mut facts.unread)
-}
-
-fn extra_arguments(configuration: &ClusterConfiguration) -> Vec<ExtraArgument> {
-    let of = |component: &'static str| {
-        let arguments = configuration.arguments(component).into_iter();
-        arguments.map(move |(flag, value)| ExtraArgument { component: component.to_owned(), flag, value })
-    };
-    ["kube-apiserver", "kube-controller-manager", "kube-scheduler"].into_iter().flat_map(of).collect()
 }
 
 #[cfg(test)]

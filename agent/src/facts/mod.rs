@@ -3,33 +3,29 @@
 
 use std::fmt::Display;
 
-use liftlock_agent_host::{Host, HostResult, Replicas, RunningContainer};
+use liftlock_agent_host::{Host, HostResult, RunningContainer};
 use liftlock_agent_node::edits::{Edits, diff};
 use liftlock_agent_node::resources::Resources;
 use liftlock_agent_node::{addons, control_plane_folders, edits};
+use liftlock_agent_survey::{self as survey, Api, or_unread};
 use liftlock_proto::image::tag;
 use liftlock_proto::machine::{MACHINE_ID, hash_machine_id};
-use liftlock_proto::v1::{self, ClusterFacts, ClusterNode, NodeFacts};
+use liftlock_proto::v1::{self, ClusterFacts, NodeFacts};
 use liftlock_proto::version::KubernetesVersion;
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 
-mod admission;
 mod api_server;
 pub(crate) mod certificates;
 mod cluster;
 mod json;
 mod kubelet;
 mod kubelet_state;
-mod labels;
 mod machine;
 pub(crate) mod objects;
 pub(crate) mod obstacles;
-mod removed_kinds;
-mod storage;
-mod webhooks;
 
 pub use json::as_json;
-pub use removed_kinds::REMOVED_KINDS;
+pub use liftlock_agent_survey::removed_kinds::REMOVED_KINDS;
 
 /// The errors that occurred while the agent read its facts.
 #[derive(Default)]
@@ -187,8 +183,7 @@ pub(crate) async fn not_joined(host: &Host) -> HostResult<bool> {
 }
 
 async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Option<ClusterFacts> {
-    let (version, nodes, dns) =
-        futures::join!(host.kube.kubeadm_config_version(), host.kube.nodes(), host.kube.cluster_dns());
+    let (version, nodes) = futures::join!(host.kube.kubeadm_config_version(), host.kube.nodes());
     // If the Nodes cannot be read, report no facts about the cluster at all. If any other fact
     // cannot be read, the remaining facts are still reported.
     let nodes = match nodes {
@@ -205,57 +200,28 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         Some(Err(error)) => Some(v1::EtcdFacts { unread: error.to_string(), ..v1::EtcdFacts::default() }),
     };
     let members = errors.note(members.transpose()).unwrap_or_default();
-    let (workloads, health, storage, kured, arguments, etcd_pin, stored, admission) = futures::join!(
-        cluster::workloads(host),
+    let api = Api::from(host);
+    let (surveyed, health, kured, etcd_pin, admission) = futures::join!(
+        survey::cluster(&api, &nodes),
         cluster::health(host),
-        storage::storage(host),
         cluster::kured(host),
-        cluster::arguments(host),
         cluster::etcd_pin(host),
-        removed_kinds::stored(host),
-        admission::admission(host, &nodes)
+        survey::admission::admission(&api, &nodes)
     );
     let voters = members.iter().filter(|member| !member.learner);
     let healthy =
         voters.clone().filter(|member| matches!(&member.status, Ok(status) if status.errors.is_empty()));
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-    let labels = labels::of_nodes(&nodes);
     let certificates =
         errors.note(control_plane_folders::certificates(host.files.as_ref(), &host.layout).await);
-    let (dns, dns_unread) = errors.note_with_message(dns);
     Some(ClusterFacts {
         kubeadm_config_version: errors.note(version.map(|version| version.to_string())),
         etcd_members: count(voters.count()),
         etcd_healthy_members: count(healthy.count()),
-        dns: dns.map(|Replicas { wanted, ready }| v1::Replicas { wanted, ready }),
-        dns_unread,
-        nodes: nodes
-            .into_iter()
-            .zip(labels)
-            .map(|(node, labels)| ClusterNode {
-                labels_left_out: labels.is_none(),
-                labels: labels.unwrap_or_default(),
-                name: node.name,
-                kubelet_version: node.kubelet_version,
-                control_plane: node.control_plane,
-                ready: node.ready,
-                unschedulable: node.unschedulable,
-                tainted: node.tainted,
-                container_runtime: node.container_runtime,
-                zone: node.zone,
-                on_blocked: node.on_blocked,
-            })
-            .collect(),
         etcd,
-        workloads: Some(workloads),
         health: Some(health),
-        storage: Some(storage),
         kured: Some(kured),
-        // The caller adds the objects that the coordinator has asked for.
-        objects: Vec::new(),
-        arguments: Some(arguments),
         etcd_pin: Some(etcd_pin),
-        stored: Some(stored),
         admission: Some(admission),
         // Ignore an error here, because only signed plans need the hashes of the cluster's CA. If
         // the hashes are missing, an operator gets an error when signing a plan.
@@ -263,6 +229,7 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
             .await
             .unwrap_or_default(),
         certificates: certificates.into_string(),
+        ..surveyed
     })
 }
 
@@ -286,16 +253,6 @@ fn agent_memory() -> u64 {
     let memory = ProcessRefreshKind::nothing().with_memory();
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, memory);
     system.process(pid).map_or(0, sysinfo::Process::memory)
-}
-
-/// Returns the facts. If they could not be read, returns empty facts with the reason in their field
-/// `unread`.
-fn or_unread<T: Default>(read: HostResult<T>, unread: fn(&mut T) -> &mut String) -> T {
-    read.unwrap_or_else(|error| {
-        let mut facts = T::default();
-        *unread(&mut facts) = error.to_string();
-        facts
-    })
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use liftlock_agent_node::etcd::description::describe;
 use liftlock_agent_node::invitation::{self, NotInvited};
 use liftlock_agent_node::new_pod_first;
 use liftlock_agent_node::protect::report;
+use liftlock_agent_survey::manifests;
 use liftlock_proto::frozen::UNKNOWN_QUESTION;
 use liftlock_proto::name::{FencingToken, NameError, NodeName};
 use liftlock_proto::plan::Role;
@@ -178,7 +179,13 @@ async fn reply(
     match kind {
         Kind::ListBackups(_) => Ok(ReplyKind::Backups(Inventory::take(host, node).await?.into())),
         Kind::DescribeEtcd(_) => Ok(ReplyKind::Etcd(describe(host).await)),
-        Kind::DescribeWorkloads(_) => Ok(ReplyKind::Workloads(within_limit(host.kube.workloads().await?)?)),
+        Kind::DescribeWorkloads(wanted) => {
+            let mut workloads = host.kube.workloads().await?;
+            if wanted.manifests {
+                workloads.manifests = Some(manifests::read(&host.into(), &wanted.removed_apis).await);
+            }
+            Ok(ReplyKind::Workloads(within_limit(workloads)?))
+        }
         Kind::DescribeReplicas(wanted) => {
             Ok(ReplyKind::Replicas(within_limit(host.kube.replicas(&wanted).await?)?))
         }

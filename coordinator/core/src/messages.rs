@@ -117,6 +117,7 @@ pub fn rollout(
         conduct: (!rollout.conduct.is_default()).then(|| rollout.conduct.clone().into()),
         held_until_ms: 0,
         held_since_ms: 0,
+        run: 0,
         membership: describe_membership(Membership::of(&rollout.plan)),
         document: rollout.document.clone().unwrap_or_default(),
         taint: String::new(),

@@ -41,6 +41,9 @@ pub struct Situation {
     /// Whether this is the first rollout of an upgrade path. Only the first rollout of a path
     /// causes a start notification.
     pub first_stop: bool,
+    /// When an operator last told the rollout to go on, such as with a retry, in milliseconds since
+    /// the Unix epoch; 0 if nobody has.
+    pub continued_at_ms: u64,
     /// The state of the rollout.
     pub state: State,
 }
@@ -78,6 +81,9 @@ pub struct NotifiedState {
     /// The notification topic that matched the rollout's state at the last check. `None` if that
     /// state needed no notification.
     topic: Option<Topic>,
+    /// [`Situation::continued_at_ms`] at the last check.
+    #[serde(default)]
+    continued_at_ms: u64,
 }
 
 impl NotifiedState {
@@ -95,9 +101,10 @@ impl NotifiedState {
     /// are not returned again. A blocked rollout is reported only after it has been blocked for
     /// `patience_ms` milliseconds.
     pub fn take_due_topics(&mut self, situation: &Situation, patience_ms: u64, now_ms: u64) -> Vec<Topic> {
-        let Situation { started_at_ms, first_stop, state } = *situation;
+        let Situation { started_at_ms, first_stop, continued_at_ms, state } = *situation;
         let is_new = started_at_ms > self.started_at_ms;
-        let before = self.topic.filter(|_| !is_new);
+        // A retry can fail again between two checks, so the same state can be news.
+        let before = self.topic.filter(|_| !is_new && continued_at_ms <= self.continued_at_ms);
         let topic = match state {
             State::Runs => None,
             State::Blocked { since_ms } => {
@@ -107,7 +114,7 @@ impl NotifiedState {
             State::NeedsDecision => Some(Topic::Decision),
             State::Ended { .. } => Some(Topic::End),
         };
-        *self = Self { started_at_ms, topic };
+        *self = Self { started_at_ms, topic, continued_at_ms };
         if matches!(state, State::Ended { at_ms } if now_ms.saturating_sub(at_ms) > MAX_ROLLOUT_AGE_MS) {
             return Vec::new();
         }
@@ -133,7 +140,18 @@ mod tests {
     const PATIENCE: u64 = 15 * MINUTE;
 
     fn rollout(started_at_ms: u64, state: State) -> Situation {
-        Situation { started_at_ms, first_stop: true, state }
+        Situation { started_at_ms, first_stop: true, continued_at_ms: 0, state }
+    }
+
+    #[test]
+    fn retry_that_fails_between_two_checks_is_reported() {
+        let halted = rollout(1, State::Halted);
+        let mut known = NotifiedState::from_now_on(Some(&halted), PATIENCE, 2);
+        let again = Situation { continued_at_ms: 3, ..halted };
+        assert_eq!(
+            [4, 5].map(|now_ms| known.take_due_topics(&again, PATIENCE, now_ms)),
+            [vec![Topic::Halt], vec![]]
+        );
     }
 
     /// Calls `known.take_due_topics` for each item of `moments`, and returns the notification

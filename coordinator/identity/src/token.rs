@@ -47,6 +47,10 @@ pub struct TokenRecord {
     /// created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The fingerprint of an SSH key with which the user logs in, as often as needed. Nobody gets
+    /// the secret of such a record, and it never expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ssh_key: Option<String>,
     /// True if an operator has revoked the token.
     pub revoked: bool,
 }
@@ -130,6 +134,7 @@ impl TokenRecord {
                 used_for,
                 signed_by,
                 created_by,
+                ssh_key: None,
                 revoked: false,
             },
         )

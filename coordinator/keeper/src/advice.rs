@@ -144,7 +144,7 @@ impl State {
             DrainPhase::Drained if uncordons => Next::Answer(Advice::default()),
             DrainPhase::Drained | DrainPhase::Upgraded => describe(String::new()),
             DrainPhase::Recovered if is_last_drain(rollout, node) => {
-                Next::Ask(Asked::DescribeWorkloads(v1::DescribeWorkloads {}))
+                Next::Ask(Asked::DescribeWorkloads(v1::DescribeWorkloads::default()))
             }
             DrainPhase::Recovered => Next::Answer(Advice::default()),
         })

@@ -47,12 +47,14 @@ pub struct Certified {
 }
 
 impl Keeper {
-    /// Issues a certificate to a client that has no valid one. The client either has a join token,
-    /// or is an agent whose certificate has expired. If the client uses a token, the keeper records
+    /// Issues a certificate to a client that has no valid one. The client has a join token or a
+    /// registered SSH key, or is an agent whose certificate has expired. If the client uses a token, the keeper records
     /// this use in the store before it returns the certificate.
     pub fn enroll(&self, request: &v1::EnrollRequest) -> Result<Certified> {
         let mut state = self.lock();
-        let certificate_pem = if request.expired_certificate_pem.is_empty() {
+        let certificate_pem = if !request.ssh_signature.is_empty() {
+            self.log_in(&mut state, request)?
+        } else if request.expired_certificate_pem.is_empty() {
             self.redeem_token(&mut state, request)?
         } else {
             self.replace_expired(&mut state, request)?
@@ -184,7 +186,7 @@ impl Keeper {
     /// Signs a certificate. Normally the certificate is valid from now on. But if the subject's
     /// earlier certificates were revoked within the current second, the new one becomes valid a
     /// second later. Without this delay, the revocation would also apply to the new certificate.
-    fn certify(
+    pub(super) fn certify(
         &self,
         state: &State,
         key: &CheckedRequest,

@@ -22,6 +22,9 @@ use super::{Keeper, State, findings};
 /// package lists.
 const LIMIT: Duration = Duration::from_mins(1);
 
+/// Facts of this age are as good as new ones for a list of the nodes.
+const FRESH: Duration = Duration::from_secs(3);
+
 pub(super) struct Reported {
     pub(super) facts: v1::NodeFacts,
     pub(super) at_ms: u64,
@@ -70,6 +73,36 @@ impl Keeper {
             self.facts_after_leases(LIMIT).await;
         }
         silent
+    }
+
+    /// If the state of the Nodes is outdated, asks the control planes for it, and the agents that
+    /// have reported an error. Waits at most `limit` for the answers.
+    pub async fn refresh_nodes(&self, limit: Duration) {
+        if self.cluster_facts_age().is_some_and(|age| age < FRESH) {
+            return;
+        }
+        let asked = {
+            let mut state = self.lock();
+            let mut nodes = state.connected();
+            let matters =
+                |reported: &Reported| reported.facts.control_plane || !reported.facts.errors.is_empty();
+            nodes.retain(|node| state.facts.get(node).is_some_and(matters));
+            PendingFactsRequest { number: state.ask(&nodes, false, 0), nodes }
+        };
+        self.wait_for_facts(&asked, limit).await;
+    }
+
+    /// How long ago a control plane has reported the state of the cluster; `None` if none has.
+    pub fn cluster_facts_age(&self) -> Option<Duration> {
+        let state = self.lock();
+        let reports = state.facts.values().filter(|reported| reported.facts.cluster.is_some());
+        let at_ms = reports.map(|reported| reported.at_ms).max()?;
+        Some(Duration::from_millis(self.clock.unix_ms().saturating_sub(at_ms)))
+    }
+
+    /// What to call the cluster; `None` if no control plane has reported a name.
+    pub fn cluster_name(&self) -> Option<String> {
+        non_empty(&self.lock().cluster()?.name)
     }
 
     /// Asks the agents for new facts, and does not wait for their answers.
@@ -202,8 +235,7 @@ impl State {
     /// All facts about the cluster, in the form that the core needs.
     pub(super) fn report(&self) -> ClusterReport {
         let connected: BTreeSet<NodeName> = self.connected();
-        let enrolled = self.saved.enrolled.keys().cloned().collect();
-        let mut report = ClusterReport { enrolled, ..ClusterReport::default() };
+        let mut report = ClusterReport::default();
         if let Some(cluster) = self.cluster() {
             // A control plane reports no etcd members in two cases: etcd is external, or the
             // control plane's own member is down. So etcd counts as external only if every
@@ -213,35 +245,9 @@ impl State {
                 cluster.etcd_members > 0 && connected.contains(name)
             };
             let etcd = self.newest_cluster_facts(members_known).unwrap_or(cluster);
-            report.cluster = cluster.kubeadm_config_version.parse().ok().map(|kubeadm_config_version| {
-                ControlPlaneReport {
-                    kubeadm_config_version,
-                    etcd_members: etcd.etcd_members,
-                    etcd_healthy_members: etcd.etcd_healthy_members,
-                    dns: findings::fact_unless_unread(
-                        &cluster.dns_unread,
-                        cluster.dns.map(findings::replicas),
-                    ),
-                    findings: findings::of_cluster(cluster, etcd, self.certificates()),
-                }
-            });
-            for node in &cluster.nodes {
-                let Ok(name) = node.name.parse::<NodeName>() else { continue };
-                report.nodes.entry(name).or_default().object = Some(NodeObject {
-                    kubelet_version: node.kubelet_version.parse().ok(),
-                    control_plane: node.control_plane,
-                    ready: node.ready,
-                    unschedulable: node.unschedulable,
-                    tainted: node.tainted,
-                    container_runtime: node.container_runtime.clone(),
-                    zone: non_empty(&node.zone),
-                    labels: (!node.labels_left_out).then(|| {
-                        node.labels.iter().map(|label| (label.key.clone(), label.value.clone())).collect()
-                    }),
-                    on_blocked: non_empty(&node.on_blocked),
-                });
-            }
+            report = cluster_report(cluster, etcd, self.certificates());
         }
+        report.enrolled = self.saved.enrolled.keys().cloned().collect();
         for (name, reported) in &self.facts {
             let facts = &reported.facts;
             if self.machine.as_ref().is_some_and(|machine| machine.is(name, &facts.machine)) {
@@ -258,6 +264,40 @@ impl State {
         }
         report
     }
+}
+
+/// Converts the facts about a cluster to a report without agents. The facts about etcd come from
+/// `etcd`. `certificates` is the folder with the certificates on the control planes.
+pub fn cluster_report(
+    cluster: &v1::ClusterFacts,
+    etcd: &v1::ClusterFacts,
+    certificates: &str,
+) -> ClusterReport {
+    let reported =
+        cluster.kubeadm_config_version.parse().ok().map(|kubeadm_config_version| ControlPlaneReport {
+            kubeadm_config_version,
+            etcd_members: etcd.etcd_members,
+            etcd_healthy_members: etcd.etcd_healthy_members,
+            dns: findings::fact_unless_unread(&cluster.dns_unread, cluster.dns.map(findings::replicas)),
+            findings: findings::of_cluster(cluster, etcd, certificates),
+        });
+    let mut report = ClusterReport { cluster: reported, ..ClusterReport::default() };
+    for node in &cluster.nodes {
+        let Ok(name) = node.name.parse::<NodeName>() else { continue };
+        report.nodes.entry(name).or_default().object = Some(NodeObject {
+            kubelet_version: node.kubelet_version.parse().ok(),
+            control_plane: node.control_plane,
+            ready: node.ready,
+            unschedulable: node.unschedulable,
+            tainted: node.tainted,
+            container_runtime: node.container_runtime.clone(),
+            zone: non_empty(&node.zone),
+            labels: (!node.labels_left_out)
+                .then(|| node.labels.iter().map(|label| (label.key.clone(), label.value.clone())).collect()),
+            on_blocked: non_empty(&node.on_blocked),
+        });
+    }
+    report
 }
 
 /// Converts the facts that an agent has reported to an [`AgentReport`].

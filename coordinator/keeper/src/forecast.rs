@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use liftlock_core::messages;
 use liftlock_core::plan::forecast::{Budget, Machine, PodGroup, Requests, Room, Workloads, forecast};
+use liftlock_core::plan::gates::stored_manifests;
 use liftlock_core::plan::path::Path;
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::rollout::conduct::Conduct;
@@ -27,10 +28,21 @@ impl Keeper {
     /// Returns the current workloads of the cluster, or the reason why they are unknown. Asks the
     /// control planes in turn until one of them answers. Changes nothing.
     pub async fn workloads(&self) -> Result<Workloads, String> {
+        self.describe_workloads(v1::DescribeWorkloads::default()).await
+    }
+
+    /// Like [`Self::workloads`], but also reads the stored manifests that this path could break.
+    pub async fn workloads_for(&self, path: &Path) -> Result<Workloads, String> {
+        let (from, to) = path.versions();
+        let removed_apis = stored_manifests::removed_apis(from, to);
+        self.describe_workloads(v1::DescribeWorkloads { manifests: from != to, removed_apis }).await
+    }
+
+    async fn describe_workloads(&self, wanted: v1::DescribeWorkloads) -> Result<Workloads, String> {
         let mut why = "no control plane has a connected agent".to_owned();
         let asked = self.lock().connected_control_planes();
         for node in asked {
-            match self.workloads_by(&node).await {
+            match self.workloads_by(&node, wanted.clone()).await {
                 Ok(workloads) => {
                     let state = self.lock();
                     let mut old_agents: BTreeSet<NodeName> = workloads.nodes.keys().cloned().collect();
@@ -45,23 +57,27 @@ impl Keeper {
     }
 
     /// Predicts how the rollout of an upgrade path will go. `workloads` is the result of
-    /// [`Keeper::workloads`]. Also returns the refusals of the gate `drain-will-halt`.
+    /// [`Keeper::workloads`]. Also returns the refusals of the gates that need the workloads.
     pub fn forecast(
         &self,
         path: &Path,
         conduct: &Conduct,
         workloads: Result<Workloads, String>,
     ) -> (v1::Forecast, Vec<Refusal>) {
+        let policy = &path.first.policy;
+        let manifests = workloads.iter().filter_map(|workloads| workloads.manifests.as_ref());
+        let mut refusals: Vec<Refusal> =
+            manifests.flat_map(|facts| stored_manifests::refusals(facts, path.versions(), policy)).collect();
         let met = workloads.map(|workloads| forecast(path, &workloads));
-        let refusals = met.as_ref().map(|met| met.refusals(&path.first.policy)).unwrap_or_default();
+        refusals.extend(met.iter().flat_map(|met| met.refusals(policy)));
         let windows = self.fit_into_windows(path, conduct).unwrap_or_default();
         let durations = durations(path, self.lock().saved.rollouts.values());
         let graceful_api_servers = self.lock().graceful_api_servers(path);
         (v1::Forecast { windows, graceful_api_servers, ..messages::forecast(met, durations) }, refusals)
     }
 
-    async fn workloads_by(&self, node: &NodeName) -> Result<Workloads> {
-        let asked = v1::Asked { kind: Some(Asked::DescribeWorkloads(v1::DescribeWorkloads {})) };
+    async fn workloads_by(&self, node: &NodeName, wanted: v1::DescribeWorkloads) -> Result<Workloads> {
+        let asked = v1::Asked { kind: Some(Asked::DescribeWorkloads(wanted)) };
         match self.ask(node, asked, LIMIT).await?.kind {
             Some(Kind::Workloads(description)) => Ok(workloads(description)),
             _ => Err(KeeperError::Agent(format!(
@@ -113,7 +129,7 @@ impl State {
 
 /// Converts a report about the cluster's pods to the types of the module `core`. Leaves out nodes
 /// with invalid names.
-pub(super) fn workloads(description: v1::WorkloadDescription) -> Workloads {
+pub fn workloads(description: v1::WorkloadDescription) -> Workloads {
     let names: Vec<Option<NodeName>> =
         description.nodes.iter().map(|node| node.name.parse::<NodeName>().ok()).collect();
     let pods = description.pods.into_iter().map(|group| pod_group(group, &names)).collect();
@@ -121,7 +137,7 @@ pub(super) fn workloads(description: v1::WorkloadDescription) -> Workloads {
     let nodes: BTreeMap<NodeName, Room> =
         rooms.filter_map(|(name, node)| Some((name?, room(node)))).collect();
     let budgets = description.budgets.into_iter().map(budget).collect();
-    Workloads { nodes, budgets, pods, ..Workloads::default() }
+    Workloads { nodes, budgets, pods, manifests: description.manifests, ..Workloads::default() }
 }
 
 fn room(node: v1::NodeRoom) -> Room {

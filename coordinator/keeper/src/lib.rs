@@ -72,6 +72,7 @@ mod removed_nodes;
 mod roles;
 mod sessions;
 mod soak;
+mod ssh_keys;
 mod tokens;
 
 #[cfg(test)]
@@ -80,7 +81,8 @@ mod tests;
 pub use catalogue::{CatalogueSource, Fetched};
 pub use certificates::Certified;
 pub use checkup::Installation;
-pub use facts::CoordinatorHost;
+pub use facts::{CoordinatorHost, cluster_report};
+pub use forecast::workloads;
 pub use hook_orders::HookOrder;
 pub use measurements::{Health, Measured};
 pub use orders::{Order, right_for};

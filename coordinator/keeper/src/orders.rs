@@ -33,6 +33,8 @@ use super::{Followed, Keeper, KeeperError, Result, State, reasons};
 pub enum Order {
     /// Do not start the upgrade of another node. Nodes that hold a lease finish their work.
     Pause,
+    /// Like `Pause`, with a reason that the status and the history show.
+    PauseBecause(String),
     /// Continue the rollout.
     Resume,
     /// End the rollout. Nodes that hold a lease finish their work.
@@ -45,12 +47,16 @@ pub enum Order {
     Rollback(Option<NodeName>),
 }
 
+/// The text in the history for a pause without a reason.
+pub(super) const PAUSED: &str = "the rollout is paused";
+
 impl Order {
     /// Returns the rollout event for this command. Also returns the kind and the text of its
     /// history record.
     fn event(&self, at_ms: u64) -> (Event, HistoryKind, String) {
         match self {
-            Self::Pause => (Event::Paused, HistoryKind::Paused, "the rollout is paused".to_owned()),
+            Self::Pause => (Event::Paused, HistoryKind::Paused, PAUSED.to_owned()),
+            Self::PauseBecause(reason) => (Event::Paused, HistoryKind::Paused, format!("{PAUSED}: {reason}")),
             Self::Resume => (Event::Resumed, HistoryKind::Resumed, "the rollout is resumed".to_owned()),
             Self::Abort => {
                 (Event::Aborted { at_ms }, HistoryKind::Aborted, "the rollout is aborted".to_owned())

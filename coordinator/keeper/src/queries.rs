@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_core::cluster::edits::Edit;
 use liftlock_core::cluster::{ClusterReport, MAX_RECONNECT_S};
-use liftlock_core::history::HistoryRecord;
+use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::messages::{self, Live};
 use liftlock_core::plan::catalogue::Catalogue;
 use liftlock_core::plan::gates::{ROLLOUT_ACTIVE, Verdict, When};
@@ -44,6 +44,27 @@ impl Keeper {
             })?,
         };
         Ok(state.rollout_message(number, rollout, now_ms))
+    }
+
+    /// One of the rollouts of `plan`. `run` counts them from 1, oldest first.
+    pub fn run_of(&self, plan: &PlanId, run: u32) -> Result<v1::Rollout> {
+        let state = self.lock();
+        let runs = || state.saved.rollouts.iter().filter(|(_, rollout)| rollout.plan.id == *plan);
+        let (_, (number, rollout)) = (1..).zip(runs()).find(|(own, _)| *own == run).ok_or_else(|| {
+            let runs = liftlock_core::counted(runs().count(), "run");
+            KeeperError::NotFound(format!(
+                "there is no run {run} of plan {plan}. Note: The coordinator knows {runs}"
+            ))
+        })?;
+        Ok(state.rollout_message(*number, rollout, state.soak_time_ms(self.clock.as_ref())))
+    }
+
+    /// When an operator last told a rollout to go on, in milliseconds since the Unix epoch; 0 if
+    /// nobody has.
+    pub fn continued_at_ms(&self) -> u64 {
+        use HistoryKind::{Resumed, Retried, RollbackOrdered};
+        let continues = |record: &&HistoryRecord| matches!(record.kind, Resumed | Retried | RollbackOrdered);
+        self.lock().saved.history.values().rfind(continues).map_or(0, |record| record.at_ms)
     }
 
     /// Lists every gate with its result for an upgrade to `target`. The default target is the
@@ -238,6 +259,18 @@ impl State {
         let held_until_ms = self.held_until_ms(newest, now_ms);
         let of_the_plan = |record: &&HistoryRecord| record.plan.as_ref() == Some(&rollout.plan.id);
         let history = || self.saved.history.values().filter(of_the_plan);
+        if rollout.phase() == Phase::Paused
+            && let Some(last) =
+                history().rfind(|record| matches!(record.kind, HistoryKind::Paused | HistoryKind::Resumed))
+            && last.kind == HistoryKind::Paused
+            && last.text != super::orders::PAUSED
+        {
+            let reasons = [last.text.as_str(), &message.reason];
+            message.reason =
+                reasons.into_iter().filter(|reason| !reason.is_empty()).collect::<Vec<_>>().join("; ");
+        }
+        let earlier = self.saved.rollouts.range(..=number);
+        let run = earlier.map(|(_, other)| u32::from(other.plan.id == rollout.plan.id)).sum();
         let progressed_at_ms = if newest { last_progress_ms(history()) } else { 0 };
         let halted_at_ms = if newest && matches!(rollout.phase(), Phase::Halted { .. }) {
             last_progress_ms(history().filter(|record| !record.kind.only_changes_settings()))
@@ -253,6 +286,7 @@ impl State {
         let expected_end_ms = if goes_on { self.expected_end_ms(rollout, progressed_at_ms) } else { 0 };
         let warnings = if newest { self.warnings(rollout) } else { Vec::new() };
         v1::Rollout {
+            run,
             plans,
             taint,
             held_until_ms,

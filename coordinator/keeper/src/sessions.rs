@@ -337,6 +337,10 @@ impl Keeper {
         let again = if report.attempt > 1 { format!(", attempt {}", report.attempt) } else { String::new() };
         let (kind, text) = match report.state() {
             v1::StepState::Started => (HistoryKind::StepStarted, format!("{node} started {step}{again}")),
+            // A step that only checks something has nothing to do if the check passes at once.
+            v1::StepState::Adopted if step.ends_with("-gate") || step.starts_with("verify-") => {
+                (HistoryKind::StepAdopted, format!("{node} completed {step}"))
+            }
             v1::StepState::Adopted => (
                 HistoryKind::StepAdopted,
                 format!("{node} skipped the step {step}, because it was already done"),

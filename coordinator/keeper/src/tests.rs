@@ -232,6 +232,7 @@ impl Coordinator {
 /// A certificate request in the format that current agents send.
 fn enrolment(id: &str, secret: &str, subject: &str, csr_der: &[u8]) -> v1::EnrollRequest {
     v1::EnrollRequest {
+        ssh_signature: String::new(),
         token_id: id.to_owned(),
         token_secret: secret.to_owned(),
         subject: subject.to_owned(),

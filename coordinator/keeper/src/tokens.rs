@@ -72,7 +72,7 @@ impl Keeper {
     }
 
     /// Creates a join token and adds it to `change`, which the caller must store.
-    fn add_token(
+    pub(super) fn add_token(
         &self,
         state: &State,
         change: &mut Change,

@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,13 +14,18 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::proxy::matcher::Matcher;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use liftlock_identity::files::{self, FileError};
 use liftlock_proto::causes::causes;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
+use tower::util::BoxCloneSyncService;
+use tower::{BoxError, ServiceExt as _};
 
 /// The maximum number of bytes to read from an HTTP error response.
 const MAX_ANSWER: usize = 4096;
@@ -31,7 +37,10 @@ const MIN_SECRET_CHARS: usize = 6;
 /// The maximum number of characters that are shown from the first line of an answer.
 const SHOWN: usize = 200;
 
-pub(crate) type HttpsClient = Client<HttpsConnector<HttpConnector>, String>;
+pub(crate) type HttpsClient = Client<HttpsConnector<Connector>, String>;
+
+/// Opens a connection to a server, directly or through a proxy.
+type Connector = BoxCloneSyncService<Uri, TokioIo<TcpStream>, BoxError>;
 
 /// The reason why a request has failed.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +92,30 @@ pub(crate) fn client(url: &Uri, ca_file: Option<&Path>) -> Result<HttpsClient, H
     };
     let is_http = url.scheme() == Some(&Scheme::HTTP);
     let builder = if is_http { builder.https_or_http() } else { builder.https_only() };
-    Ok(Client::builder(TokioExecutor::new()).build(builder.enable_http1().build()))
+    Ok(Client::builder(TokioExecutor::new())
+        .build(builder.enable_http1().wrap_connector(connector(url, &Matcher::from_env()))))
+}
+
+/// An https URL is reached through the proxy in `HTTPS_PROXY`, unless `NO_PROXY` names its host or
+/// the host is this machine.
+fn connector(url: &Uri, proxies: &Matcher) -> Connector {
+    let mut direct = HttpConnector::new();
+    direct.enforce_http(false);
+    let is_remote = url.scheme() == Some(&Scheme::HTTPS) && !url.host().is_some_and(is_loopback);
+    let Some(proxy) = proxies.intercept(url).filter(|_| is_remote) else {
+        return Connector::new(direct.map_err(BoxError::from));
+    };
+    let mut tunnel = Tunnel::new(proxy.uri().clone(), direct);
+    if let Some(login) = proxy.basic_auth() {
+        tunnel = tunnel.with_auth(login.clone());
+    }
+    Connector::new(tunnel.map_err(BoxError::from))
+}
+
+/// Whether a URL's host is this machine.
+pub fn is_loopback(host: &str) -> bool {
+    let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    address.map_or(host == "localhost", |address| address.is_loopback())
 }
 
 /// Reads a bearer token from a file that contains nothing else.
@@ -179,4 +211,30 @@ fn secrets(request: &Request<String>) -> Vec<String> {
         secrets.insert(0, path.to_owned());
     }
     secrets
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn https_request_goes_through_the_proxy_with_its_login() {
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxies = Matcher::builder().https(format!("http://a:b@{}", proxy.local_addr().unwrap())).build();
+        let url: Uri = "https://chat.example/hook".parse().unwrap();
+        let answer = async {
+            let (mut stream, mut asked) = (proxy.accept().await.unwrap().0, String::new());
+            while !asked.ends_with("\r\n\r\n") {
+                asked.push(stream.read_u8().await.unwrap().into());
+            }
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            asked
+        };
+        let (connected, asked) = tokio::join!(connector(&url, &proxies).oneshot(url.clone()), answer);
+        connected.unwrap();
+        assert!(asked.starts_with("CONNECT chat.example:443 ") && asked.contains("Basic YTpi"), "{asked}");
+    }
 }

@@ -104,9 +104,10 @@ impl Planned {
 }
 
 pub(crate) async fn run(context: &CliContext, args: ApplyArgs) -> Result<Exit, CliError> {
-    let (request, document) = args.wanted.request()?;
-    let to_version = request.to_version.clone();
+    let wanted = args.wanted.read()?;
     let mut client = context.connect_options.connect().await?;
+    let (request, document) = wanted.request(&mut client).await?;
+    let to_version = request.to_version.clone();
     let mut planned = Planned::ask(&mut client, request, document).await?;
     // A document must say what runs, so its options are never changed.
     if !args.wanted.is_document() {
@@ -161,9 +162,19 @@ impl StartArgs {
         question: String,
     ) -> Result<Exit, CliError> {
         let mut signing = None;
-        if let Some(signer) = self.signing.signer()? {
-            signer.check(context, &planned.signer_keys).await?;
+        if let Some(signer) =
+            self.signing.signer()?.or_else(|| self.signing.own_signer(context, &planned.signer_keys))
+        {
+            signer.check(&planned.signer_keys).await?;
+            signer.warn_of_expiry(&planned.view.conduct);
             signing = Some((signer, planned.proposal(&self.digests)?));
+        } else if !planned.signer_keys.is_empty() {
+            output::note(
+                "The agents run only signed plans. Without --sign KEY, the rollout waits for `liftlock approve`.",
+            );
+        }
+        if signing.is_none() {
+            self.digests.refuse_unsigned()?;
         }
         let Planned { order, view, .. } = planned;
         let answer = PlanAnswerView { with_commands: self.commands, ..view };
@@ -176,15 +187,18 @@ impl StartArgs {
             Format::Table => output::write_wrapped(&answer.table(context.paint))?,
             Format::Json | Format::Yaml => output::note(answer.table(context.error_paint).trim_end()),
         }
-        if let Some((_, proposal)) = &signing {
-            output::note(approve::describe_terms(proposal).trim_end());
+        if let Some((signer, proposal)) = &signing {
+            output::note(&format!(
+                "You sign with {signer}. {}",
+                approve::describe_terms(proposal).trim_end()
+            ));
         }
         if !self.confirm.yes {
             confirm(question).await?;
         }
         // Sign first, so that no rollout starts if the key does not work.
         let approval = match signing {
-            Some((signer, proposal)) => Some(signer.sign(context, proposal, Purpose::Raise).await?),
+            Some((signer, proposal)) => Some(signer.sign(proposal, Purpose::Raise).await?),
             None => None,
         };
         let mut rollout = client.apply(order).await?;

@@ -1,18 +1,20 @@
 //! `liftlock approve`, and the option `--sign` of the subcommands that start or roll back a
 //! rollout.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use liftlock_core::approval::{MAX_DIGESTS, Proposal};
+use liftlock_core::rollout::conduct::Conduct;
+use liftlock_core::rollout::window::openings;
 use liftlock_identity::clock::{Clock as _, SystemClock};
 use liftlock_identity::files;
 use liftlock_proto::checksums;
 use liftlock_proto::plan::Purpose;
 use liftlock_proto::printable;
 use liftlock_proto::v1::{self, ApproveRequest, GetProposalRequest, GetProposalResponse};
-use liftlock_trust::approval::{Signature, statement};
+use liftlock_trust::approval::{NAMESPACE, Signature, statement};
 use liftlock_view::View as _;
 use liftlock_view::plan::{PlanAnswerView, PlanView};
 use liftlock_view::rollout::RolloutView;
@@ -20,7 +22,7 @@ use liftlock_view::time::{format_timestamp, from_unix_ms};
 
 use crate::cli::CliContext;
 use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
-use crate::cli::connect::Client;
+use crate::cli::connect::{Client, newest_rollout};
 use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -31,14 +33,13 @@ use crate::cli::signing_key::SigningKey;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Signing")]
 pub(super) struct SignArgs {
-    /// Sign with this SSH key (Ed25519). If the key has a passphrase or is on a hardware token, add
-    /// it to ssh-agent first. For a key in ssh-agent, you can give the .pub file instead of the
-    /// private key.
+    /// Sign with this SSH key. For a key in ssh-agent, you can give the .pub file [default: your
+    /// --ssh-key, if the agents accept it].
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
     /// How long the signature is valid, from 1m (one minute) to 90d (90 days). If the signature
     /// expires, no other node is upgraded until you sign again.
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity, requires = "sign")]
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity)]
     valid_for: u32,
 }
 
@@ -50,7 +51,7 @@ pub(super) struct DigestArgs {
     /// File with package checksums, as sha256sum prints them. You sign the checksums together with
     /// the plan. Nodes then install a kubeadm, kubelet or kubectl package only if its checksum is
     /// in this file.
-    #[arg(long, value_name = "FILE", requires = "sign")]
+    #[arg(long, value_name = "FILE")]
     package_digests: Option<PathBuf>,
 }
 
@@ -90,11 +91,14 @@ fn validity(text: &str) -> Result<u32, String> {
 
 pub(crate) async fn run(context: &CliContext, args: ApproveArgs) -> Result<Exit, CliError> {
     let signer = args.signing.signer()?;
-    if signer.is_none() && !args.confirm.dry_run {
-        return Err(CliError::Usage(
+    let no_key = || {
+        CliError::Usage(
             "no signing key was given. Hint: Add --sign KEY. Hint: Or use --dry-run to only show the plan"
                 .to_owned(),
-        ));
+        )
+    };
+    if signer.is_none() && !args.confirm.dry_run && context.connect_options.own_key_file().is_none() {
+        return Err(no_key());
     }
     args.confirm.check()?;
     let mut client = context.connect_options.connect().await?;
@@ -130,8 +134,15 @@ pub(crate) async fn run(context: &CliContext, args: ApproveArgs) -> Result<Exit,
             "With --rollback, you allow nodes to undo this plan and to return to their earlier version.",
         );
     }
-    let Some(signer) = signer else { return Ok(Exit::Done) };
-    signer.check(context, &signer_keys).await?;
+    let Some(signer) = signer.or_else(|| args.signing.own_signer(context, &signer_keys)) else {
+        return if args.confirm.dry_run { Ok(Exit::Done) } else { Err(no_key()) };
+    };
+    signer.check(&signer_keys).await?;
+    if let Some(conduct) =
+        newest_rollout(&mut client).await?.and_then(|rollout| rollout.conduct).filter(|_| !args.rollback)
+    {
+        signer.warn_of_expiry(&conduct.try_into()?);
+    }
     if args.confirm.dry_run {
         return Ok(Exit::Done);
     }
@@ -143,7 +154,7 @@ pub(crate) async fn run(context: &CliContext, args: ApproveArgs) -> Result<Exit,
     if !args.confirm.yes {
         confirm(format!("Sign {what}? [y/N] ")).await?;
     }
-    let request = signer.sign(context, proposal, purpose).await?;
+    let request = signer.sign(proposal, purpose).await?;
     context.show(&RolloutView::from(client.approve(request).await?.into_inner()), args.output)
 }
 
@@ -153,9 +164,30 @@ impl SignArgs {
         let valid_for_ms = u64::from(self.valid_for) * 1000;
         self.sign.as_deref().map(|file| Ok(Signer { key: SigningKey::read(file)?, valid_for_ms })).transpose()
     }
+
+    /// The key with which the operator logs in, if it is one of the `accepted` fingerprints.
+    pub(super) fn own_signer(&self, context: &CliContext, accepted: &[String]) -> Option<Signer> {
+        let key =
+            context.connect_options.own_key().ok()?.filter(|key| accepted.contains(&key.fingerprint))?;
+        Some(Signer { key, valid_for_ms: u64::from(self.valid_for) * 1000 })
+    }
+}
+
+impl fmt::Display for Signer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.key.file.display().fmt(f)
+    }
 }
 
 impl DigestArgs {
+    /// Fails if there are digests, because they mean nothing without a signature.
+    pub(super) fn refuse_unsigned(&self) -> Result<(), CliError> {
+        match self.package_digests {
+            Some(_) => Err(CliError::Usage("--package-digests needs --sign KEY".to_owned())),
+            None => Ok(()),
+        }
+    }
+
     /// Adds the current time and the package digests to a proposal. Only the first signer of a plan
     /// sets these values.
     pub(super) fn set_terms(&self, proposal: &mut Proposal) -> Result<(), CliError> {
@@ -186,28 +218,43 @@ fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
 impl Signer {
     /// Fails if this signer's key cannot sign, or if no connected agent accepts the key. `accepted`
     /// has the fingerprints of the keys that the agents accept.
-    pub(super) async fn check(&self, context: &CliContext, accepted: &[String]) -> Result<(), CliError> {
+    pub(super) async fn check(&self, accepted: &[String]) -> Result<(), CliError> {
         if accepted.contains(&self.key.fingerprint) {
-            return self.key.check(context.ssh_agent.as_deref()).await;
+            return self.key.check().await;
         }
         Err(CliError::Refused(format!(
-            "no connected agent accepts signatures made with your key {}. Hint: Add the public key to \
-             `keys` under [signing] in /etc/liftlock/agent.toml on the nodes. Then restart liftlock-agent",
+            "no connected agent accepts signatures made with your key {}. Hint: Add it with `liftlock install \
+             --add-key KEY`. Hint: Or add it to `keys` under [signing] in /etc/liftlock/agent.toml on the nodes. \
+             Then restart liftlock-agent",
             self.key.fingerprint
         )))
+    }
+
+    /// Warns if a signature from now would expire before the next maintenance window opens.
+    pub(super) fn warn_of_expiry(&self, conduct: &Conduct) {
+        let (now, ends) =
+            (SystemClock.now(), from_unix_ms(SystemClock.unix_ms().saturating_add(self.valid_for_ms)));
+        let opens = openings(&conduct.windows, now).into_iter().map(|opening| opening.opens).min();
+        if opens > ends {
+            output::note(&format!(
+                "warning: your signature expires at {}, but the next maintenance window opens at {}. Hint: Use a \
+                 longer --valid-for",
+                format_timestamp(ends),
+                format_timestamp(opens)
+            ));
+        }
     }
 
     /// Signs a proposal, and returns the request that carries the signature to the coordinator. If
     /// the signature is for an upgrade, the caller must first check the proposal with [`review`].
     pub(super) async fn sign(
         &self,
-        context: &CliContext,
         proposal: Proposal,
         purpose: Purpose,
     ) -> Result<ApproveRequest, CliError> {
         let expires_at_ms = SystemClock.unix_ms().saturating_add(self.valid_for_ms);
         let text = statement(&proposal.root(), purpose, expires_at_ms);
-        let pem = self.key.sign(&text, context.ssh_agent.as_deref()).await?;
+        let pem = self.key.sign(NAMESPACE, &text).await?;
         let signature = Signature { purpose, expires_at_ms, pem };
         Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
     }
@@ -215,15 +262,11 @@ impl Signer {
     /// Signs the rollback of the current rollout. The caller does not need to call [`review`],
     /// because the first signer has reviewed the plans. Agents refuse to roll back a plan that
     /// nobody has signed.
-    pub(super) async fn approve_rollback(
-        &self,
-        context: &CliContext,
-        client: &mut Client,
-    ) -> Result<(), CliError> {
+    pub(super) async fn approve_rollback(&self, client: &mut Client) -> Result<(), CliError> {
         let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
-        self.check(context, &answer.signer_keys).await?;
+        self.check(&answer.signer_keys).await?;
         let proposal = Proposal::try_from(answer.proposal.unwrap_or_default())?;
-        client.approve(self.sign(context, proposal, Purpose::RollBack).await?).await?;
+        client.approve(self.sign(proposal, Purpose::RollBack).await?).await?;
         Ok(())
     }
 }

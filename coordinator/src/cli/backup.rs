@@ -50,7 +50,13 @@ pub(crate) async fn run(context: &CliContext, args: BackupArgs) -> Result<Exit, 
                 .to_owned(),
         ));
     }
-    let state_dir = place.state_dir()?;
+    // The identity that a coordinator keeps for its own machine leads to that coordinator's state.
+    let beside = context.connect_options.identity.as_deref().filter(|folder| folder.ends_with("operator"));
+    let beside = beside.and_then(Path::parent).filter(|state| own_ca(state).is_ok());
+    let state_dir = match beside {
+        Some(state) if place.config.is_none() && place.state_dir.is_none() => state.to_owned(),
+        _ => place.state_dir()?,
+    };
     let ca = own_ca(&state_dir)?;
     let configuration = files::read(place.config())?;
     if let (None, Some(named)) = (&configuration, &place.config) {

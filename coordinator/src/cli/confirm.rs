@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use clap::{Arg, Args};
 use liftlock_view::format::escape_control_chars;
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use tokio::task::spawn_blocking;
 
 use crate::cli::error::CliError;
@@ -62,6 +63,10 @@ pub async fn confirm(question: String) -> Result<(), CliError> {
 
 /// Asks a question on the terminal. Returns the answer without leading and trailing whitespace.
 pub async fn ask(question: String) -> Result<String, CliError> {
+    Ok(read_line(question).await?.trim().to_owned())
+}
+
+async fn read_line(question: String) -> Result<String, CliError> {
     let answer = spawn_blocking(move || {
         let mut stderr = io::stderr().lock();
         stderr.write_all(escape_control_chars(&question).as_bytes())?;
@@ -71,5 +76,16 @@ pub async fn ask(question: String) -> Result<String, CliError> {
     })
     .await
     .map_err(io::Error::other)??;
-    Ok(answer.trim().to_owned())
+    Ok(answer)
+}
+
+/// Asks for a password on the terminal, which does not show it.
+pub async fn ask_secretly(question: String) -> Result<String, CliError> {
+    let usual = tcgetattr(io::stdin()).map_err(io::Error::from)?;
+    let mut silent = usual.clone();
+    silent.local_flags = (usual.local_flags - LocalFlags::ECHO) | LocalFlags::ECHONL;
+    tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &silent).map_err(io::Error::from)?;
+    let answer = read_line(question).await;
+    tcsetattr(io::stdin(), SetArg::TCSANOW, &usual).map_err(io::Error::from)?;
+    Ok(answer?.trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -9,14 +9,18 @@ use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::{causes, find_cause};
 use liftlock_proto::message::without_hints;
 use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
-use liftlock_proto::v1::{GetRequest, Rollout};
+use liftlock_proto::v1::{EnrollRequest, GetRequest, Rollout};
 use liftlock_server::rpc::operators;
-use liftlock_trust::enrollment::{DialError, Identity, dial};
+use liftlock_trust::enrollment::{
+    CertificateRequest, DialError, EnrollmentError, Identity, Trust, dial, new_key, request_certificate,
+};
+use liftlock_trust::ssh;
 use liftlock_view::time::{format_timestamp, from_unix_ms};
 use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::cli::error::CliError;
+use crate::cli::signing_key::SigningKey;
 
 /// The client of the coordinator's operator service.
 pub type Client = OperatorServiceClient<Channel>;
@@ -27,7 +31,7 @@ pub const LOCAL_OPERATOR: &str = "/var/lib/liftlock-coordinator/operator";
 
 /// Where the command looks for the user's identity (key and certificates), and which coordinator it
 /// connects to.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct ConnectOptions {
     /// `--identity` or `LIFTLOCK_IDENTITY`.
     pub identity: Option<PathBuf>,
@@ -35,6 +39,10 @@ pub struct ConnectOptions {
     pub coordinator: Option<CoordinatorUrl>,
     /// `~/.config/liftlock`; `None` if the user has no home folder.
     pub own_folder: Option<PathBuf>,
+    /// `--ssh-key` or `LIFTLOCK_SSH_KEY`.
+    pub ssh_key: Option<PathBuf>,
+    /// `--ca` or `LIFTLOCK_CA`.
+    pub ca_sha256: Option<String>,
 }
 
 /// An identity, and the coordinator to connect to.
@@ -90,8 +98,82 @@ impl ConnectOptions {
         Ok(LoadedIdentity { folder, identity, coordinator })
     }
 
-    /// Connects to the coordinator.
+    /// The folder in which a login stores the identity.
+    pub(super) fn folder(&self) -> Result<&Path, CliError> {
+        self.identity.as_deref().or(self.own_folder.as_deref()).ok_or_else(|| {
+            CliError::Usage(
+                "cannot store the identity, because this user has no home folder. Hint: Give --identity DIR"
+                    .to_owned(),
+            )
+        })
+    }
+
+    /// The file of the user's SSH key: the one that is named, or else the one that a login has stored.
+    pub(super) fn own_key_file(&self) -> Option<PathBuf> {
+        let stored = || files::read(&self.folder().ok()?.join(SSH_KEY)).ok()?;
+        self.ssh_key.clone().or_else(|| Some(stored()?.trim_end_matches('\n').into()))
+    }
+
+    /// The user's SSH key; `None` if the user has none.
+    pub(super) fn own_key(&self) -> Result<Option<SigningKey>, CliError> {
+        self.own_key_file().as_deref().map(SigningKey::read).transpose()
+    }
+
+    /// Makes later commands use this SSH key.
+    pub(super) fn remember_key(&self, key: &SigningKey) -> Result<(), CliError> {
+        files::make_folder(self.folder()?)?;
+        let file = std::path::absolute(&key.file).unwrap_or_else(|_| key.file.clone());
+        Ok(files::write(&self.folder()?.join(SSH_KEY), &format!("{}\n", file.display()))?)
+    }
+
+    /// Gets a new certificate with a registered SSH key, and stores it.
+    pub(super) async fn log_in(&self, key: &SigningKey) -> Result<(), CliError> {
+        let (folder, earlier) = (self.folder()?, self.find().ok());
+        let coordinator = self.coordinator.as_ref().or(earlier.as_ref().map(|earlier| &earlier.coordinator));
+        let coordinator = coordinator.ok_or(CliError::NoCoordinator)?;
+        let trust = match (&self.ca_sha256, &earlier) {
+            (Some(hash), _) => Trust::CaSha256(hash.trim().to_ascii_lowercase()),
+            (None, Some(earlier)) => Trust::CaPem(earlier.identity.ca_pem.clone()),
+            (None, None) => {
+                return Err(CliError::Usage(
+                    "the coordinator's CA is unknown. Hint: Give --ca SHA256, as `liftlock token create --public-key` \
+                     has printed it"
+                        .to_owned(),
+                ));
+            }
+        };
+        // The key stays, so the folder's files fit together even if two commands log in at once.
+        let key_pem = match &earlier {
+            Some(earlier) => earlier.identity.key_pem.clone(),
+            None => new_key().map_err(EnrollmentError::Key)?,
+        };
+        let csr_der = CertificateRequest::for_key(&key_pem, "").map_err(EnrollmentError::Key)?.csr_der;
+        let ssh_signature = key.sign(ssh::LOGIN, &ssh::login_statement(&csr_der)).await?;
+        let request = EnrollRequest { csr_der, ssh_signature, ..EnrollRequest::default() };
+        let answer = request_certificate(coordinator, trust, request).await.map_err(|error| match error {
+            EnrollmentError::Refused { status, .. } => CliError::NotPermitted(status.message().to_owned()),
+            error => error.into(),
+        })?;
+        store(
+            folder,
+            &Identity { key_pem, certificate_pem: answer.certificate_pem, ca_pem: answer.ca_pem },
+            coordinator,
+        )
+    }
+
+    /// Whether the user has no certificate that is good for a while.
+    fn needs_login(&self) -> bool {
+        let ends_ms = self.find().and_then(|found| found.expires_at_ms());
+        ends_ms.is_err() || ends_ms.is_ok_and(|ends_ms| ends_ms < SystemClock.unix_ms() + RENEWAL_MS)
+    }
+
+    /// Connects to the coordinator. Logs in first if that is due, and the user has an SSH key.
     pub async fn connect(&self) -> Result<Client, CliError> {
+        if self.needs_login()
+            && let Some(key) = self.own_key()?
+        {
+            Box::pin(self.log_in(&key)).await?;
+        }
         let found = self.find()?;
         found.ensure_not_expired(SystemClock.unix_ms())?;
         let endpoint =
@@ -112,11 +194,15 @@ impl LoadedIdentity {
         &self.folder
     }
 
+    /// The owner of the identity's certificate, with the owner's rights.
+    pub(super) fn peer(&self) -> Result<Peer, CliError> {
+        Peer::of_pem(&self.identity.certificate_pem)
+            .map_err(|error| self.unusable(without_hints(&error.to_string())))
+    }
+
     /// The time at which the identity's certificate expires, in milliseconds since the Unix epoch.
     pub(crate) fn expires_at_ms(&self) -> Result<u64, CliError> {
-        let peer = Peer::of_pem(&self.identity.certificate_pem);
-        let peer = peer.map_err(|error| self.unusable(without_hints(&error.to_string())))?;
-        Ok(u64::try_from(peer.not_after_s).unwrap_or(0).saturating_mul(1000))
+        Ok(u64::try_from(self.peer()?.not_after_s).unwrap_or(0).saturating_mul(1000))
     }
 
     /// Fails if the identity's certificate has expired. Call this before you connect, because the
@@ -156,6 +242,19 @@ pub fn store(folder: &Path, identity: &Identity, coordinator: &CoordinatorUrl) -
     Ok(())
 }
 
+/// Removes the identity from a folder. The one in the coordinator's own state stays.
+pub(super) fn forget(folder: &Path) -> Result<(), CliError> {
+    let files = [SSH_KEY, CERTIFICATE, KEY, CA, COORDINATOR]
+        .into_iter()
+        .filter(|_| folder != Path::new(LOCAL_OPERATOR));
+    Ok(files.map(|file| folder.join(file)).try_for_each(|file| files::remove(&file))?)
+}
+
+/// A certificate is renewed this many milliseconds before it expires, so that it lasts for an upgrade.
+const RENEWAL_MS: u64 = 24 * 3_600_000;
+
+/// The file with the path of the user's SSH key.
+const SSH_KEY: &str = "ssh-key";
 const KEY: &str = "key.pem";
 const CERTIFICATE: &str = "cert.pem";
 const CA: &str = "ca.pem";
@@ -180,7 +279,7 @@ mod tests {
     use crate::cli::exit::Exit;
 
     fn connect_options(folder: &Path) -> ConnectOptions {
-        ConnectOptions { identity: Some(folder.to_owned()), coordinator: None, own_folder: None }
+        ConnectOptions { identity: Some(folder.to_owned()), ..ConnectOptions::default() }
     }
 
     struct At(u64);

@@ -43,7 +43,8 @@ async fn compare(context: &CliContext, spec: &Spec) -> Result<DiffView, CliError
     if let Some(running) = newest.filter(|rollout| rollout.ended_at_ms == 0) {
         return Ok(DiffView::against_rollout(spec, running.try_into()?)?);
     }
-    let NodesView(nodes) = client.list_nodes(ListNodesRequest { ask_anew: true }).await?.into_inner().into();
+    let NodesView(nodes) =
+        client.list_nodes(ListNodesRequest { ask_anew: true, refresh: false }).await?.into_inner().into();
     if nodes.is_empty() {
         return Err(CliError::NotFound(
             "cannot compare the UpgradePlan with the cluster, because the coordinator does not know of any \

@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::path::PathBuf;
 
+use liftlock_agent_survey::operator::OpenError;
 use liftlock_document::DocumentError;
 use liftlock_identity::files::FileError;
 use liftlock_proto::address::CoordinatorUrl;
@@ -29,7 +30,8 @@ pub enum CliError {
     /// None of the searched folders contains an identity (key and certificate). Each entry names a
     /// folder and says why it was skipped.
     #[error(
-        "found no identity (key and certificate) in {}. Hint: On the coordinator's machine, run this \
+        "found no identity (key and certificate) in {}. Hint: If Liftlock is not installed yet, run `liftlock install`. \
+         Hint: On the coordinator's machine, run this \
          command as root. Hint: On other machines, ask an administrator for a token (`liftlock token create \
          --operator NAME`). Then run `liftlock login --token-file FILE --coordinator URL`",
         .0.join(" or in ")
@@ -58,6 +60,9 @@ pub enum CliError {
         /// Why the identity cannot be used.
         why: String,
     },
+    /// The cluster's API cannot be reached with the operator's kubeconfig.
+    #[error(transparent)]
+    Cluster(#[from] OpenError),
     /// The coordinator's address is unknown.
     #[error(
         "the coordinator's address is unknown. Hint: Give --coordinator URL, such as https://10.0.0.5:7443"
@@ -126,7 +131,7 @@ pub enum CliError {
     /// The identity's certificate has expired.
     #[error(
         "your certificate in {} expired at {ended}. Hint: Get a new token from an administrator and run \
-         `liftlock login` again",
+         `liftlock login` again. Note: With `liftlock login --ssh-key KEY`, Liftlock renews the certificate by itself",
         folder.display()
     )]
     CertificateEnded {
@@ -223,11 +228,13 @@ impl CliError {
             Self::Refused(_) | Self::UnknownQuestion(_) => Exit::Refused,
             Self::ReaderGone => Exit::Done,
             Self::Unreachable { .. }
+            | Self::Cluster(OpenError::Unreachable { .. })
             | Self::Lost(_)
             | Self::Enrollment(EnrollmentError::Connect { .. } | EnrollmentError::NotNow { .. }) => {
                 Exit::Unreachable
             }
             Self::NotPermitted(_)
+            | Self::Cluster(OpenError::Unauthorized(_))
             | Self::CertificateEnded { .. }
             | Self::Enrollment(EnrollmentError::Refused { .. }) => Exit::NotPermitted,
             _ => Exit::Error,

@@ -222,7 +222,7 @@ async fn rehearse(client: &mut Client, backup: &Backup) -> Result<Snapshot, CliE
 /// Asks every control plane about its etcd member. Fails if any control plane does not answer. A
 /// restore must include every member, because a skipped member would keep its old data.
 async fn situation(client: &mut Client) -> Result<Situation, CliError> {
-    let nodes = client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes;
+    let nodes = client.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     let control_plane = |entry: &v1::NodeEntry| {
         let reported = entry.facts.as_ref().is_some_and(|facts| facts.control_plane);
         reported || entry.cluster_node.as_ref().is_some_and(|node| node.control_plane)

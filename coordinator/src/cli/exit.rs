@@ -28,6 +28,8 @@ pub enum Exit {
     /// `liftlock diff` failed to make the comparison. [`Exit::Error`] cannot be used here, because
     /// `liftlock diff` uses exit code 1 to report differences.
     NotCompared,
+    /// `liftlock check` found no problem, but some of its gates could not run.
+    Incomplete,
     /// The user pressed Ctrl-C while a subcommand followed a rollout or a log. The rollout
     /// continues.
     StoppedFollowing,
@@ -35,7 +37,7 @@ pub enum Exit {
 
 impl Exit {
     /// One variant for each exit code, in ascending order.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Done,
         Self::Error,
         Self::Usage,
@@ -44,6 +46,7 @@ impl Exit {
         Self::Unreachable,
         Self::NotPermitted,
         Self::NotCompared,
+        Self::Incomplete,
         Self::StoppedFollowing,
     ];
 
@@ -58,6 +61,7 @@ impl Exit {
             Self::Unreachable => 5,
             Self::NotPermitted => 6,
             Self::NotCompared => 7,
+            Self::Incomplete => 8,
             Self::StoppedFollowing => 130,
         }
     }
@@ -85,9 +89,12 @@ impl Exit {
                 "the rollout halted, was aborted or was rolled back. `liftlock backups verify` and \
                  `liftlock protect verify` also exit with this code if they find changed files"
             }
-            Self::Unreachable => "the coordinator does not answer",
+            Self::Unreachable => {
+                "the coordinator does not answer. For `liftlock check`: the API server does not"
+            }
             Self::NotPermitted => "your certificate has expired or does not permit this command",
             Self::NotCompared => "`liftlock diff` failed, and no other exit code applies",
+            Self::Incomplete => "`liftlock check` found no problem, but could not read all that it needs",
             Self::StoppedFollowing => {
                 "you stopped watching a rollout or its logs, for example with \
                  Ctrl-C. The rollout continues"

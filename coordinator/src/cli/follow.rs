@@ -137,7 +137,7 @@ impl<'a> Following<'a> {
     }
 
     async fn stream(&mut self, client: &mut Client) -> Result<Ended, CliError> {
-        let request = GetRequest { plan_id: self.plan.clone() };
+        let request = GetRequest { plan_id: self.plan.clone(), run: 0 };
         let mut rollouts = match client.watch(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => return Ok(Ended::Broken(status)),

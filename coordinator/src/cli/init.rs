@@ -149,8 +149,7 @@ fn difference(before: &str, after: &str) -> String {
 /// Waits until the coordinator answers. Connects with the key and certificate in the folder
 /// `operator`.
 async fn wait_for_coordinator(operator: &Path) -> Result<(), CliError> {
-    let connect_options =
-        ConnectOptions { identity: Some(operator.to_owned()), coordinator: None, own_folder: None };
+    let connect_options = ConnectOptions { identity: Some(operator.to_owned()), ..ConnectOptions::default() };
     let end = Instant::now() + STARTUP_TIMEOUT;
     loop {
         let Err(error) = ping_coordinator(&connect_options).await else { return Ok(()) };
@@ -167,7 +166,7 @@ async fn wait_for_coordinator(operator: &Path) -> Result<(), CliError> {
 }
 
 async fn ping_coordinator(connect_options: &ConnectOptions) -> Result<(), CliError> {
-    connect_options.connect().await?.list_nodes(ListNodesRequest { ask_anew: false }).await?;
+    connect_options.connect().await?.list_nodes(ListNodesRequest::default()).await?;
     Ok(())
 }
 

@@ -28,10 +28,13 @@ pub struct ManArgs {
 }
 
 /// Environment variables, each with its meaning.
-pub const ENVIRONMENT: [(&str, &str); 6] = [
+pub const ENVIRONMENT: [(&str, &str); 9] = [
+    ("KUBECONFIG", "the kubeconfig files for `check`, `install` and `uninstall`"),
+    ("LIFTLOCK_CA", "SHA-256 of the coordinator's CA; --ca overrides it"),
     ("LIFTLOCK_COORDINATOR", "URL of the coordinator; --coordinator overrides it"),
     ("LIFTLOCK_IDENTITY", "folder with your key and certificate; --identity overrides it"),
     ("LIFTLOCK_LOG", "level of the log messages, such as info or liftlock=debug"),
+    ("LIFTLOCK_SSH_KEY", "SSH key that logs in and signs; --ssh-key overrides it"),
     ("NO_COLOR", "if not empty, disables colours unless you give --color always"),
     ("SSH_AUTH_SOCK", "socket of the ssh-agent that --sign uses"),
     ("XDG_CONFIG_HOME", "folder that is used instead of ~/.config"),

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod backups;
 pub mod bundle;
 pub mod ca;
+pub mod check;
 pub mod completions;
 pub mod confirm;
 pub mod connect;
@@ -26,6 +27,8 @@ mod halts;
 pub mod hints;
 pub mod history;
 pub mod init;
+pub mod install;
+mod kubeconfig;
 pub mod login;
 pub mod logs;
 pub mod man;
@@ -51,6 +54,7 @@ pub mod schema;
 pub mod screen;
 mod signing_key;
 pub mod status;
+mod target;
 pub mod token;
 pub mod upgrade_agents;
 pub mod upgrade_options;
@@ -126,12 +130,19 @@ pub struct Globals {
     /// if that folder contains a certificate, otherwise /var/lib/liftlock-coordinator/operator].
     #[arg(long, global = true, value_name = "DIR", env = "LIFTLOCK_IDENTITY", help_heading = "Connection")]
     pub identity: Option<PathBuf>,
+    /// A registered SSH key. Liftlock logs in with it when needed, and signs with it if the agents
+    /// accept it [default: the key that `install` or `login` has stored].
+    #[arg(long, global = true, value_name = "KEY", env = "LIFTLOCK_SSH_KEY", help_heading = "Connection")]
+    pub ssh_key: Option<PathBuf>,
+    /// The SHA-256 of the coordinator's CA. Only the first login with an SSH key needs it.
+    #[arg(long, global = true, value_name = "SHA256", env = "LIFTLOCK_CA", help_heading = "Connection")]
+    pub ca: Option<String>,
     /// When to use colours; `auto` uses them on a terminal unless `NO_COLOR` is set.
     #[arg(long, global = true, value_enum, value_name = "WHEN", default_value_t = ColorChoice::Auto)]
     pub color: ColorChoice,
 }
 
-/// Returns hidden versions of the options `--coordinator` and `--identity`. They are for
+/// Returns hidden versions of the options for the connection. They are for
 /// subcommands that do not connect to a coordinator. Such subcommands accept these options, but
 /// ignore them.
 fn unused_connection() -> Vec<Arg> {
@@ -143,6 +154,22 @@ fn unused_connection() -> Vec<Arg> {
 /// The subcommands for operators.
 #[derive(Debug, Subcommand)]
 pub enum OperatorVerb {
+    /// Check whether a cluster is ready for a version, with nothing but a kubeconfig.
+    ///
+    /// This command runs the gates and the forecast of `liftlock plan`, as far as the Kubernetes API
+    /// can answer them. It needs no coordinator and no agent, and changes nothing.
+    #[command(args = unused_connection())]
+    Check(check::CheckArgs),
+    /// Install the coordinator, the agents and the signing keys over SSH.
+    ///
+    /// This command shows what is missing, asks, and does only that. Run it again to finish an
+    /// interrupted run, to add new nodes, or to change the signing keys.
+    Install(install::InstallArgs),
+    /// Remove the agents and the coordinator over SSH.
+    ///
+    /// This command is refused until the current rollout has ended. Backups, the history and the
+    /// configuration stay on the machines.
+    Uninstall(install::uninstall::UninstallArgs),
     /// Set up and start the coordinator on this machine.
     ///
     /// This command writes the name of this machine to /etc/liftlock/coordinator.toml and starts
@@ -194,7 +221,7 @@ pub enum OperatorVerb {
     /// Pause the rollout: finish the node upgrades that are in progress, and start no others.
     ///
     /// `liftlock resume` continues the rollout.
-    Pause(OutputArgs),
+    Pause(orders::PauseArgs),
     /// Resume a rollout that was paused or halted.
     ///
     /// If the rollout halted because a node failed, run `liftlock retry` instead. `liftlock status`
@@ -288,10 +315,10 @@ pub enum OperatorVerb {
     Page,
     /// Create, list and revoke join tokens.
     Token(token::TokenArgs),
-    /// Log in to the coordinator with a join token.
+    /// Log in to the coordinator with a join token or a registered SSH key.
     ///
     /// This command stores your key and your certificate on this machine. Set the coordinator's URL
-    /// with `--coordinator`. The token must be for an operator or a viewer.
+    /// with `--coordinator`. With --ssh-key, later commands renew the certificate by themselves.
     Login(login::LoginArgs),
     /// Start a simulated cluster on which you can try `liftlock`.
     ///
@@ -327,8 +354,6 @@ pub struct CliContext {
     pub dumb_terminal: bool,
     /// Whether the user has a graphical desktop, on which a browser can open a window.
     pub has_windows: bool,
-    /// The socket of ssh-agent, if the user has one.
-    pub ssh_agent: Option<PathBuf>,
 }
 
 impl CliContext {
@@ -342,6 +367,8 @@ impl CliContext {
             connect_options: ConnectOptions {
                 identity: globals.identity,
                 coordinator: globals.coordinator,
+                ssh_key: globals.ssh_key,
+                ca_sha256: globals.ca,
                 own_folder: config.map(|config| config.join("liftlock")),
             },
             paint: Paint::choose(globals.color, stdout().is_terminal(), no_color)
@@ -350,7 +377,6 @@ impl CliContext {
                 .with_columns(output::columns(stderr())),
             dumb_terminal: env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb"),
             has_windows: set("DISPLAY").or(set("WAYLAND_DISPLAY")).is_some(),
-            ssh_agent: set("SSH_AUTH_SOCK"),
         }
     }
 
@@ -365,6 +391,9 @@ impl CliContext {
 pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
     let context = CliContext::new(globals);
     let done = match verb {
+        OperatorVerb::Check(args) => Box::pin(check::run(&context, args)).await,
+        OperatorVerb::Install(args) => Box::pin(install::run(&context, args)).await,
+        OperatorVerb::Uninstall(args) => Box::pin(install::uninstall::run(&context, args)).await,
         OperatorVerb::Init(args) => init::run(args).await,
         OperatorVerb::Plan(args) => plan::run(&context, args).await,
         OperatorVerb::Gates(args) => gates::run(&context, args).await,

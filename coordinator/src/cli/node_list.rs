@@ -11,7 +11,7 @@ use crate::cli::error::CliError;
 
 /// The maximum size of a file with node names, in bytes. This is enough for 60,000 names of the
 /// maximum length.
-const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
+pub(super) const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// A list of node names without duplicates, in the order in which the user gave them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) fn parse_comma_separated(text: &str) -> Result<NodeList, NameError> {
 }
 
 /// Reads a file with one name in each line. `-` is standard input. Blank lines and lines that start
-/// with `#` are ignored.
+/// with `#` are ignored. Below a header such as `NAME STATUS`, the names are the first column.
 pub(super) fn read(path: &Path) -> Result<NodeList, CliError> {
     let content = document::content(path, MAX_FILE_BYTES, "a list of nodes")?;
     let list = parse(&content).map_err(|why| {
@@ -61,20 +61,38 @@ pub(super) fn read(path: &Path) -> Result<NodeList, CliError> {
 }
 
 fn parse(content: &[u8]) -> Result<NodeList, String> {
+    let Rows { has_header, lines } = rows(content)?;
+    let node = |(number, line): &(u32, String)| {
+        let first = columns(line).next().filter(|_| has_header).unwrap_or(line);
+        name(first).map_err(|error| format!("in line {number}, {error}"))
+    };
+    Ok(NodeList::of(lines.iter().map(node).collect::<Result<_, _>>()?))
+}
+
+/// The lines of a list of nodes, without its header, blank lines and comments.
+pub(super) struct Rows {
+    has_header: bool,
+    /// Each line with its number.
+    pub(super) lines: Vec<(u32, String)>,
+}
+
+pub(super) fn rows(content: &[u8]) -> Result<Rows, String> {
     let text = text_file::decode(content).map_err(|error| error.to_string())?;
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let mut nodes = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        let line = line.trim();
-        if !line.is_empty() && !line.starts_with('#') {
-            nodes.push(name(line).map_err(|error| format!("in line {number}, {error}"))?);
-        }
-    }
-    Ok(NodeList::of(nodes))
+    let lines = (1..).zip(text.lines().map(|line| line.trim().to_owned()));
+    let mut lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).peekable();
+    let header = lines
+        .next_if(|(_, line)| columns(line).next().is_some_and(|first| first.eq_ignore_ascii_case("name")));
+    Ok(Rows { has_header: header.is_some(), lines: lines.collect() })
+}
+
+/// The words of a line from a table or a spreadsheet.
+pub(super) fn columns(line: &str) -> impl Iterator<Item = &str> {
+    line.split(|c: char| c.is_whitespace() || "\"',;".contains(c)).filter(|word| !word.is_empty())
 }
 
 /// Parses one node name. The name may be in quotes, have capital letters, or start with `node/`.
-fn name(text: &str) -> Result<NodeName, NameError> {
+pub(super) fn name(text: &str) -> Result<NodeName, NameError> {
     let bare = text.trim_matches(|c: char| c.is_whitespace() || "\"',".contains(c)).to_lowercase();
     let name = bare.strip_prefix("node/").unwrap_or(&bare);
     name.parse::<NodeName>().map_err(|error| NameError { text: text.trim().to_owned(), ..error })
@@ -107,6 +125,13 @@ mod tests {
         let old_mac = "'cp1',\rw1.example.com";
         for content in [clean.as_bytes(), windows.as_bytes(), old_mac.as_bytes(), utf16.as_slice()] {
             assert_eq!(names(&parse(content).unwrap()), ["cp1", "w1.example.com"]);
+        }
+    }
+
+    #[test]
+    fn header_is_no_node() {
+        for table in ["NAME\ncp1\n", "NAME   STATUS\ncp1   Ready\n", "Name,Role\n\"cp1\",worker"] {
+            assert_eq!(names(&parse(table.as_bytes()).unwrap()), ["cp1"]);
         }
     }
 

@@ -3,11 +3,14 @@
 //! `rollback` first show what they will do, and ask for confirmation if there is a terminal.
 
 use clap::Args;
+use liftlock_identity::clock::{Clock as _, SystemClock};
 use liftlock_proto::name::NodeName;
+use liftlock_proto::plan::{OnFailure, Policy};
 use liftlock_proto::v1::preview_request::Order;
 use liftlock_proto::v1::{
-    AbortRequest, DrainOptions, EditRequest, PauseRequest, PreviewRequest, ResumeRequest, RetryRequest,
-    RollbackRequest, Rollout,
+    AbortRequest, DrainOptions, EditRequest, GetProposalRequest, GetRequest, NodePhase, PauseRequest,
+    PreviewRequest, Purpose, ResumeRequest, RetryRequest, RollbackRequest, Rollout, RolloutNode,
+    SignatureEntry,
 };
 use liftlock_view::paint::Paint;
 use liftlock_view::preview::{Preview, question};
@@ -15,7 +18,7 @@ use liftlock_view::rollout::RolloutView;
 use tonic::{Code, Response, Status};
 
 use crate::cli::CliContext;
-use crate::cli::approve::{SignArgs, Signer};
+use crate::cli::approve::SignArgs;
 use crate::cli::confirm::{can_ask, confirm};
 use crate::cli::connect::Client;
 use crate::cli::document::{self, DocumentArgs};
@@ -31,6 +34,19 @@ pub struct OrderArgs {
     /// this option.
     #[arg(short, long)]
     yes: bool,
+    /// Show what the command would do, and change nothing.
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Options of `pause`.
+#[derive(Debug, Args)]
+pub struct PauseArgs {
+    /// Why you pause the rollout. The status and the history show it.
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -115,8 +131,9 @@ pub struct EditArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn pause(context: &CliContext, args: OutputArgs) -> Result<Exit, CliError> {
-    show(context, context.connect_options.connect().await?.pause(PauseRequest {}).await?, args)
+pub(crate) async fn pause(context: &CliContext, args: PauseArgs) -> Result<Exit, CliError> {
+    let request = PauseRequest { reason: args.reason.unwrap_or_default() };
+    show(context, context.connect_options.connect().await?.pause(request).await?, args.output)
 }
 
 pub(crate) async fn resume(context: &CliContext, args: OrderArgs) -> Result<Exit, CliError> {
@@ -143,8 +160,10 @@ pub(crate) async fn retry(context: &CliContext, args: RetryArgs) -> Result<Exit,
 pub(crate) async fn rollback(context: &CliContext, args: RollbackArgs) -> Result<Exit, CliError> {
     let RollbackArgs { scope: Scope { node, named, cluster: _ }, order, signing } = args;
     let request = RollbackRequest { node: node.or(named).map(String::from).unwrap_or_default() };
-    order.carry_out(context, Order::Rollback(request), signing.signer()?).await?;
-    output::note("`liftlock status --watch` follows the rollback.");
+    order.carry_out(context, Order::Rollback(request), Some(&signing)).await?;
+    if !order.dry_run {
+        output::note("`liftlock status --watch` follows the rollback.");
+    }
     Ok(Exit::Done)
 }
 
@@ -167,24 +186,61 @@ fn show(context: &CliContext, answer: Response<Rollout>, args: OutputArgs) -> Re
 impl OrderArgs {
     /// Runs `order`, which is a command such as `abort` or `retry`. The function first prints a
     /// preview to standard error, and asks for confirmation if there is a terminal. If the command
-    /// is a rollback and `signer` is given, the function signs the rollback. It then sends the
+    /// is a rollback and there is a key, the function signs the rollback. It then sends the
     /// command to the coordinator and prints the rollout. Fails if the coordinator refuses.
     async fn carry_out(
-        self,
+        &self,
         context: &CliContext,
         order: Order,
-        signer: Option<Signer>,
+        signing: Option<&SignArgs>,
     ) -> Result<Exit, CliError> {
+        let mut signer = signing.map(SignArgs::signer).transpose()?.flatten();
         let mut client = context.connect_options.connect().await?;
         output::note(preview(&mut client, &order, context.error_paint).await?.trim_end());
+        if let (Order::Rollback(request), Some(signing), None) = (&order, signing, &signer)
+            && let Some(accepted) = keys_needed(&mut client, &request.node).await?
+        {
+            signer = signing.own_signer(context, &accepted);
+            output::note(&match &signer {
+                Some(signer) => format!("You sign the rollback with {signer}."),
+                None => UNSIGNED.to_owned(),
+            });
+        }
+        if self.dry_run {
+            return Ok(Exit::Done);
+        }
         if !self.yes && can_ask() {
             confirm(format!("{} [y/N] ", question(&order))).await?;
         }
         if let Some(signer) = signer {
-            signer.approve_rollback(context, &mut client).await?;
+            signer.approve_rollback(&mut client).await?;
         }
         show(context, send_order(&mut client, order).await?, self.output)
     }
+}
+
+const UNSIGNED: &str = "warning: this rollback will stop at the first upgraded node, because an operator must sign it. \
+                        Hint: Add --sign KEY. Hint: Or first run `liftlock approve --rollback --sign KEY`";
+
+/// If the rollback of `node` lacks a signature, returns the keys that can give it. An empty `node`
+/// stands for the whole cluster.
+async fn keys_needed(client: &mut Client, node: &str) -> Result<Option<Vec<String>>, CliError> {
+    let rollout = client.get(GetRequest::default()).await?.into_inner();
+    let policy = Policy::try_from(rollout.plan.and_then(|plan| plan.policy).unwrap_or_default())?;
+    let is_undone =
+        |one: &RolloutNode| one.phase() == NodePhase::Raised && (node.is_empty() || one.name == node);
+    if !rollout.nodes.iter().any(is_undone) {
+        return Ok(None);
+    }
+    // A coordinator that knows no signatures has no proposal.
+    let Ok(answer) = client.get_proposal(GetProposalRequest {}).await.map(Response::into_inner) else {
+        return Ok(None);
+    };
+    let covers = |entry: &SignatureEntry| {
+        entry.expires_at_ms > SystemClock.unix_ms()
+            && (entry.purpose() == Purpose::RollBack || policy.on_failure == OnFailure::RollBackCluster)
+    };
+    Ok(Some(answer.signer_keys).filter(|keys| !keys.is_empty() && !answer.signatures.iter().any(covers)))
 }
 
 /// Sends `order` to the coordinator. Returns the rollout as it is afterwards.

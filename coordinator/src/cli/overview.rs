@@ -21,14 +21,12 @@ use crate::cli::{CliContext, Globals, output, print_error};
 /// The text for a user who has no identity (key and certificate) yet. It lists the commands to run
 /// first.
 const START: &str = "
-To start, run as root on the coordinator's machine:
-  liftlock init                          set up and start the coordinator (without systemd: liftlock serve)
-  liftlock token create --nodes NAMES    print the command that connects the agent of each node
-  liftlock nodes                         show the nodes and their agents
-  liftlock plan VERSION                  show what an upgrade would do
-  liftlock apply VERSION                 upgrade the cluster
+To start, with a kubeconfig and SSH access to the nodes:
+  liftlock check VERSION                   show whether the cluster is ready; changes nothing
+  liftlock install --ssh USER --sign KEY   install the coordinator and the agents
+  liftlock apply VERSION                   upgrade the cluster
 
-On other machines, run `liftlock login` first. To try these commands without a cluster, run
+If Liftlock is installed already, run `liftlock login`. To try it without a cluster, run
 `liftlock playground`. `liftlock --help` lists all commands.";
 
 /// A line lists at most this many node names. If there are more nodes, it shows only their count.
@@ -56,7 +54,7 @@ pub async fn run(globals: Globals) -> Exit {
 
 async fn overview(context: &CliContext) -> Result<(), CliError> {
     let mut client = context.connect_options.connect().await?;
-    let request = ListNodesRequest { ask_anew: false };
+    let request = ListNodesRequest::default();
     let NodesView(nodes) = client.list_nodes(request).await?.into_inner().into();
     let rollout = newest_rollout(&mut client).await?.map(RolloutView::from);
     output::write_wrapped(&text(&nodes, rollout.as_ref(), Timestamp::now(), context.paint))
@@ -151,7 +149,7 @@ mod tests {
     }
 
     fn shown(nodes: Vec<v1::NodeEntry>, rollout: Option<v1::Rollout>) -> String {
-        let NodesView(nodes) = v1::ListNodesResponse { nodes }.into();
+        let NodesView(nodes) = v1::ListNodesResponse { nodes, age_s: 0 }.into();
         text(&nodes, rollout.map(RolloutView::from).as_ref(), Timestamp::UNIX_EPOCH, Paint::OFF)
     }
 

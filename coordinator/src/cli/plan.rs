@@ -36,18 +36,33 @@ pub struct PlanArgs {
 }
 
 pub(crate) async fn run(context: &CliContext, args: PlanArgs) -> Result<Exit, CliError> {
-    let (request, document) = args.wanted.request()?;
-    let (to_version, signer) = (request.to_version.clone(), args.signing.signer()?);
+    let (wanted, signer) = (args.wanted.read()?, args.signing.signer()?);
     let mut client = context.connect_options.connect().await?;
+    let (request, document) = wanted.request(&mut client).await?;
+    let to_version = request.to_version.clone();
     let mut planned = Planned::ask(&mut client, request, document).await?;
+    let signer = signer.or_else(|| args.signing.own_signer(context, &planned.signer_keys));
+    let needs_signatures = !planned.signer_keys.is_empty();
+    if signer.is_none() {
+        args.digests.refuse_unsigned()?;
+    }
     if args.rehearse {
-        rehearse::run(context, &client, &mut planned, signer.as_ref(), &args.digests).await?;
+        rehearse::run(&client, &mut planned, signer.as_ref(), &args.digests).await?;
     }
     let view = PlanAnswerView { with_commands: args.commands, ..planned.view };
     if view.plan.is_none() {
         return refuse(context, &upgrade_refused(&to_version), &view, args.output);
     }
-    show(context, &view, args.output)
+    show(context, &view, args.output)?;
+    if needs_signatures {
+        output::note(&match signer {
+            Some(signer) => {
+                format!("The agents run only signed plans. `liftlock apply` signs with {signer}.")
+            }
+            None => "The agents run only signed plans. Add --sign KEY to `liftlock apply`.".to_owned(),
+        });
+    }
+    Ok(Exit::Done)
 }
 
 /// Shows a plan, but does not apply it.

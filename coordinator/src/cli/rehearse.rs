@@ -18,14 +18,13 @@ use crate::cli::approve::{DigestArgs, Signer};
 use crate::cli::ask::{answer, ask};
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
-use crate::cli::{CliContext, output};
+use crate::cli::output;
 
 /// How many nodes download and rehearse at the same time.
 const AT_ONCE: usize = 50;
 
 /// Adds the results to the view. If they refuse the plan, the view loses the plan.
 pub(super) async fn run(
-    context: &CliContext,
     client: &Client,
     planned: &mut Planned,
     signer: Option<&Signer>,
@@ -44,7 +43,7 @@ pub(super) async fn run(
         ));
     }
     let approved = match signer {
-        Some(signer) => Some(sign(context, planned, signer, digests).await?),
+        Some(signer) => Some(sign(planned, signer, digests).await?),
         None if planned.signer_keys.is_empty() => None,
         None => {
             return Err(CliError::Refused(
@@ -93,16 +92,11 @@ pub(super) async fn run(
     Ok(())
 }
 
-async fn sign(
-    context: &CliContext,
-    planned: &Planned,
-    signer: &Signer,
-    digests: &DigestArgs,
-) -> Result<Approved, CliError> {
-    signer.check(context, &planned.signer_keys).await?;
+async fn sign(planned: &Planned, signer: &Signer, digests: &DigestArgs) -> Result<Approved, CliError> {
+    signer.check(&planned.signer_keys).await?;
     let proposal = planned.proposal(digests)?.only_to_rehearse();
     let mut approved = Approved::new(0, proposal.clone());
-    let signature = signer.sign(context, proposal, Purpose::Raise).await?.signature.unwrap_or_default();
+    let signature = signer.sign(proposal, Purpose::Raise).await?.signature.unwrap_or_default();
     let signature = Signature::try_from(signature)?;
     let received = signature.verify(&approved.root()).map(|signed| Received {
         operator: String::new(),

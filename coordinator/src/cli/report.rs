@@ -28,6 +28,10 @@ pub struct ReportArgs {
     /// The plan's id, as `liftlock history` shows it [default: the newest rollout].
     #[arg(value_name = "PLAN", default_value = "", hide_default_value = true, value_parser = plan_or_node::plan)]
     plan: String,
+    /// Which run of PLAN, counted from 1. A plan runs again if you apply it after an abort or a
+    /// rollback [default: the newest].
+    #[arg(long, value_name = "N", requires = "plan", value_parser = clap::value_parser!(u32).range(1..))]
+    run: Option<u32>,
     /// The HTML file to write; `-` is standard output.
     #[arg(short = 'o', long = "output", value_name = "FILE")]
     file: PathBuf,
@@ -39,7 +43,16 @@ pub(crate) async fn run(context: &CliContext, args: ReportArgs) -> Result<Exit, 
         output::check_file(&args.file)?;
     }
     let mut client = context.connect_options.connect().await?;
-    let message = masking::rollout(client.get(GetRequest { plan_id: args.plan }).await?.into_inner());
+    let request = GetRequest { plan_id: args.plan, run: args.run.unwrap_or_default() };
+    let message = masking::rollout(client.get(request).await?.into_inner());
+    match args.run {
+        Some(run) if run != message.run => return Err(CliError::OtherVersion),
+        None if message.run > 1 => output::note(&format!(
+            "This is run {} of its plan. `--run N` chooses an earlier one.",
+            message.run
+        )),
+        _ => {}
+    }
     let plan = PlanView::from(Plan::try_from(message.plan.clone().unwrap_or_default())?);
     let rollout = RolloutView::from(message);
     let request = HistoryRequest { plan_id: rollout.plan.clone(), ..HistoryRequest::default() };

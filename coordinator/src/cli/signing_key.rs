@@ -1,31 +1,25 @@
-//! Signs with an operator's SSH key. A key that needs a passphrase or a hardware token must be
-//! loaded into ssh-agent.
+//! Signs with an operator's SSH key. Liftlock itself signs only with an Ed25519 key that has no
+//! passphrase. For every other key, ssh-agent signs if it has the key, and otherwise `ssh-keygen`,
+//! which can ask for a passphrase or a touch.
 
 use std::fmt::Display;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use liftlock_identity::files;
-use liftlock_trust::approval::{NAMESPACE, fingerprint};
-use ssh_key::{Algorithm, HashAlg, LineEnding, PrivateKey, PublicKey, Signature, SshSig};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixStream;
+use liftlock_trust::ssh::fingerprint;
+use ssh_key::{Algorithm, HashAlg, LineEnding, PrivateKey, PublicKey};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
 
 use crate::cli::error::CliError;
 
-/// Message types of the ssh-agent protocol.
-const LIST_KEYS: u8 = 11;
-const SIGN_REQUEST: u8 = 13;
-const SIGN_RESPONSE: u8 = 14;
-
-/// The maximum size of an answer from ssh-agent, in bytes. OpenSSH has the same limit.
-const LARGEST_ANSWER: u32 = 256 * 1024;
-
 /// An operator's key.
 pub(super) struct SigningKey {
-    file: PathBuf,
-    public: PublicKey,
-    /// The private key; `None` if only ssh-agent can sign with this key.
+    pub(super) file: PathBuf,
+    pub(super) public: PublicKey,
+    /// The private key; `None` if the file has only the public one.
     private: Option<PrivateKey>,
     /// The key's fingerprint: `SHA256:…`.
     pub(super) fingerprint: String,
@@ -35,86 +29,59 @@ impl SigningKey {
     /// Reads a file with an OpenSSH private or public key.
     pub(super) fn read(file: &Path) -> Result<Self, CliError> {
         let unusable =
-            |why: &str| CliError::Usage(format!("cannot sign with {}. Cause: {why}", file.display()));
+            |why: &str| CliError::Usage(format!("cannot use the key {}. Cause: {why}", file.display()));
         let text = files::read(file)?.ok_or_else(|| CliError::NoFile(file.to_owned()))?;
         let private = PrivateKey::from_openssh(text.trim()).ok();
         let public = match &private {
             Some(private) => private.public_key().clone(),
+            None if text.contains("PRIVATE KEY") => {
+                return Err(unusable(
+                    "the private key is not in OpenSSH's format. Hint: Give its .pub file instead. Hint: Or \
+                     convert the key with `ssh-keygen -p -f KEY`",
+                ));
+            }
             None => PublicKey::from_openssh(text.trim()).map_err(|_| {
-                unusable(
-                    "the file is not an Ed25519 key in OpenSSH's format. Hint: To create such a key, run \
-                     `ssh-keygen -t ed25519`",
-                )
+                unusable("the file is not an SSH key. Hint: To create a key, run `ssh-keygen -t ed25519`")
             })?,
         };
         let fingerprint = fingerprint(&public).map_err(|why| unusable(&why))?;
-        let private = private.filter(|key| !key.is_encrypted() && key.algorithm() == Algorithm::Ed25519);
         Ok(Self { file: file.to_owned(), public, private, fingerprint })
     }
 
-    /// Checks that [`Self::sign`] can use the key. Signs nothing, so a hardware token does not ask
-    /// for a touch. `agent` is the socket of ssh-agent.
-    pub(super) async fn check(&self, agent: Option<&Path>) -> Result<(), CliError> {
-        if self.private.is_some() {
+    /// Checks that [`Self::sign`] has a private key to use. Signs nothing, so a hardware token does
+    /// not ask for a touch.
+    pub(super) async fn check(&self) -> Result<(), CliError> {
+        let has_private_file = self.file.extension().is_some_and(|end| end == "pub")
+            && files::metadata(&self.file.with_extension(""))?.is_some();
+        if self.private.is_some() || has_private_file {
             return Ok(());
         }
-        self.with_agent(agent, async |socket| {
-            let key = with_length(&self.public.to_bytes().map_err(io::Error::other)?);
-            let keys = exchange(socket, &[LIST_KEYS]).await?;
-            let is_listed = keys.windows(key.len()).any(|listed| listed == key);
-            is_listed.then_some(()).ok_or_else(|| io::Error::other("the key is not loaded"))
-        })
-        .await
-    }
-
-    /// Signs a text, and returns the signature as `ssh-keygen -Y sign` would print it. `agent` is
-    /// the socket of ssh-agent.
-    pub(super) async fn sign(&self, text: &str, agent: Option<&Path>) -> Result<String, CliError> {
-        let signature = match &self.private {
-            Some(private) => {
-                private.sign(NAMESPACE, HashAlg::Sha512, text.as_bytes()).map_err(|why| self.failed(why))?
-            }
-            None => self.with_agent(agent, async |socket| self.ask_agent(socket, text).await).await?,
+        let loaded = openssh("ssh-add", &["-L"], "").await.unwrap_or_default();
+        let is_it = |line: &str| {
+            PublicKey::from_openssh(line).is_ok_and(|key| key.key_data() == self.public.key_data())
         };
-        signature.to_pem(LineEnding::LF).map_err(|why| self.failed(why))
+        if loaded.lines().any(is_it) {
+            return Ok(());
+        }
+        Err(self.failed(
+            "the file has only the public key, and ssh-agent cannot sign with it. Hint: Add the private key with \
+             `ssh-add`. Hint: Or give the private key's file",
+        ))
     }
 
-    /// Calls `request` with the socket of ssh-agent. If the request fails, adds advice to the
-    /// error.
-    async fn with_agent<T>(
-        &self,
-        agent: Option<&Path>,
-        request: impl AsyncFnOnce(&Path) -> io::Result<T>,
-    ) -> Result<T, CliError> {
-        let socket = agent.ok_or_else(|| {
-            self.failed(
-                "SSH_AUTH_SOCK is not set. Note: Liftlock needs ssh-agent to sign with a .pub file, a \
-                 passphrase-protected key or a hardware token. Hint: Start ssh-agent, and add the private \
-                 key with `ssh-add`",
-            )
-        })?;
-        request(socket).await.map_err(|error| {
-            self.failed(format!(
-                "ssh-agent cannot sign. Cause: {error}. Hint: Check that ssh-agent listens on {} \
-                 (SSH_AUTH_SOCK), and add the private key with `ssh-add`",
-                socket.display()
-            ))
-        })
-    }
-
-    async fn ask_agent(&self, socket: &Path, text: &str) -> io::Result<SshSig> {
-        let key = self.public.to_bytes().map_err(io::Error::other)?;
-        let data =
-            SshSig::signed_data(NAMESPACE, HashAlg::Sha512, text.as_bytes()).map_err(io::Error::other)?;
-        let no_flags = 0_u32.to_be_bytes().to_vec();
-        let request = [vec![SIGN_REQUEST], with_length(&key), with_length(&data), no_flags].concat();
-        let answer = exchange(socket, &request).await?;
-        let [SIGN_RESPONSE, _, _, _, _, signature @ ..] = answer.as_slice() else {
-            return Err(io::Error::other("the key is not loaded, or you did not confirm its use"));
-        };
-        let signature = Signature::try_from(signature).map_err(io::Error::other)?;
-        SshSig::new(self.public.key_data().clone(), NAMESPACE, HashAlg::Sha512, signature)
-            .map_err(io::Error::other)
+    /// Signs a text, and returns the signature as `ssh-keygen -Y sign` prints it.
+    pub(super) async fn sign(&self, namespace: &str, text: &str) -> Result<String, CliError> {
+        if let Some(key) =
+            self.private.as_ref().filter(|key| !key.is_encrypted() && key.algorithm() == Algorithm::Ed25519)
+        {
+            let signature = key.sign(namespace, HashAlg::Sha512, text.as_bytes());
+            return signature
+                .and_then(|signature| signature.to_pem(LineEnding::LF))
+                .map_err(|why| self.failed(why));
+        }
+        self.check().await?;
+        let arguments = ["-q", "-Y", "sign", "-n", namespace, "-f", &self.file.to_string_lossy()];
+        openssh("ssh-keygen", &arguments, text).await.map_err(|why| self.failed(why))
     }
 
     fn failed(&self, why: impl Display) -> CliError {
@@ -122,17 +89,28 @@ impl SigningKey {
     }
 }
 
-/// Sends one request to ssh-agent, and returns the answer.
-async fn exchange(socket: &Path, request: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = UnixStream::connect(socket).await?;
-    stream.write_all(&with_length(request)).await?;
-    let mut answer = Vec::new();
-    let length = stream.read_u32().await?.min(LARGEST_ANSWER);
-    stream.take(length.into()).read_to_end(&mut answer).await?;
-    Ok(answer)
-}
-
-/// Encodes `bytes` as an SSH string: a four-byte length, followed by the bytes.
-fn with_length(bytes: &[u8]) -> Vec<u8> {
-    [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
+/// Runs a program of OpenSSH, and returns its output. It asks for a passphrase on the terminal itself.
+#[expect(clippy::disallowed_methods, reason = "OpenSSH knows every kind of key, and its agent")]
+async fn openssh(program: &str, arguments: &[&str], input: &str) -> io::Result<String> {
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(|error| match error.kind() {
+        ErrorKind::NotFound => {
+            io::Error::other(format!("this machine has no {program}. Hint: Install OpenSSH's client"))
+        }
+        _ => error,
+    })?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A program that does not read its input has failed, and its own message says why.
+        let _ = stdin.write_all(input.as_bytes()).await;
+    }
+    let output = child.wait_with_output().await?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!(
+        "{program} failed: {}. Hint: Without a terminal, add a key that has a passphrase to ssh-agent with `ssh-add`",
+        said.trim().lines().last().unwrap_or_default()
+    )))
 }

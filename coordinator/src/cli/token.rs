@@ -2,16 +2,20 @@
 
 mod nodes;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use liftlock_identity::scope::{NodeRole, Right, Scope};
 use liftlock_identity::token::MAX_TTL_SECONDS;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Subject};
+use liftlock_proto::v1::{
+    CreateTokenRequest, ListTokensRequest, RegisterKeyRequest, RegisterKeyResponse, RevokeTokenRequest,
+    Subject, TokenEntry,
+};
 use liftlock_view::format::Format;
 use liftlock_view::time::format_timestamp;
-use liftlock_view::tokens::{NewTokenView, TokensView};
+use liftlock_view::tokens::{NewTokenView, RegisteredKeyView, TokensView};
 
 use crate::cli::CliContext;
 use crate::cli::duration::parse_seconds;
@@ -19,6 +23,7 @@ use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::node_list::{self, NodeList};
 use crate::cli::output::{self, OutputArgs};
+use crate::cli::signing_key::SigningKey;
 
 /// Options of `token`.
 #[derive(Debug, Args)]
@@ -61,6 +66,10 @@ struct CreateArgs {
     /// removing nodes. `tokens` allows managing join tokens. [default: all three]
     #[arg(long, value_name = "RIGHT,…", value_delimiter = ',', conflicts_with_all = ["node", "nodes", "nodes_file", "all_nodes", "viewer"])]
     rights: Vec<Right>,
+    /// With --operator or --viewer: register this public SSH key instead of creating a token. Its
+    /// owner can log in with it until you revoke it.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["node", "nodes", "nodes_file", "all_nodes", "ttl"])]
+    public_key: Option<PathBuf>,
     /// How long the token is valid, such as 30m or 2h; at most 7 days.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_lifetime)]
     ttl: u32,
@@ -98,8 +107,9 @@ struct SubjectArgs {
 
 #[derive(Debug, Args)]
 struct RevokeArgs {
-    /// The token's id, as `liftlock token list` shows it.
-    #[arg(value_name = "ID")]
+    /// The token's id, as `liftlock token list` shows it. Or the name of a node or a user, to revoke
+    /// all their tokens, SSH keys and certificates.
+    #[arg(value_name = "ID|NAME")]
     id: String,
     /// Confirm that the token's node is switched off or isolated from the cluster. This option is
     /// required while Liftlock may be changing that node. Liftlock then marks the node's unfinished
@@ -138,6 +148,14 @@ async fn create(context: &CliContext, args: CreateArgs) -> Result<Exit, CliError
 async fn create_one(context: &CliContext, args: CreateArgs) -> Result<Exit, CliError> {
     let scope = args.scope();
     let (subject, name) = args.subject.subject()?;
+    if let Some(file) = &args.public_key {
+        let ssh_key = SigningKey::read(file)?.fingerprint;
+        let request = RegisterKeyRequest { subject: subject.into(), name, scope, ssh_key };
+        let answer = context.connect_options.connect().await?.register_key(request).await?;
+        let RegisterKeyResponse { id, coordinator, ca_sha256 } = answer.into_inner();
+        output::note("Registered the key. Its owner logs in once with this command:");
+        return context.show(&RegisteredKeyView { id, coordinator, ca_sha256 }, args.output);
+    }
     let request = CreateTokenRequest {
         subject: subject.into(),
         name: name.clone(),
@@ -195,14 +213,38 @@ async fn list(context: &CliContext, args: OutputArgs) -> Result<Exit, CliError> 
 
 async fn revoke(context: &CliContext, args: RevokeArgs) -> Result<Exit, CliError> {
     let RevokeArgs { id, fenced } = args;
-    let request = RevokeTokenRequest { id: id.clone(), fenced, unused: Vec::new() };
-    let answer = context.connect_options.connect().await?.revoke_token(request).await?.into_inner();
-    output::note(&format!(
-        "Revoked token {id}. If an agent or a user has already used this token, their certificates are \
-         revoked, too."
-    ));
-    if !answer.ended.is_empty() {
-        output::note(&answer.ended);
+    let mut client = context.connect_options.connect().await?;
+    let tokens = client.list_tokens(ListTokensRequest {}).await?.into_inner().tokens;
+    for id in ids_of(&id, &tokens)? {
+        let request = RevokeTokenRequest { id: id.to_owned(), fenced, unused: Vec::new() };
+        let answer = client.revoke_token(request).await?.into_inner();
+        output::note(&format!(
+            "Revoked token {id}. If an agent or a user has already used this token, their certificates are \
+             revoked, too."
+        ));
+        if !answer.ended.is_empty() {
+            output::note(&answer.ended);
+        }
     }
     Ok(Exit::Done)
+}
+
+/// The tokens to revoke for an id or a name. One used token stands for all used ones. It comes last,
+/// because it ends the login of an operator who revokes their own name.
+fn ids_of<'a>(named: &'a str, tokens: &'a [TokenEntry]) -> Result<Vec<&'a str>, CliError> {
+    let own: Vec<&TokenEntry> = tokens.iter().filter(|token| token.name == named).collect();
+    if own.is_empty() || tokens.iter().any(|token| token.id == named) {
+        return Ok(vec![named]);
+    }
+    let valid = || own.iter().filter(|token| !token.revoked);
+    let kinds: BTreeSet<i32> = valid().map(|token| token.subject).collect();
+    let (unused, used) = (valid().filter(|token| !token.used), valid().find(|token| token.used));
+    match kinds.len() {
+        0 => Err(CliError::NotFound(format!("all tokens of {named} are revoked already"))),
+        1 => Ok(unused.chain(used).map(|token| token.id.as_str()).collect()),
+        _ => Err(CliError::Usage(format!(
+            "{named} has tokens of more than one kind, such as a node's and an operator's. Hint: Give an id from \
+             `liftlock token list`"
+        ))),
+    }
 }

@@ -66,7 +66,7 @@ pub struct UpgradeAgentsArgs {
 pub(crate) async fn run(context: &CliContext, args: UpgradeAgentsArgs) -> Result<Exit, CliError> {
     args.confirm.check()?;
     let mut client = context.connect_options.connect().await?;
-    let known = client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes;
+    let known = client.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     let nodes = if args.nodes.is_empty() { with_agents(&known)? } else { args.nodes };
     let wanted = args.to.unwrap_or_default().trim_start_matches('v').to_owned();
     let mut agents = check_for_upgrades(&client, nodes, &wanted).await?;

@@ -11,20 +11,22 @@ use liftlock_proto::control_planes::ControlPlanes;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::strategy::Strategy;
 use liftlock_proto::v1::MakePlanRequest;
-use liftlock_proto::version::LenientVersion;
+use liftlock_proto::version::KubernetesVersion;
 use liftlock_proto::workers::{Canary, SOAK_SECONDS, Share, Workers};
 
+use crate::cli::connect::Client;
 use crate::cli::document;
 use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
 use crate::cli::general_options::{self, SharedArgs, UpgradeArgs};
+use crate::cli::target::Target;
 
 /// The arguments that describe an upgrade: either a version with policy options, or a document that
 /// contains both.
 #[derive(Debug, Args)]
 pub struct UpgradeSpecArgs {
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
     #[command(flatten)]
     policy: PolicyArgs,
 }
@@ -32,10 +34,11 @@ pub struct UpgradeSpecArgs {
 /// The target of an upgrade: either a version, or a document that contains the version.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Target {
-    /// The version to upgrade to, such as v1.36.2.
+struct TargetArgs {
+    /// The version to upgrade to, such as v1.36.2. `1.36` stands for the newest release of that
+    /// minor version, and `latest` for the newest of all.
     #[arg(value_name = "VERSION")]
-    version: Option<LenientVersion>,
+    version: Option<Target>,
     /// Read the version and all upgrade settings from this `UpgradePlan` document (YAML or JSON),
     /// not from options. Use `-` for standard input.
     #[arg(short, long, value_name = "FILE", conflicts_with_all = set_by_documents())]
@@ -167,19 +170,39 @@ impl UpgradeSpecArgs {
         self.target.file.is_some()
     }
 
-    /// Returns the request for a plan, and the document's name. The name is empty if there is no
-    /// document, or if the document has no name.
-    pub fn request(&self) -> Result<(MakePlanRequest, String), CliError> {
-        let document = match (&self.target.file, self.target.version) {
-            (Some(path), _) => document::read(path)?,
-            (None, Some(LenientVersion(version))) => {
-                let wanted = UpgradePlan::new(version, self.policy.policy()?);
-                return Ok((document::request(wanted), String::new()));
+    /// Reads the options, or the document.
+    pub(super) fn read(&self) -> Result<Wanted, CliError> {
+        match (&self.target.file, self.target.version) {
+            (Some(path), _) => {
+                let read = document::read(path)?;
+                let name = read.name().map(ToString::to_string).unwrap_or_default();
+                let target = Target::Release(read.clone().wanted().0);
+                Ok(Wanted { target, request: document::request(read), document: name })
             }
-            (None, None) => return Err(CliError::Usage("give a VERSION or --file FILE".to_owned())),
-        };
-        let name = document.name().map(ToString::to_string).unwrap_or_default();
-        Ok((document::request(document), name))
+            (None, Some(target)) => {
+                let any = UpgradePlan::new(KubernetesVersion::new(1, 0, 0), self.policy.policy()?);
+                let request = MakePlanRequest { to_version: String::new(), ..document::request(any) };
+                Ok(Wanted { target, request, document: String::new() })
+            }
+            (None, None) => Err(CliError::Usage("give a VERSION or --file FILE".to_owned())),
+        }
+    }
+}
+
+/// The upgrade that an operator has asked for.
+pub(super) struct Wanted {
+    pub(super) target: Target,
+    /// The request for a plan. It may still lack its version.
+    pub(super) request: MakePlanRequest,
+    /// The document's name; empty if there is no document, or if it has no name.
+    document: String,
+}
+
+impl Wanted {
+    /// Returns the request for the release that the target stands for, and the document's name.
+    pub(super) async fn request(self, client: &mut Client) -> Result<(MakePlanRequest, String), CliError> {
+        let to_version = self.target.release(client).await?.to_string();
+        Ok((MakePlanRequest { to_version, ..self.request }, self.document))
     }
 }
 

@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn diff_ignores_machines_that_are_not_in_the_cluster() {
         let nodes_that_differ = |nodes: Vec<v1::NodeEntry>| -> Vec<String> {
-            let NodesView(nodes) = v1::ListNodesResponse { nodes }.into();
+            let NodesView(nodes) = v1::ListNodesResponse { nodes, age_s: 0 }.into();
             let view = DiffView::against_nodes(KubernetesVersion::new(1, 36, 2), &nodes);
             view.differences.into_iter().filter_map(|difference| difference.node).collect()
         };

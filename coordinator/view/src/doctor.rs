@@ -134,9 +134,27 @@ impl DoctorView {
 }
 
 /// Prints the problems last, so that they are still visible in a terminal after a long output.
+/// A [`DoctorView`] whose text leaves out the checks that have passed.
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+pub struct Problems<'a>(pub &'a DoctorView);
+
+impl View for Problems<'_> {
+    fn table(&self, paint: Paint) -> String {
+        self.0.text(State::Warning, paint).trim_start().to_owned()
+    }
+}
+
 impl View for DoctorView {
     fn table(&self, paint: Paint) -> String {
-        let mut checks: Vec<&CheckView> = self.checks.iter().collect();
+        self.text(State::Fine, paint)
+    }
+}
+
+impl DoctorView {
+    /// Lists the checks whose state is `least` or worse.
+    fn text(&self, least: State, paint: Paint) -> String {
+        let mut checks: Vec<&CheckView> = self.checks.iter().filter(|check| check.state >= least).collect();
         checks.sort_by_key(|check| check.state);
         let mut text = String::new();
         for check in checks {

@@ -6,6 +6,7 @@ pub mod addons;
 pub mod agents;
 pub mod backups;
 pub mod changes;
+pub mod check;
 pub mod diff;
 pub mod doctor;
 pub mod edits;

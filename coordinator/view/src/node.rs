@@ -54,7 +54,8 @@ impl RolloutNodeDetails {
         let facts = [node.phase.shown(), step.unwrap_or_default(), time, agent.to_owned()];
         let facts: Vec<String> = facts.into_iter().filter(|fact| !fact.is_empty()).collect();
         let _ = writeln!(text, "{} ({}): {}", node.name, node.role, facts.join(", "));
-        if let Some(failure) = node.failure_line(paint) {
+        let is_shown = node.failure.as_ref().is_some_and(|failure| text.contains(failure.as_str()));
+        if let Some(failure) = node.failure_line(paint).filter(|_| !is_shown) {
             let _ = writeln!(text, "{failure}");
         }
         if let Some(output) = &node.last_output {
@@ -76,10 +77,25 @@ impl RolloutNodeDetails {
         let mut table = Table::new(&["TIME", "EVENT"]);
         for (index, event) in self.events.iter().enumerate() {
             if event.kind != "step-started" || Some(index) == last {
-                table.row(vec![Cell::plain(format_timestamp(event.time)), Cell::plain(&event.text).full()]);
+                table.row(vec![
+                    Cell::plain(format_timestamp(event.time)),
+                    Cell::plain(self.without_failure(event)).full(),
+                ]);
             }
         }
         table
+    }
+
+    /// The text of an event, without an error that the node's failure shows already.
+    fn without_failure(&self, event: &HistoryEventView) -> String {
+        let failure = self.node.failure.as_deref().filter(|_| event.kind.ends_with("-failed"));
+        // The history may have cut the error short.
+        let is_shown =
+            |error: &str| failure.is_some_and(|failure| failure.contains(error.trim_end_matches('…')));
+        match event.text.split_once(": ") {
+            Some((what, error)) if is_shown(error) => format!("{what} (see above)"),
+            _ => event.text.clone(),
+        }
     }
 }
 

@@ -45,6 +45,9 @@ pub struct RolloutView {
     pub started_by: String,
     /// The nodes, in the order in which they get their leases.
     pub nodes: Vec<RolloutNodeView>,
+    /// Which run of its plan this rollout is. Omitted for the first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run: Option<u32>,
     /// The number of the current stop, counted from 1.
     pub stop: u32,
     /// The number of stops on the path.
@@ -198,6 +201,7 @@ impl From<v1::Rollout> for RolloutView {
         let nodes: Vec<RolloutNodeView> = message.nodes.into_iter().map(Into::into).collect();
         Self {
             accepted: message.accepted_orders.unwrap_or_else(|| likely_orders(phase, &nodes)),
+            run: Some(message.run).filter(|run| *run > 1),
             stop,
             stops: stop.saturating_add(u32::try_from(onward.len()).unwrap_or(u32::MAX)),
             onward,

@@ -856,7 +856,7 @@ fn nodes() -> v1::ListNodesResponse {
     };
     let stranger =
         v1::NodeEntry { name: "w9".to_owned(), enrolled: true, last_seen_ms: NOON, ..Default::default() };
-    v1::ListNodesResponse { nodes: vec![cp1, w1, stranger] }
+    v1::ListNodesResponse { nodes: vec![cp1, w1, stranger], age_s: 0 }
 }
 
 #[test]

@@ -40,6 +40,9 @@ pub struct TokenView {
     /// `--rights`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub scope: String,
+    /// The fingerprint of a registered SSH key. Omitted for a join token.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub ssh_key: String,
 }
 
 /// A new token. Its secret is shown only once.
@@ -51,6 +54,29 @@ pub struct NewTokenView {
     pub token: String,
     /// The time at which the token expires.
     pub expires_at: Option<Timestamp>,
+    /// The URL at which agents reach the coordinator. Omitted if the coordinator does not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coordinator: Option<String>,
+}
+
+/// A registered SSH key, and what its owner needs to log in.
+#[derive(Debug, Serialize)]
+pub struct RegisteredKeyView {
+    /// The id with which the key is revoked.
+    pub id: String,
+    /// The coordinator's URL.
+    pub coordinator: String,
+    /// The SHA-256 of the coordinator's CA.
+    pub ca_sha256: String,
+}
+
+impl View for RegisteredKeyView {
+    fn table(&self, paint: Paint) -> String {
+        let Self { coordinator, ca_sha256, .. } = self;
+        let command =
+            format!("liftlock login --coordinator {} --ca {ca_sha256} --ssh-key KEY", quoted(coordinator));
+        paint.unbreakable(&command) + "\n"
+    }
 }
 
 /// The join commands for several nodes. Each command enrols the agent of one node.
@@ -105,13 +131,19 @@ impl From<v1::TokenEntry> for TokenView {
             used: entry.used,
             revoked: entry.revoked,
             scope: entry.scope,
+            ssh_key: entry.ssh_key,
         }
     }
 }
 
 impl From<v1::CreateTokenResponse> for NewTokenView {
     fn from(message: v1::CreateTokenResponse) -> Self {
-        Self { id: message.id, token: message.token, expires_at: from_unix_ms(message.expires_at_ms) }
+        Self {
+            id: message.id,
+            token: message.token,
+            coordinator: crate::non_empty(message.coordinator),
+            expires_at: from_unix_ms(message.expires_at_ms),
+        }
     }
 }
 
@@ -124,6 +156,7 @@ impl View for TokensView {
         for token in &self.0 {
             let state = match (token.revoked, token.used) {
                 (true, _) => Cell::new(Tone::Faint, "revoked"),
+                _ if !token.ssh_key.is_empty() => Cell::plain(format!("key {}", token.ssh_key)),
                 (false, true) => Cell::new(Tone::Faint, "used"),
                 (false, false) => Cell::plain("unused"),
             };

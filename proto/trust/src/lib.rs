@@ -6,3 +6,4 @@ pub mod encryption;
 pub mod enrollment;
 pub mod join_token;
 pub mod pinned;
+pub mod ssh;

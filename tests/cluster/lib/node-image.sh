@@ -4,7 +4,7 @@
 
 NODE_PACKAGES=(systemd systemd-sysv dbus containerd runc containernetworking-plugins iptables iproute2 ethtool socat conntrack ebtables
   kmod procps util-linux mount ca-certificates curl netbase etcd-client openssl
-  nftables haproxy keepalived docker-registry python3)
+  nftables haproxy keepalived docker-registry python3 openssh-server sudo)
 NODE_KEY=$(find "$HERE/node" "${BASH_SOURCE[0]}" -type f -print0 | LC_ALL=C sort -z | xargs -0 cat | sha256sum | cut -c1-12)
 NODE_IMAGE=liftlock-cluster/node:$NODE_KEY
 

@@ -217,6 +217,7 @@ fn ordered(history: &str) -> String {
             line.split_once(char::is_whitespace).map_or(line, |(_, rest)| rest.trim_start()).to_owned()
         })
         .map(|line| match line.split_once("  step-adopted ") {
+            Some((start, end)) if end.contains(" completed ") => format!("{start}  step-succeeded {end}"),
             Some((start, end)) => {
                 let end = end.strip_suffix(", because it was already done").unwrap();
                 let (node, step) = end.split_once(" skipped the step ").unwrap();

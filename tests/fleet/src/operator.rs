@@ -41,7 +41,7 @@ impl Operator {
 
     /// Every node that the coordinator knows.
     pub async fn nodes(&mut self) -> Result<Vec<NodeEntry>> {
-        Ok(self.client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes)
+        Ok(self.client.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes)
     }
 
     /// Waits until each of these nodes is connected and has reported its facts.
@@ -77,7 +77,7 @@ impl Operator {
 
     /// The newest rollout.
     pub async fn rollout(&mut self) -> Result<Rollout> {
-        Ok(self.client.get(GetRequest { plan_id: String::new() }).await?.into_inner())
+        Ok(self.client.get(GetRequest::default()).await?.into_inner())
     }
 
     /// Follows the newest rollout until a condition holds.
@@ -89,7 +89,7 @@ impl Operator {
     ) -> Result<Rollout> {
         let mut last = None;
         let watched = tokio::time::timeout(limit, async {
-            let mut stream = self.client.watch(GetRequest { plan_id: String::new() }).await?.into_inner();
+            let mut stream = self.client.watch(GetRequest::default()).await?.into_inner();
             while let Some(rollout) = stream.message().await? {
                 if condition(&rollout) {
                     return Ok(rollout);

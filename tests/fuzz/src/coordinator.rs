@@ -60,7 +60,7 @@ pub fn to_coordinator(mut bytes: &[u8]) -> Option<()> {
         .build()
         .ok()?
         .block_on(async { while coordinator.read(&mut bytes).await.is_some() {} });
-    NodesView::from(v1::ListNodesResponse { nodes: coordinator.keeper.nodes() }).table(Paint::OFF);
+    NodesView::from(v1::ListNodesResponse { nodes: coordinator.keeper.nodes(), age_s: 0 }).table(Paint::OFF);
     RolloutView::from(coordinator.keeper.rollout(None).ok()?).table(Paint::OFF);
     Some(())
 }

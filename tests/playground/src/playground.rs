@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use liftlock_core::plan::minors::minors;
-use liftlock_fleet::Fleet;
 use liftlock_fleet::binaries::Binaries;
+use liftlock_fleet::{Fleet, free_port};
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_standin::cluster::Shape;
 use liftlock_standin::fault::{Fault, Point};
@@ -79,7 +79,7 @@ pub(super) async fn hold(narrator: &Narrator, releases: Releases, delays: Delays
     PORTS.into_iter().try_for_each(must_be_free)?;
     narrator.line("Starting 3 control planes, 2 workers, their agents and a coordinator");
     let mut interrupted = pin!(interrupted());
-    let mut fleet = tokio::select! {
+    let (mut fleet, metrics) = tokio::select! {
         started = start(releases, delays) => started?,
         () = &mut interrupted => return Ok(was_interrupted(narrator)),
     };
@@ -87,7 +87,7 @@ pub(super) async fn hold(narrator: &Narrator, releases: Releases, delays: Delays
     let programs = liftlock.parent().context("the path of the program liftlock has no folder")?;
     let environment = environment(programs.as_str(), fleet.operator_identity().as_str(), &fleet.url());
     let fault = Fault::file(&fleet.cluster.machine(FAILS)?.tree, &Point::KubeadmStarted)?;
-    explain(narrator, releases, &environment, &quoted(fault.as_str()));
+    explain(narrator, releases, &environment, &quoted(fault.as_str()), metrics);
 
     let mut restarts = tokio::time::interval(RESTART);
     loop {
@@ -107,7 +107,8 @@ pub(super) async fn hold(narrator: &Narrator, releases: Releases, delays: Delays
     Ok(ExitCode::SUCCESS)
 }
 
-async fn start(releases: Releases, delays: Delays) -> Result<Fleet> {
+/// Returns the cluster, and the port of the coordinator's metrics.
+async fn start(releases: Releases, delays: Delays) -> Result<(Fleet, u16)> {
     let shape = Shape {
         version: releases.from,
         offered: releases.offered(),
@@ -115,9 +116,15 @@ async fn start(releases: Releases, delays: Delays) -> Result<Fleet> {
         delays,
         ..Shape::new(3, 2)
     };
-    let fleet = Fleet::start(&shape).await?;
+    let mut fleet = Fleet::start(&shape).await?;
+    let (page, metrics) = (free_port()?, free_port()?);
+    fleet
+        .reconfigure_coordinator(&format!(
+            "page-listen = \"127.0.0.1:{page}\"\nmetrics-listen = \"127.0.0.1:{metrics}\"\n"
+        ))
+        .await?;
     cluster::add_shop(&fleet.cluster).await?;
-    Ok(fleet)
+    Ok((fleet, metrics))
 }
 
 /// Fails if another program, such as a real API server, already listens on `port` at the wildcard
@@ -145,7 +152,7 @@ fn environment(programs: &str, identity: &str, coordinator: &str) -> String {
 
 /// Prints instructions for using the cluster. `fault` is the shell-quoted path of a file. The user
 /// can create this file to make a node's upgrade fail.
-fn explain(narrator: &Narrator, releases: Releases, environment: &str, fault: &str) {
+fn explain(narrator: &Narrator, releases: Releases, environment: &str, fault: &str, metrics: u16) {
     let Releases { from, to } = releases;
     narrator.heading("The cluster is ready. Copy this line into another terminal:");
     narrator.line(&format!("\n{environment}"));
@@ -164,6 +171,8 @@ fn explain(narrator: &Narrator, releases: Releases, environment: &str, fault: &s
          All nodes are simulated and run {from}. An app has 2 pods, of which 1 must stay\n\
          ready. The machine n1 has not joined the cluster yet. To replace w2 with n1, run\n\
          `liftlock replace w2 --with n1`.\n\n\
+         `liftlock page` opens the web page, and `liftlock backup -o FILE` saves the\n\
+         coordinator. Its metrics are at http://127.0.0.1:{metrics}/metrics.\n\n\
          Ctrl-C in this terminal ends the cluster and removes its files."
     ));
 }

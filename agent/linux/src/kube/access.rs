@@ -28,6 +28,8 @@ pub(super) struct Access {
     /// Whether the certificate of `server` must be valid for the server in the kubeconfig.
     is_detour: bool,
     client: Mutex<Option<Client>>,
+    /// An operator's client, which is used instead of the kubeconfig. It renews its own credentials.
+    given: Option<Client>,
 }
 
 /// A request that failed or was refused.
@@ -41,7 +43,17 @@ pub(super) enum Refusal {
 
 impl Access {
     pub(super) fn new(kubeconfig: Utf8PathBuf) -> Self {
-        Self { kubeconfig, server: None, is_detour: false, client: Mutex::new(None) }
+        Self { kubeconfig, server: None, is_detour: false, client: Mutex::new(None), given: None }
+    }
+
+    /// Sends all requests through `client`, which is connected to `server`.
+    pub(super) fn through(client: Client, server: String) -> Self {
+        Self { server: Some(server), given: Some(client), ..Self::new(Utf8PathBuf::new()) }
+    }
+
+    /// Whether this is an operator's access, not a node's.
+    pub(super) fn is_given(&self) -> bool {
+        self.given.is_some()
     }
 
     /// Returns a copy that uses the same credentials but connects to `server`, such as
@@ -171,6 +183,9 @@ impl Access {
     }
 
     async fn client(&self) -> Result<(Client, bool), Refusal> {
+        if let Some(client) = &self.given {
+            return Ok((client.clone(), true));
+        }
         let mut kept = self.client.lock().await;
         if let Some(client) = &*kept {
             return Ok((client.clone(), false));

@@ -487,6 +487,7 @@ impl DrainForecastInput {
             v1::PodGroup { bound_to_nodes, only_on, new_pod_first, ..alike.into_pod_group(places(on)) }
         });
         v1::WorkloadDescription {
+            manifests: None,
             nodes,
             budgets,
             pods: groups.filter(|group| !group.nodes.is_empty()).collect(),

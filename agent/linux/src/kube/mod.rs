@@ -102,7 +102,7 @@ const CHANGE_ATTEMPTS: u32 = 5;
 
 /// The client for the Kubernetes API, with this node's credentials.
 pub struct RealKube {
-    node: NodeName,
+    node: String,
     layout: Layout,
     files: Arc<dyn Files>,
     kubelet: Access,
@@ -113,14 +113,29 @@ impl RealKube {
     /// Creates the client. It reads no file before the first request.
     pub fn new(node: NodeName, layout: Layout, files: Arc<dyn Files>) -> Self {
         let (kubelet, admin) = (layout.kubelet_kubeconfig(), layout.admin_kubeconfig());
-        Self { node, layout, files, kubelet: Access::new(kubelet), admin: Access::new(admin) }
+        Self { node: node.into(), layout, files, kubelet: Access::new(kubelet), admin: Access::new(admin) }
+    }
+
+    /// Creates a client with an operator's credentials for the API server at `server`. It belongs
+    /// to no node, so it can only answer questions about the whole cluster.
+    pub fn of_operator(client: kube::Client, server: String) -> Self {
+        let layout = Layout { root: "/".into(), state_dir: "/".into() };
+        let (kubelet, admin) =
+            (Access::through(client.clone(), server.clone()), Access::through(client, server));
+        Self {
+            node: String::new(),
+            files: Arc::new(crate::system::RealFiles::new(layout.clone())),
+            layout,
+            kubelet,
+            admin,
+        }
     }
 
     /// Returns the credentials in admin.conf if the node has this file, and the kubelet's
     /// credentials otherwise. The kubelet's credentials can read kubeadm-config (Role
     /// `kubeadm:nodes-kubeadm-config`). Before 1.32 they can also list the Nodes.
     async fn best_access(&self) -> HostResult<&Access> {
-        let there = self.files.exists(&self.layout.admin_kubeconfig()).await?;
+        let there = self.admin.is_given() || self.files.exists(&self.layout.admin_kubeconfig()).await?;
         Ok(if there { &self.admin } else { &self.kubelet })
     }
 
@@ -469,7 +484,9 @@ impl Kube for RealKube {
     }
 
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>> {
-        let access = self.admin.to_server(self.own_server().await?);
+        let own =
+            if self.admin.is_given() { None } else { Some(self.admin.to_server(self.own_server().await?)) };
+        let access = own.as_ref().unwrap_or(&self.admin);
         let what = "cannot find out which deprecated APIs are in use";
         let mut requested = BTreeSet::new();
         let found =

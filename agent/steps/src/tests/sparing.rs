@@ -124,7 +124,7 @@ fn node_is_not_done_before_its_restarted_kubelet_has_probed_the_daemon_sets() {
         let mut world = leased.twin.world();
         let started = world.now();
         world.change("w1", |machine| machine.kubelet.as_mut().unwrap().started = started);
-        world.cluster.pods.get_mut("kube-proxy-w1-3").unwrap().readiness_period =
+        world.cluster.pods.get_mut("kube-proxy-w1-3").unwrap().state.readiness_period =
             period_s.map(Duration::from_secs);
         drop(world);
         assert_eq!(leased.carry(&UNCORDON), End::Done);

@@ -27,6 +27,7 @@ use std::str::FromStr;
 
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::lists::list;
+use liftlock_proto::printable;
 use liftlock_proto::version::{KubernetesVersion, LenientVersion};
 use serde::{Deserialize, Deserializer};
 use sha2::{Digest, Sha256};
@@ -203,7 +204,7 @@ impl Catalogue {
         let etcd = etcd.collect::<Result<Vec<_>, _>>()?;
         let chooses_etcd_alone = !etcd.is_empty() && file.approved.is_empty() && file.known_bad.is_empty();
         let approved = file.approved.into_iter().map(|Approved { version, notes, required_stop }| {
-            Ok((version, Entry::Approved { notes, required_stop }))
+            Ok((version, Entry::Approved { notes: shown(&notes), required_stop }))
         });
         let known_bad = file.known_bad.into_iter().map(|KnownBad { version, why }| {
             if why.get_ref().trim().is_empty() {
@@ -214,7 +215,7 @@ impl Catalogue {
                 );
                 return Err(error_at(text, why.span(), &message));
             }
-            Ok((version, Entry::KnownBad { why: why.into_inner() }))
+            Ok((version, Entry::KnownBad { why: shown(why.get_ref()) }))
         });
         let mut entries = BTreeMap::new();
         for entry in approved.chain(known_bad) {
@@ -298,6 +299,11 @@ impl Entry {
     fn is_required_stop(&self) -> bool {
         matches!(self, Self::Approved { required_stop: true, .. })
     }
+}
+
+/// Output lets colour codes through, because it has its own. So those of a catalogue are escaped here.
+fn shown(text: &str) -> String {
+    printable::escape_except(text, &["\n"]).into_owned()
 }
 
 /// Creates an error with the line and column at which `place` starts. `place` is a range of bytes

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};
-use liftlock_proto::v1::NewPodFirst;
+use liftlock_proto::v1::{ManifestFacts, NewPodFirst};
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::plan::batches::batches;
@@ -44,7 +44,7 @@ use simulation::{DrainFinding, Simulation};
 const HALTS_SHOWN: usize = 10;
 
 /// The workloads of the cluster and the rules for evicting them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Workloads {
     /// How much room each Node has for pods that are evicted from other nodes.
     pub nodes: BTreeMap<NodeName, Room>,
@@ -57,6 +57,8 @@ pub struct Workloads {
     pub machines: BTreeMap<NodeName, Machine>,
     /// The nodes whose agents are too old to spare workloads and to honour `safe-to-evict`.
     pub old_agents: BTreeSet<NodeName>,
+    /// Helm's releases and kubectl's annotations; `None` if they were not read.
+    pub manifests: Option<ManifestFacts>,
 }
 
 /// The capacity that a Node has for pods that are evicted from other nodes.

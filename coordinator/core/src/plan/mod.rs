@@ -15,6 +15,7 @@ pub mod etcd_minors;
 pub mod forecast;
 pub mod gates;
 pub mod hook_steps;
+pub mod kube_version;
 pub mod membership;
 pub mod minors;
 pub mod path;

@@ -61,6 +61,11 @@ impl Path {
         self.onward.last().unwrap_or(&self.first)
     }
 
+    /// The version before the first stop, and the version after the last.
+    pub fn versions(&self) -> (KubernetesVersion, KubernetesVersion) {
+        (self.first.from_version, self.last().to_version)
+    }
+
     /// Returns the first plan whose content does not match its hash. Such a plan was changed in
     /// transit.
     pub fn unsealed(&self) -> Option<&Plan> {
@@ -569,7 +574,7 @@ fn not_approved(
 /// Changes `report` as if every node except those in `spared` had been upgraded. Facts that cannot
 /// be predicted keep their current values. The coordinator checks these facts again right before
 /// the next stop.
-fn raise(report: &mut ClusterReport, version: KubernetesVersion, spared: &BTreeSet<NodeName>) {
+pub(super) fn raise(report: &mut ClusterReport, version: KubernetesVersion, spared: &BTreeSet<NodeName>) {
     if let Some(cluster) = &mut report.cluster {
         cluster.kubeadm_config_version = version;
         if let Some(release) = etcd_minors::brought_by(cluster, version) {

@@ -83,8 +83,16 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
     if !refusals.is_empty() {
         return Err(refusals);
     }
+    arranged(situation, cluster, policy)
+}
 
-    let arrangement = Arrangement::of(situation, &policy.workers);
+/// Makes the plan without checking any gate.
+pub(super) fn arranged(
+    situation: &Situation<'_>,
+    cluster: &ControlPlaneReport,
+    policy: &Policy,
+) -> Result<Plan, Vec<Refusal>> {
+    let (target, arrangement) = (situation.target, Arrangement::of(situation, &policy.workers));
     let nodes = in_order(situation, &arrangement).into_iter().filter(|(node, _)| situation.raises(node));
     let planned = nodes.map(|(node, role)| {
         let replacement = replacement(node).ok().filter(|_| policy.redeploy);

@@ -28,6 +28,8 @@ pub(super) enum DeliveryError {
     Status { url: String, status: StatusCode, body: String },
     #[error("cannot send the message through the mail server {server}. Cause: {why}")]
     Mail { server: String, why: String },
+    #[error("the mail server {server} accepted the mail only for some recipients. Cause: {why}")]
+    Recipients { server: String, why: String },
     #[error("the mail server {server} did not answer within {seconds} s")]
     MailTimeout { server: String, seconds: u64 },
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Uri;
-use lettre::address::{Address, Envelope};
+use lettre::address::Address;
 use lettre::transport::smtp;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, Certificate, CertificateStore, TlsParameters};
+use lettre::transport::smtp::commands;
 use lettre::transport::smtp::extension::ClientId;
 use liftlock_identity::files;
 use tokio::time::timeout;
@@ -111,8 +112,6 @@ impl Mail {
 
     pub(super) async fn send(&self, notice: &Notice) -> Result<(), DeliveryError> {
         let failed = |why: String| DeliveryError::Mail { server: self.host.clone(), why };
-        let envelope = Envelope::new(Some(self.from.clone()), self.to.clone());
-        let envelope = envelope.map_err(|error| failed(error.to_string()))?;
         let login = match &self.login {
             Some((user, file)) => Some(Credentials::new(user.clone(), line_of(file)?)),
             None => None,
@@ -122,7 +121,7 @@ impl Mail {
             Encryption::StartTls => (None, Some(self.tls()?)),
             Encryption::Local => (None, None),
         };
-        let (hello, message) = (ClientId::default(), self.message(notice));
+        let (hello, message) = (client_id(&notice.coordinator), self.message(notice));
         let conversation = async {
             let server = (self.host.as_str(), self.port);
             let mut server =
@@ -133,17 +132,46 @@ impl Mail {
             if let Some(login) = &login {
                 server.auth(DEFAULT_MECHANISMS, login).await?;
             }
-            server.send(&envelope, message.as_bytes()).await?;
-            Ok::<_, smtp::Error>(server)
+            let refused = self.transfer(&mut server, &message).await?;
+            Ok::<_, smtp::Error>((server, refused))
         };
         let timed_out =
             |_| DeliveryError::MailTimeout { server: self.host.clone(), seconds: LIMIT.as_secs() };
         let accepted = timeout(LIMIT, conversation).await.map_err(timed_out)?;
-        let mut server = accepted.map_err(|error| failed(error.to_string()))?;
+        let (mut server, refused) = accepted.map_err(|error| failed(error.to_string()))?;
         // Ignore an error of the final QUIT command, because the server has already accepted the
         // mail. Returning the error would make the coordinator send the mail again.
         let _ = timeout(GOODBYE, server.quit()).await;
-        Ok(())
+        let why = refused.join("; ");
+        match refused.len() {
+            0 => Ok(()),
+            count if count == self.to.len() => Err(failed(why)),
+            _ => Err(DeliveryError::Recipients { server: self.host.clone(), why }),
+        }
+    }
+
+    /// Sends the mail to every recipient that the server accepts. Returns the server's answers about
+    /// the others.
+    async fn transfer(
+        &self,
+        server: &mut AsyncSmtpConnection,
+        message: &str,
+    ) -> Result<Vec<String>, smtp::Error> {
+        server.command(commands::Mail::new(Some(self.from.clone()), Vec::new())).await?;
+        let mut refused = Vec::new();
+        for to in &self.to {
+            match server.command(commands::Rcpt::new(to.clone(), Vec::new())).await {
+                Err(error) if error.is_permanent() || error.is_transient() => {
+                    refused.push(format!("{to}: {error}"))
+                }
+                answer => drop(answer?),
+            }
+        }
+        if refused.len() < self.to.len() {
+            server.command(commands::Data).await?;
+            server.message(message.as_bytes()).await?;
+        }
+        Ok(refused)
     }
 
     fn tls(&self) -> Result<TlsParameters, DeliveryError> {
@@ -178,6 +206,16 @@ impl Mail {
             "Content-Transfer-Encoding: base64".to_owned(),
         ];
         format!("{}\r\n\r\n{}", headers.join("\r\n"), lines.join("\r\n"))
+    }
+}
+
+/// How the coordinator greets a mail server. Some servers refuse a client that calls itself 127.0.0.1.
+fn client_id(name: &str) -> ClientId {
+    match name.parse() {
+        Ok(IpAddr::V4(address)) => ClientId::Ipv4(address),
+        Ok(IpAddr::V6(address)) => ClientId::Ipv6(address),
+        Err(_) if name.contains(' ') => ClientId::default(),
+        Err(_) => ClientId::Domain(name.to_owned()),
     }
 }
 

@@ -21,6 +21,7 @@ use liftlock_proto::v1;
 use tokio::time::{sleep, timeout};
 
 use crate::blocking::blocking;
+use crate::page::Site;
 
 mod delivery;
 mod mail;
@@ -32,6 +33,7 @@ mod webhook;
 #[cfg(test)]
 mod tests;
 
+use delivery::DeliveryError;
 use notice::{Notice, RolloutSnapshot};
 use outbox::Outbox;
 use settings::Destination;
@@ -77,8 +79,8 @@ impl Notifier {
 
     /// Sends notifications until the coordinator stops. A destination that does not answer does not
     /// delay the others.
-    pub(crate) async fn run(self: Arc<Self>, keeper: Arc<Keeper>) {
-        join_all(self.posts.iter().map(|post| post.run(&keeper, &self.coordinator))).await;
+    pub(crate) async fn run(self: Arc<Self>, keeper: Arc<Keeper>, page: Option<Arc<Site>>) {
+        join_all(self.posts.iter().map(|post| post.run(&keeper, &self.coordinator, page.as_deref()))).await;
     }
 
     /// Describes each destination. If `test` is true, also sends a test message to each
@@ -113,10 +115,10 @@ impl DestinationQueue {
         self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn run(&self, keeper: &Arc<Keeper>, coordinator: &str) {
+    async fn run(&self, keeper: &Arc<Keeper>, coordinator: &str, page: Option<&Site>) {
         let mut changes = keeper.changes();
         loop {
-            let seen = rollout_snapshot(keeper).await;
+            let seen = rollout_snapshot(keeper, page.and_then(Site::link)).await;
             self.serve(seen.as_ref(), coordinator).await;
             let _ = timeout(RECHECK_INTERVAL, changes.changed()).await;
             sleep(PAUSE).await;
@@ -139,6 +141,17 @@ impl DestinationQueue {
             Ok(()) => {
                 tracing::info!("sent the notification \"{title}\" to {name}");
                 self.change(|outbox| outbox.accepted(id, now_ms())).await;
+            }
+            // Another attempt would repeat the mail for the recipients who have it.
+            Err(error @ DeliveryError::Recipients { .. }) => {
+                tracing::warn!(
+                    "sent the notification \"{title}\" to {name}, but not to everybody. Cause: {error}"
+                );
+                self.change(|outbox| {
+                    outbox.accepted(id, now_ms());
+                    outbox.failure = Some(error.to_string());
+                })
+                .await;
             }
             Err(error) => {
                 let why = error.to_string();
@@ -227,10 +240,11 @@ fn store(file: &Path, outbox: &Outbox) -> Result<(), FileError> {
 }
 
 /// The newest rollout; `None` if there was none yet.
-async fn rollout_snapshot(keeper: &Arc<Keeper>) -> Option<RolloutSnapshot> {
+async fn rollout_snapshot(keeper: &Arc<Keeper>, page: Option<String>) -> Option<RolloutSnapshot> {
     let keeper = Arc::clone(keeper);
-    let rollout = blocking(move || keeper.rollout(None).ok()).await?;
-    Some(RolloutSnapshot::new(rollout, SystemClock.now()))
+    // The order matters. A retry between the two reads must not make the old halt look new.
+    let (continued_at_ms, rollout) = blocking(move || (keeper.continued_at_ms(), keeper.rollout(None))).await;
+    Some(RolloutSnapshot { continued_at_ms, page, ..RolloutSnapshot::new(rollout.ok()?, SystemClock.now()) })
 }
 
 fn now_ms() -> u64 {

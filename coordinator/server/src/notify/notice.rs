@@ -31,7 +31,10 @@ pub(super) struct Notice {
     pub(super) at: Timestamp,
     /// The name of the coordinator's machine. It tells the recipient which cluster the notification
     /// is about.
-    coordinator: String,
+    pub(super) coordinator: String,
+    /// The address of the rollout on the web page. Omitted if there is no page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    page: Option<String>,
     /// The rollout, or null in a test message.
     rollout: Option<About>,
     /// The title: one line that contains only ASCII characters.
@@ -58,16 +61,20 @@ struct About {
 /// A snapshot of the newest rollout. The field `now` says when the snapshot was taken.
 #[derive(Debug, Clone)]
 pub(super) struct RolloutSnapshot {
-    now: Timestamp,
-    rollout: RolloutView,
-    standstill: Option<Standstill>,
+    pub(super) now: Timestamp,
+    pub(super) rollout: RolloutView,
+    pub(super) standstill: Option<Standstill>,
+    /// See [`Situation::continued_at_ms`].
+    pub(super) continued_at_ms: u64,
+    /// The address of the web page, if there is one.
+    pub(super) page: Option<String>,
 }
 
 impl RolloutSnapshot {
     pub(super) fn new(rollout: v1::Rollout, now: Timestamp) -> Self {
         let rollout = RolloutView::from(rollout);
         let standstill = rollout.standstill(now);
-        Self { now, rollout, standstill }
+        Self { now, rollout, standstill, continued_at_ms: 0, page: None }
     }
 
     /// The part of the rollout's state that decides whether operators get a notification.
@@ -88,7 +95,12 @@ impl RolloutSnapshot {
             }
             _ => State::Runs,
         };
-        Situation { started_at_ms: unix_ms(rollout.started_at), first_stop: rollout.stop == 1, state }
+        Situation {
+            started_at_ms: unix_ms(rollout.started_at),
+            first_stop: rollout.stop == 1,
+            continued_at_ms: self.continued_at_ms,
+            state,
+        }
     }
 
     fn is_any_leased(&self) -> bool {
@@ -97,7 +109,7 @@ impl RolloutSnapshot {
 
     /// Creates the notification for `topic`.
     pub(super) fn notice(&self, topic: Topic, coordinator: &str) -> Notice {
-        let Self { now, rollout, standstill } = self;
+        let Self { now, rollout, standstill, .. } = self;
         let what = match (topic, rollout.phase) {
             (Topic::Start, _) => "has started",
             (Topic::Halt, _) => "has halted",
@@ -116,6 +128,7 @@ impl RolloutSnapshot {
             cause: standstill.as_ref().map(|standstill| standstill.cause),
             node: standstill.as_ref().and_then(|standstill| standstill.node.clone()),
         };
+        let page = self.page.as_ref().map(|page| format!("{page}/upgrades/{}", rollout.plan));
         Notice {
             id: format!("{}-{topic}-{}", rollout.plan, now.as_millisecond()),
             event: topic.to_string(),
@@ -123,14 +136,15 @@ impl RolloutSnapshot {
             coordinator: coordinator.to_owned(),
             rollout: Some(about),
             title: format!("Liftlock on {coordinator}: the rollout to {target} {what}"),
-            text: self.text(),
+            text: [self.text()].into_iter().chain(page.clone()).collect::<Vec<_>>().join("\n"),
+            page,
         }
     }
 
     /// Makes the text of a notification: the first lines of `liftlock status`, followed by the
     /// whole error if the rollout has halted.
     fn text(&self) -> String {
-        let Self { now, rollout, standstill } = self;
+        let Self { now, rollout, standstill, .. } = self;
         let mut lines = vec![rollout.headline(Paint::OFF)];
         let first = standstill.as_ref().map(|standstill| standstill.line(*now, Paint::OFF));
         let is_in_first_line = |reason: &&String| first.as_ref().is_some_and(|first| first.contains(*reason));
@@ -156,6 +170,7 @@ impl Notice {
             event: TEST.to_owned(),
             at: now,
             coordinator: coordinator.to_owned(),
+            page: None,
             rollout: None,
             title: format!("Liftlock on {coordinator}: this is a test"),
             text: "An operator has run `liftlock notify --test`. Notifications about rollouts will arrive \

@@ -167,6 +167,7 @@ async fn mail_server() -> (SocketAddr, tokio::task::JoinHandle<String>) {
                 "DATA" => "354 go on\r\n",
                 "." => "250 accepted\r\n",
                 "QUIT" => "221 bye\r\n",
+                "RCPT TO:<gone@example.com>" => "550 no such user\r\n",
                 _ if in_data => "",
                 _ => "250 fine\r\n",
             };
@@ -178,6 +179,34 @@ async fn mail_server() -> (SocketAddr, tokio::task::JoinHandle<String>) {
         transcript
     };
     (address, tokio::spawn(conversation))
+}
+
+#[tokio::test]
+async fn refused_recipient_does_not_stop_the_mail_for_the_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let (address, conversation) = mail_server().await;
+    let table = format!(
+        "name = 'mail'\ntype = 'email'\nsmtp = 'smtp://{address}'\nfrom = 'liftlock@example.com'\n\
+         to = ['gone@example.com', 'b@example.com']\nevents = ['halt']\n"
+    );
+    let notifier = notifier(folder.path(), &table);
+    notifier.posts[0].serve(None, HERE).await;
+    notifier.posts[0].serve(Some(&halted("no")), HERE).await;
+    assert_has(
+        &conversation.await.unwrap(),
+        &["EHLO lift.example\n", "RCPT TO:<b@example.com>\nDATA\n", "\n.\n"],
+    );
+    let described = notifier.destinations(false).await.remove(0);
+    assert_eq!(described.waiting, 0);
+    assert_has(&described.failure, &["gone@example.com", "no such user"]);
+}
+
+#[test]
+fn notification_links_to_the_page() {
+    let seen = RolloutSnapshot { page: Some("https://lift.example:7444".to_owned()), ..halted("no") };
+    assert!(
+        seen.notice(Topic::Halt, HERE).text.ends_with("\nhttps://lift.example:7444/upgrades/p-0123456789ab")
+    );
 }
 
 #[tokio::test]

@@ -39,6 +39,8 @@ pub(crate) struct Visitor {
     /// The CSRF token, which every form must contain. Other sites cannot know this token, so they
     /// cannot submit a form on behalf of the visitor.
     pub(crate) form_token: String,
+    /// The name of the cluster to which the visitor is signed in.
+    pub(crate) cluster: String,
 }
 
 /// A new session of the web page.
@@ -89,7 +91,7 @@ impl Access {
     /// Finds the owner of a session. `None` if the session has ended.
     pub(crate) fn visitor(&self, secret: &str, now_ms: u64) -> Option<Visitor> {
         let peer = lock(&self.sessions).find(secret, now_ms)?;
-        Some(Visitor { peer, form_token: sha256(&format!("form {secret}")) })
+        Some(Visitor { peer, form_token: sha256(&format!("form {secret}")), cluster: String::new() })
     }
 
     /// Ends a session.

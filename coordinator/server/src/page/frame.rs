@@ -4,6 +4,7 @@
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::access::Visitor;
+use super::text::prose;
 
 /// The stylesheet of the web page and of upgrade reports.
 pub(crate) const STYLE: &str = include_str!("style.css");
@@ -44,6 +45,7 @@ impl Page {
         let Self { title, live, upgrades, content } = self;
         let body = html! {
             header {
+                strong.cluster { (prose(&visitor.cluster)) }
                 nav aria-label="Pages" {
                     @for (path, name) in PAGES {
                         a id={ "page-" (name) } href=(path) { (name) }
@@ -63,7 +65,7 @@ impl Page {
             p.unseen role="status" id="announcement" {}
             main data-live[live] { (content) }
         };
-        document(&title, &body).into_string()
+        document(&format!("{title} – {}", visitor.cluster), &body).into_string()
     }
 }
 

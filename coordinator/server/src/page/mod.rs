@@ -4,7 +4,7 @@
 //! The coordinator makes the HTML. [`access`] decides who may see the page. [`routes`], [`sign_in`]
 //! and [`orders`] answer the requests of browsers. The other modules only turn views into HTML.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use http::HeaderMap;
@@ -31,6 +31,8 @@ mod upgrade;
 
 use access::{Access, Visitor};
 pub(crate) use routes::router;
+
+pub use crate::https::is_loopback;
 
 /// The web page that a running coordinator serves to operators.
 pub(crate) struct Site {
@@ -77,6 +79,16 @@ impl Site {
         let host = self.outside(host);
         let certificate_sha256 = address.certificate_sha256.clone();
         Ok(Some(v1::OpenPageResponse { url: address.url(&host), code, certificate_sha256, host }))
+    }
+
+    /// The page's address for a notification; `None` until the page listens.
+    pub(crate) fn link(&self) -> Option<String> {
+        Some(self.address.get()?.url(&self.outside("")))
+    }
+
+    /// What the page calls the cluster: its own name, or else the coordinator's.
+    fn cluster(&self) -> String {
+        self.keeper.cluster_name().unwrap_or_else(|| self.outside(""))
     }
 
     /// Returns the host name or address at which other machines reach the coordinator. Normally
@@ -129,13 +141,6 @@ impl Address {
             None => format!("{scheme}://{host}:{}", self.bound.port()),
         }
     }
-}
-
-/// Whether `host` is a loopback name or address, which only programs on the same machine can reach.
-/// An IPv6 address may be in brackets.
-pub fn is_loopback(host: &str) -> bool {
-    let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    address.map_or(host == "localhost", |address| address.is_loopback())
 }
 
 #[cfg(test)]

@@ -35,16 +35,25 @@ fn read(name: &str, node: &str) -> Option<Order> {
     }
 }
 
-/// The buttons that pause, resume or end the upgrade. A button is shown only if the coordinator
-/// would accept its command now.
+/// The buttons at the top of the page retry at most this many nodes. The table has one for each.
+const RETRIES: usize = 3;
+
+/// The buttons that retry a node, and that pause, resume or end the upgrade. A button is shown only
+/// if the coordinator would accept its command now. The way forward comes first.
 pub(crate) fn links(rollout: &RolloutView) -> Markup {
     let v1::AcceptedOrders { pause, resume, abort, .. } = rollout.accepted;
-    let orders = [(pause, "pause", "Pause"), (resume, "resume", "Resume"), (abort, "abort", "End")];
+    let retries: Vec<_> = rollout.nodes.iter().filter(|node| rollout.can_retry(node)).take(RETRIES).collect();
+    let orders = [(resume, "resume", "Resume"), (pause, "pause", "Pause"), (abort, "abort", "End")];
     html! {
-        @if pause || resume || abort {
+        @if pause || resume || abort || !retries.is_empty() {
             nav.orders aria-label="Orders" {
+                @for node in retries {
+                    a.button.forward id={ "first-retry-" (node.name) } href={ "/orders/retry?node=" (node.name) } {
+                        "Retry " (prose(&node.name))
+                    }
+                }
                 @for (_, order, label) in orders.into_iter().filter(|(accepted, ..)| *accepted) {
-                    a.button id=(order) href={ "/orders/" (order) } { (label) " the upgrade" }
+                    a.button.forward[order == "resume"] id=(order) href={ "/orders/" (order) } { (label) " the upgrade" }
                 }
             }
         }
@@ -64,7 +73,7 @@ fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), Keeper
     let asked = match order {
         // The page reuses the CLI's confirmation prompts. Pausing needs its own prompt here,
         // because `liftlock pause` has none.
-        Order::Pause => {
+        Order::Pause | Order::PauseBecause(_) => {
             let effect =
                 format!("No new node upgrade starts until you resume the rollout.\n{}", after.reason);
             return Ok(("Pause the rollout?".to_owned(), effect));

@@ -117,8 +117,10 @@ fn as_page(answer: Response) -> Response {
 impl FromRequestParts<Arc<Site>> for Visitor {
     type Rejection = Redirect;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Arc<Site>) -> Result<Self, Redirect> {
-        parts.extensions.get::<Self>().cloned().ok_or_else(|| Redirect::to("/sign-in"))
+    async fn from_request_parts(parts: &mut Parts, site: &Arc<Site>) -> Result<Self, Redirect> {
+        let visitor = parts.extensions.get::<Self>().cloned().ok_or_else(|| Redirect::to("/sign-in"))?;
+        let site = Arc::clone(site);
+        Ok(Self { cluster: blocking(move || site.cluster()).await, ..visitor })
     }
 }
 

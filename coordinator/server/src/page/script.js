@@ -13,6 +13,15 @@ const PAUSE = 2000;
 // The header ETag of the newest answer.
 let seen = "";
 
+// The coordinator sends times in UTC. They stay in the attribute `datetime`, and in the tooltip.
+function showLocalTimes() {
+  for (const time of document.querySelectorAll("time[datetime]:not([title])")) {
+    const dateStyle = time.textContent === time.dateTime ? "medium" : undefined;
+    time.title = time.dateTime;
+    time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle, timeStyle: "medium" });
+  }
+}
+
 function replaceWith(next) {
   const focused = document.activeElement?.id;
   const open = new Map([...main.querySelectorAll("details[id]")].map((part) => [part.id, part.open]));
@@ -22,6 +31,7 @@ function replaceWith(next) {
   main.replaceChildren(...next.querySelector("main").childNodes);
   away.replaceChildren(...next.getElementById("away").childNodes);
   document.title = next.title;
+  showLocalTimes();
   for (const [id, wasOpen] of open) {
     const part = document.getElementById(id);
     if (part) part.open = wasOpen;
@@ -60,4 +70,5 @@ async function follow() {
   setTimeout(follow, Math.max(PAUSE, 10 * (performance.now() - started)));
 }
 
+showLocalTimes();
 if (main) setTimeout(follow, PAUSE);

@@ -26,7 +26,7 @@ use super::text::{class, moment, prose};
 /// browser loads the whole page again after every change.
 const NODES: usize = 200;
 
-/// How many events the web page shows.
+/// How many events the web page shows. A fold of routine events counts as one.
 const EVENTS: usize = 20;
 
 /// Everything that is shown about an upgrade.
@@ -68,9 +68,15 @@ impl Medium {
 impl Upgrade {
     /// Collects the data that the web page or a report shows about a rollout. Does not collect the
     /// output of failed steps. `history` may contain events from every rollout of the same plan.
-    /// Events from before the start of this rollout are left out.
+    /// Those of its other runs are left out.
     pub fn new(rollout: RolloutView, history: HistoryView, now: Timestamp) -> Self {
-        let HistoryView(events) = history.since(rollout.started_at);
+        let HistoryView(mut events) = history.since(rollout.started_at);
+        let is_later_run = |event: &HistoryEventView| {
+            event.kind == "plan-applied" && rollout.ended_at.is_some_and(|ended| event.time >= Some(ended))
+        };
+        if let Some(next) = events.iter().skip(1).position(is_later_run) {
+            events.truncate(next + 1);
+        }
         Self { rollout, events, outputs: BTreeMap::new(), now }
     }
 
@@ -109,9 +115,6 @@ impl Upgrade {
         let nodes = self.most_important(most);
         html! {
             (self.headline(medium))
-            @if medium.may_order() {
-                (orders::links(&self.rollout))
-            }
             (self.notes())
             section aria-labelledby="nodes" {
                 h2 id="nodes" { "Nodes" }
@@ -132,7 +135,7 @@ impl Upgrade {
             section aria-labelledby="events" {
                 h2 id="events" { "Events" }
                 @if medium.is_page() {
-                    (events::list(self.events.iter().rev().take(EVENTS)))
+                    (events::folded(&self.events, EVENTS))
                     p { a id="all-events" href="/history" { "All events" } }
                 } @else {
                     (events::list(self.events.iter()))
@@ -156,9 +159,9 @@ impl Upgrade {
                         (prose(self.why(standstill, medium)))
                         @if let Some(since) = standstill.since { " (since " (moment(since)) ")" }
                     }
-                    @if let Some(help) = self.help(standstill) {
-                        p { (prose(&help)) }
-                    }
+                }
+                @if medium.may_order() {
+                    (orders::links(rollout))
                 }
                 p { (prose(&rollout.headline(Paint::OFF))) }
                 progress max=(total.max(1)) value=(count) aria-label="Finished nodes" {}
@@ -174,6 +177,10 @@ impl Upgrade {
                         @if medium.is_page() { ", in " (minutes(end.duration_since(self.now))) }
                         ". "
                     }
+                    @if let Some(run) = rollout.run { "This is run " (run) " of the plan. " }
+                }
+                @if let Some(help) = standstill.as_ref().and_then(|standstill| self.help(standstill)) {
+                    p.help { (prose(&help)) }
                 }
             }
         }
@@ -264,7 +271,7 @@ impl Upgrade {
 
     fn node_state(&self, node: &RolloutNodeView, medium: Medium) -> Markup {
         html! {
-            span class=(class(node.tone())) { (node.phase.shown()) }
+            span class={ "badge " (class(node.tone())) } { (node.phase.shown()) }
             @if self.rollout.ended_at.is_none() && node.lacks_agent() {
                 span.bad { ", agent not connected" }
             }

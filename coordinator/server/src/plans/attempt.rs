@@ -116,7 +116,8 @@ async fn begin(
     let (target, policy) = document.clone().wanted();
     if let Ok(path) = keeper.plan(target, &policy) {
         let mut against = addons::refused(&path, &keeper.preview_addons(&path).await);
-        let (workloads, keeper, conduct) = (keeper.workloads().await, Arc::clone(keeper), conduct.clone());
+        let (workloads, keeper, conduct) =
+            (keeper.workloads_for(&path).await, Arc::clone(keeper), conduct.clone());
         against.extend(blocking(move || keeper.forecast(&path, &conduct, workloads)).await.1);
         if !against.is_empty() {
             return Err(NotStarted::Refused(against));

@@ -20,6 +20,7 @@ use liftlock_proto::convert::is_default;
 use liftlock_proto::message;
 use liftlock_proto::name::{NodeName, PlanId};
 use liftlock_proto::plan::{Plan, Policy};
+use liftlock_proto::printable;
 use liftlock_proto::v1;
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
@@ -58,6 +59,9 @@ pub const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// The maximum size of the history in one answer, in bytes. Most gRPC clients accept messages of up
 /// to 4 MiB.
 const HISTORY_BYTES: usize = 3 * 1024 * 1024;
+
+/// The most characters in the reason for a pause.
+const LONGEST_REASON: usize = 200;
 
 const READERS: &[Role] = &[Role::Operator, Role::Viewer];
 
@@ -160,7 +164,7 @@ impl OperatorService for Operators {
         let path = path.filter(|_| refusals.is_empty());
         let forecast = match &path {
             Some(path) => {
-                let (path, workloads) = (path.clone(), self.keeper.workloads().await);
+                let (path, workloads) = (path.clone(), self.keeper.workloads_for(path).await);
                 let forecast = move |keeper: &Keeper| Ok(keeper.forecast(&path, &conduct, workloads));
                 let (forecast, halts) = with_keeper(&self.keeper, forecast).await?;
                 refusals.extend(halts);
@@ -268,8 +272,13 @@ impl OperatorService for Operators {
 
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Rollout>, Status> {
         caller(&self.keeper, &request, READERS)?;
-        let id = optional(&request.into_inner().plan_id)?;
-        Ok(Response::new(with_keeper(&self.keeper, move |keeper| keeper.rollout(id.as_ref())).await?))
+        let v1::GetRequest { plan_id, run } = request.into_inner();
+        let id = optional(&plan_id)?;
+        let rollout = with_keeper(&self.keeper, move |keeper| match &id {
+            Some(id) if run > 0 => keeper.run_of(id, run),
+            _ => keeper.rollout(id.as_ref()),
+        });
+        Ok(Response::new(rollout.await?))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::Rollout, Status>> + Send>>;
@@ -300,7 +309,18 @@ impl OperatorService for Operators {
     }
 
     async fn pause(&self, request: Request<v1::PauseRequest>) -> Result<Response<v1::Rollout>, Status> {
-        self.order(request, Order::Pause).await
+        let order = match request.get_ref().reason.trim() {
+            "" => Order::Pause,
+            reason if reason.chars().count() <= LONGEST_REASON => {
+                Order::PauseBecause(printable::line(reason).into())
+            }
+            _ => {
+                return Err(Status::invalid_argument(format!(
+                    "a reason may have at most {LONGEST_REASON} characters"
+                )));
+            }
+        };
+        self.order(request, order).await
     }
 
     async fn resume(&self, request: Request<v1::ResumeRequest>) -> Result<Response<v1::Rollout>, Status> {
@@ -345,11 +365,18 @@ impl OperatorService for Operators {
         caller(&self.keeper, &request, READERS)?;
         if request.get_ref().ask_anew {
             require_fresh_facts(&self.keeper, false).await?;
+        } else if request.get_ref().refresh {
+            tokio::join!(
+                self.keeper.refresh_nodes(CHANGES_LIMIT),
+                self.keeper.facts_after_leases(CHANGES_LIMIT)
+            );
         } else {
             self.keeper.facts_after_leases(CHANGES_LIMIT).await;
         }
-        let nodes = with_keeper(&self.keeper, |keeper| Ok(keeper.nodes())).await?;
-        Ok(Response::new(v1::ListNodesResponse { nodes }))
+        let (nodes, age) =
+            with_keeper(&self.keeper, |keeper| Ok((keeper.nodes(), keeper.cluster_facts_age()))).await?;
+        let age_s = age.unwrap_or_default().as_secs().try_into().unwrap_or(u32::MAX);
+        Ok(Response::new(v1::ListNodesResponse { nodes, age_s }))
     }
 
     async fn list_versions(
@@ -410,6 +437,23 @@ impl OperatorService for Operators {
             scope: scope_text.clone(),
         };
         Ok(Response::new(v1::CreateTokensResponse { tokens: tokens.into_iter().map(to_response).collect() }))
+    }
+
+    async fn register_key(
+        &self,
+        request: Request<v1::RegisterKeyRequest>,
+    ) -> Result<Response<v1::RegisterKeyResponse>, Status> {
+        let asked = request.get_ref();
+        let scope = Scope::parse(&asked.scope).map_err(Status::invalid_argument)?;
+        let passed_on = Some(scope.rights()).filter(|_| asked.subject() == v1::Subject::Operator);
+        let peer = caller(&self.keeper, &request, &[Role::Operator])?;
+        peer.require(passed_on.into_iter().flatten().chain([Right::Tokens]))
+            .map_err(Status::permission_denied)?;
+        let user = Subject::requested(asked.subject(), &asked.name).map_err(Status::invalid_argument)?;
+        let key = asked.ssh_key.clone();
+        let registered =
+            with_keeper(&self.keeper, move |keeper| keeper.register_key(user, &scope, &key, &peer));
+        Ok(Response::new(registered.await?))
     }
 
     async fn list_tokens(
@@ -686,9 +730,10 @@ fn token_entry(id: String, token: TokenRecord) -> v1::TokenEntry {
         subject: token.subject.to_message().into(),
         used: token.used_for.is_some() || token.revoked,
         revoked: token.revoked,
-        expires_at_ms: token.expires_at_ms,
+        expires_at_ms: if token.ssh_key.is_some() { 0 } else { token.expires_at_ms },
         name: token.subject.name,
         scope: token.scope.to_string(),
+        ssh_key: token.ssh_key.unwrap_or_default(),
     }
 }
 

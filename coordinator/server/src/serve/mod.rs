@@ -239,7 +239,7 @@ impl Coordinator {
         background.spawn(catalogue::fetch_with_retries(self.settings.catalogue));
         background.spawn(alerts::ask(Arc::clone(&self.keeper), self.settings.alerts));
         background.spawn(hook_runner::call(Arc::clone(&self.keeper), self.settings.hooks));
-        let notifications = Arc::clone(&self.notifier).run(Arc::clone(&self.keeper));
+        let notifications = Arc::clone(&self.notifier).run(Arc::clone(&self.keeper), site.clone());
         background.spawn(optional("the notification sender", notifications));
         let metrics = metrics::serve(
             self.settings.metrics_listen,

@@ -192,7 +192,7 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     assert_eq!(made.refusals, []);
     let is_large = |bytes| assert!(bytes > USUAL, "{bytes} bytes are too few to test the limit");
     is_large(made.encoded_len());
-    let nodes = client.list_nodes(v1::ListNodesRequest { ask_anew: false }).await.unwrap().into_inner();
+    let nodes = client.list_nodes(v1::ListNodesRequest::default()).await.unwrap().into_inner();
     let with_facts = nodes.nodes.iter().filter(|node| node.facts.is_some() && node.cluster_node.is_some());
     assert_eq!(with_facts.count(), NODES);
     is_large(nodes.encoded_len());

@@ -34,7 +34,7 @@ pub(super) fn identity(connect_options: &ConnectOptions) -> Check {
     match connect_options.find().and_then(valid) {
         Ok((end_ms, found)) => {
             let (folder, end) = (found.folder().display(), format_timestamp(from_unix_ms(end_ms)));
-            if end_ms.saturating_sub(now_ms) > EXPIRY_WARNING_MS {
+            if end_ms.saturating_sub(now_ms) > EXPIRY_WARNING_MS || connect_options.own_key_file().is_some() {
                 return Check::passed(
                     NAME,
                     format!("your client certificate in {folder} is valid until {end}"),
@@ -137,7 +137,7 @@ mod tests {
         let connect_options = ConnectOptions {
             identity: Some(folder.to_owned()),
             coordinator: format!("https://{address}").parse().ok(),
-            own_folder: None,
+            ..ConnectOptions::default()
         };
         let checks = explain(&connect_options, &CliError::Lost("it was cut".to_owned())).await;
         let failed = checks.into_iter().filter(|check| check.state == State::Failed);

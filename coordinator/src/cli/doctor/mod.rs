@@ -41,13 +41,20 @@ pub struct DoctorArgs {
     /// Check only this node and its agent [default: the whole installation].
     #[arg(value_name = "NODE")]
     node: Option<NodeName>,
+    /// Also list the checks that have passed. With NODE, they are always listed.
+    #[arg(long)]
+    all: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 pub(crate) async fn run(context: &CliContext, args: DoctorArgs) -> Result<Exit, CliError> {
     let Examination { view, failure, .. } = examine(&context.connect_options, args.node.as_ref()).await?;
-    context.show(&view, args.output)?;
+    if args.all || args.node.is_some() {
+        context.show(&view, args.output)?;
+    } else {
+        context.show(&liftlock_view::doctor::Problems(&view), args.output)?;
+    }
     Ok(match failure {
         Some(exit) => exit,
         None if view.first_failure().is_some() => Exit::Refused,
@@ -86,7 +93,7 @@ pub(super) async fn examine(
     if node.is_none() || checkup.is_none() {
         checks.extend(of_coordinator(checkup.as_ref()));
     }
-    let mut entries = client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes;
+    let mut entries = client.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     let version = checkup.as_ref().map_or(liftlock_proto::VERSION, |checkup| checkup.version.as_str());
     let is_reported = entries.iter().any(|entry| entry.cluster_node.is_some());
     if let Some(node) = node {

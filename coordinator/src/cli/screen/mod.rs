@@ -172,7 +172,7 @@ async fn answer(mut client: Client, request: Request, paint: Paint) -> Message {
             return Message::Preview(order, preview.map_err(|error| error.to_string()));
         }
         Request::Give(order) => orders::send_order(&mut client, order).await,
-        Request::Pause => client.pause(PauseRequest {}).await,
+        Request::Pause => client.pause(PauseRequest::default()).await,
     };
     Message::Answer(answer.map(drop).map_err(|status| CliError::from(status).to_string()))
 }

@@ -4,14 +4,15 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use liftlock_agent_survey::operator::Cluster;
 use liftlock_identity::token::MAX_AT_ONCE;
 use liftlock_proto::address::CoordinatorUrl;
+use liftlock_proto::message::without_hints;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, CreateTokensRequest, ListNodesRequest, RevokeTokenRequest,
     Subject,
 };
-use liftlock_server::plans::resource;
 use liftlock_trust::join_token::JoinToken;
 use liftlock_view::counted;
 use liftlock_view::format::Format;
@@ -164,14 +165,20 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
 
 /// The cluster's Nodes whose agents have not enrolled yet.
 pub(super) async fn without_agent(context: &CliContext, kubeconfig: &Path) -> Result<NodeList, CliError> {
-    let nodes = resource::nodes(kubeconfig).await.map_err(|why| {
+    let listed = async {
+        let cluster =
+            Cluster::open(Some(kubeconfig), None).await.map_err(|error| without_hints(&error.to_string()))?;
+        let names = cluster.machines().await?.into_iter().map(|machine| machine.name.parse::<NodeName>());
+        names.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())
+    };
+    let nodes = listed.await.map_err(|why| {
         CliError::Failed(format!(
             "cannot list the Nodes of the cluster. Cause: {why}. Hint: Give another kubeconfig with \
              --kubeconfig. Hint: Or run `kubectl get nodes -o name | liftlock token create --nodes-file -`"
         ))
     })?;
     let mut client = context.connect_options.connect().await?;
-    let known = client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes;
+    let known = client.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     let enrolled: BTreeSet<&str> =
         known.iter().filter(|node| node.enrolled).map(|node| node.name.as_str()).collect();
     let (done, left): (Vec<NodeName>, Vec<NodeName>) =

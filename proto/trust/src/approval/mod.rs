@@ -16,8 +16,10 @@ use liftlock_proto::plan::Purpose;
 use liftlock_proto::step::Step;
 use liftlock_proto::v1;
 use serde::{Deserialize, Serialize};
-pub use signature::{NAMESPACE, Signature, Signed, fingerprint, statement};
+pub use signature::{NAMESPACE, Signature, Signed, statement};
 pub use tree::{Hash, Tree};
+
+pub use crate::ssh::fingerprint;
 
 /// The maximum number of signatures for one upgrade path.
 pub const MAX_SIGNATURES: usize = 64;

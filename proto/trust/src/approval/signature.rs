@@ -1,12 +1,11 @@
-//! Operators' signatures, in the format of `ssh-keygen -Y sign`. This format lets operators use
-//! their existing SSH keys, including keys in ssh-agent or on a hardware token.
+//! Operators' signatures of plans.
 
 use liftlock_proto::plan::Purpose;
 use liftlock_proto::same_fields;
 use serde::{Deserialize, Serialize};
-use ssh_key::{Algorithm, HashAlg, PublicKey, SshSig};
 
 use super::Hash;
+use crate::ssh;
 
 /// The SSH signature namespace for plans. A signature for Git or for a login has another namespace.
 /// Such a signature is therefore never valid for a plan, even if it was made with the same key.
@@ -30,7 +29,7 @@ same_fields! { Signature { purpose, expires_at_ms, pem } }
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Signed {
-    /// The [`fingerprint`] of the signer's key.
+    /// The [`ssh::fingerprint`] of the signer's key.
     pub key: String,
     /// What the signature allows: the upgrade, or its rollback.
     pub purpose: Purpose,
@@ -45,28 +44,13 @@ pub fn statement(root: &Hash, purpose: Purpose, expires_at_ms: u64) -> String {
     format!("liftlock approval 1\npurpose: {purpose}\nexpires-at-ms: {expires_at_ms}\nroot: {root}\n")
 }
 
-/// The fingerprint of a key as `ssh-keygen -l` prints it: `SHA256:…`. Fails for a key that is not
-/// an Ed25519 key.
-pub fn fingerprint(key: &PublicKey) -> Result<String, String> {
-    match key.algorithm() {
-        Algorithm::Ed25519 | Algorithm::SkEd25519 => Ok(key.fingerprint(HashAlg::Sha256).to_string()),
-        other => Err(format!(
-            "the key has the type {other}, but plans can be signed only with Ed25519 keys. Hint: Create \
-             such a key with `ssh-keygen -t ed25519`, or with `ssh-keygen -t ed25519-sk` on a hardware \
-             token"
-        )),
-    }
-}
-
 impl Signature {
     /// Verifies that this is a valid signature for `root`, and returns `None` if it is not. `root`
     /// is the Merkle root of the signed plans.
     pub fn verify(&self, root: &Hash) -> Option<Signed> {
         let Self { purpose, expires_at_ms, ref pem } = *self;
-        let signature = SshSig::from_pem(pem).ok()?;
-        let key = PublicKey::from(signature.public_key().clone());
-        key.verify(NAMESPACE, statement(root, purpose, expires_at_ms).as_bytes(), &signature).ok()?;
-        Some(Signed { key: fingerprint(&key).ok()?, purpose, expires_at_ms })
+        let key = ssh::signer(pem, NAMESPACE, &statement(root, purpose, expires_at_ms))?;
+        Some(Signed { key, purpose, expires_at_ms })
     }
 }
 
@@ -76,6 +60,8 @@ mod tests {
     use ssh_key::{LineEnding, PrivateKey};
 
     use super::*;
+    use crate::ssh::fingerprint;
+    use ssh_key::HashAlg;
 
     #[test]
     fn signature_is_invalid_if_any_signed_field_or_the_namespace_is_changed() {

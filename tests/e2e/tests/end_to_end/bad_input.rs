@@ -192,7 +192,7 @@ async fn agents_and_operators_cannot_use_each_others_grpc_service() {
     let fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let agent = channel(&fleet, &identity_of(&fleet, "w1")).await.unwrap();
     let mut as_operator = liftlock_proto::v1::operator_service_client::OperatorServiceClient::new(agent);
-    let refused = as_operator.list_nodes(ListNodesRequest { ask_anew: false }).await.unwrap_err();
+    let refused = as_operator.list_nodes(ListNodesRequest::default()).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
 
     let operator = identity_in(&fleet.operator_identity());

@@ -203,7 +203,7 @@ async fn fuzz_targets_can_parse_the_files_and_messages_produced_by_an_upgrade() 
     }
     let answers = [
         operator.rollout().await.unwrap().encode_to_vec(),
-        v1::ListNodesResponse { nodes }.encode_to_vec(),
+        v1::ListNodesResponse { nodes, age_s: 0 }.encode_to_vec(),
         v1::HistoryResponse { events: operator.history().await.unwrap() }.encode_to_vec(),
         gates.encode_to_vec(),
         operator.client.list_tokens(v1::ListTokensRequest {}).await.unwrap().into_inner().encode_to_vec(),

@@ -120,7 +120,7 @@ async fn join_command_works_only_on_its_intended_node() {
 async fn error_for_an_invalid_list_of_nodes_says_what_to_do() {
     let fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
     let file = fleet.folder().join("nodes.txt");
-    fs::write(&file, "NAME   STATUS\ncp1    Ready\n").unwrap();
+    fs::write(&file, "cp1    Ready\n").unwrap();
     let refused = fails(&fleet, 2, &["token", "create", "--nodes-file", file.as_str()]).await;
     refused.must_contain(&[
         "nodes.txt is not a valid list of nodes. Cause: in line 1, ",
@@ -132,7 +132,7 @@ async fn error_for_an_invalid_list_of_nodes_says_what_to_do() {
     refused.must_contain(&["has 5001 nodes", "at most 5000 tokens"]);
     let missing = ["token", "create", "--all-nodes", "--kubeconfig", "/no/such/admin.conf"];
     let refused = fails(&fleet, 1, &missing).await;
-    refused.must_contain(&["/no/such/admin.conf does not exist", "--nodes-file -"]);
+    refused.must_contain(&["/no/such/admin.conf", "No such file", "--nodes-file -"]);
     assert!(!run(&fleet, &["token", "list"]).await.contains("cp1"), "a token was created");
 }
 

@@ -9,6 +9,7 @@ mod bad_input;
 mod blocked;
 mod bundle;
 mod catalogue;
+mod check;
 mod coordinator_backup;
 mod dnf;
 mod doctor;

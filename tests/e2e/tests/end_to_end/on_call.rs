@@ -1,9 +1,13 @@
 //! Tests the output that an on-call operator needs to understand a problem quickly.
 
 use liftlock_fleet::Fleet;
+use liftlock_proto::v1::RolloutPhase;
 use liftlock_standin::cluster::Shape;
+use liftlock_standin::fault::Point;
 
-use crate::{Printed, fails, fails_at_the_drain_of, run, small_fleet};
+use crate::{
+    APPLY, Printed, ends, fails, fails_at_the_drain_of, pause_at, reached, run, run_json, small_fleet,
+};
 
 #[tokio::test]
 async fn first_line_of_liftlock_status_explains_a_stuck_rollout() {
@@ -26,6 +30,8 @@ async fn status_and_history_commands_can_show_a_single_node() {
     fails_at_the_drain_of(&fleet, "w1").await;
     let status = run(&fleet, &["status", "w1"]).await;
     status.must_contain(&["w1 (worker): failed, ", "\nw1 failed: ", " w1 completed install-kubeadm"]);
+    let failure = run_json(&fleet, &["status", "w1"]).await["failure"].as_str().unwrap().to_owned();
+    assert_eq!(status.matches(failure.rsplit(". ").next().unwrap()).count(), 1, "{status}");
     let history = run(&fleet, &["history", "w1"]).await;
     history.must_contain(&["node-enrolled", "lease-failed"]);
     for shown in [status, history] {
@@ -43,12 +49,34 @@ async fn status_and_history_commands_can_show_a_single_node() {
 #[tokio::test]
 async fn liftlock_prints_setup_commands_if_the_user_has_no_client_certificate() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
-    let steps = ["liftlock init", "liftlock token create --nodes NAMES", "liftlock apply"];
+    let steps = ["liftlock check", "liftlock install", "liftlock apply"];
     let nobody = fleet.cli_as(&fleet.folder().join("nobody"), &[]).await.unwrap();
     assert_eq!(nobody.code, 2, "{nobody:?}");
     nobody.stderr.must_contain(&steps);
     fleet.kill_coordinator().unwrap();
     let unreachable = fails(&fleet, 5, &[]).await;
     unreachable.must_contain(&["cannot reach the coordinator", "`liftlock doctor`"]);
-    assert!(!unreachable.contains("liftlock init"), "this is no first installation: {unreachable}");
+    assert!(!unreachable.contains("liftlock install"), "this is no first installation: {unreachable}");
+}
+
+#[tokio::test]
+async fn pause_shows_its_reason_and_reports_tell_the_runs_of_a_plan_apart() {
+    let fleet = small_fleet().await;
+    let fault = pause_at(&fleet, "cp1", &Point::KubeadmStarted);
+    run(&fleet, &APPLY).await;
+    reached(&fleet, &fault).await;
+    run(&fleet, &["pause", "--reason", "sale until noon"]).await;
+    fault.disarm().unwrap();
+    crate::until_node(&fleet, "cp1", liftlock_proto::v1::NodePhase::Raised).await;
+    run(&fleet, &["status"]).await.must_contain(&["paused: sale until noon"]);
+    run(&fleet, &["abort", "--dry-run"]).await;
+    run(&fleet, &["rollback", "--cluster"]).await;
+    let plan = ends(&fleet, RolloutPhase::RolledBack).await.plan.unwrap().id;
+    run(&fleet, &APPLY).await;
+    assert_eq!(ends(&fleet, RolloutPhase::Raised).await.plan.unwrap().id, plan);
+    let first = run(&fleet, &["report", &plan, "--run", "1", "-o", "-"]).await;
+    let second = run(&fleet, &["report", &plan, "-o", "-"]).await;
+    assert!(first.contains("sale until noon") && !first.contains("w2 completed"), "{first}");
+    assert!(second.contains("run 2 of the plan") && !second.contains("sale until noon"), "{second}");
+    fails(&fleet, 1, &["report", &plan, "--run", "3", "-o", "-"]).await.must_contain(&["knows 2 runs"]);
 }

@@ -33,7 +33,12 @@ async fn workers_of_the_same_zone_are_upgraded_in_parallel() {
     }
     fleet.cluster.label("w5", "kind", "gpu");
     let mut operator = fleet.operator().await.unwrap();
-    let listed = operator.client.list_nodes(ListNodesRequest { ask_anew: true }).await.unwrap().into_inner();
+    let listed = operator
+        .client
+        .list_nodes(ListNodesRequest { ask_anew: true, refresh: false })
+        .await
+        .unwrap()
+        .into_inner();
     let machines: BTreeSet<String> =
         listed.nodes.into_iter().map(|node| node.facts.unwrap().machine).collect();
     assert_eq!((machines.len(), machines.contains("")), (6, false), "each machine has its own ID");

@@ -37,7 +37,9 @@ pub mod refusal;
 mod removed;
 pub mod request;
 pub mod storage;
+pub mod stored_manifests;
 mod system;
+pub mod without_agents;
 
 #[cfg(test)]
 mod tests;
@@ -80,6 +82,13 @@ pub enum Acceptable {
     IfUnknown,
     /// An operator can accept every finding.
     Always,
+}
+
+impl Acceptable {
+    /// Whether an operator can accept a finding. `is_unknown` says that the check could not run.
+    fn covers(self, is_unknown: bool) -> bool {
+        self == Self::Always || (self == Self::IfUnknown && is_unknown)
+    }
 }
 
 /// The points in a rollout at which a gate is checked.
@@ -160,6 +169,13 @@ impl Finding {
     /// same error affects several gates, the error is printed only once, with the first gate.
     fn because(message: String, cause: &str) -> Self {
         Self { node: None, message, unread: Some(cause.to_owned()), fatal: false, deferred: false }
+    }
+
+    /// The message, with the reason why the gate could not check its condition.
+    fn described(&self) -> String {
+        let (summary, advice) = split_summary(&self.message);
+        let cause = self.unread.as_ref().map(|cause| format!(". Cause: {cause}")).unwrap_or_default();
+        format!("{summary}{cause}{advice}")
     }
 
     /// Sets the node that the finding is about. The finding's message must contain the node's name.
@@ -348,12 +364,7 @@ impl Gate {
             if deferred {
                 return Refusal::of(self, message).deferred();
             }
-            let allowed = match self.acceptable {
-                Acceptable::Never => false,
-                Acceptable::IfUnknown => unread.is_some(),
-                Acceptable::Always => true,
-            };
-            let acceptable = allowed && !fatal;
+            let acceptable = self.acceptable.covers(unread.is_some()) && !fatal;
             if acceptable {
                 message = format!("{message}. Hint: To continue anyway, use --accept {}", self.name);
             }

@@ -222,22 +222,26 @@ pub(super) static API: Gate = Gate {
         let (from, to) = (situation.cluster()?.kubeadm_config_version.minor, situation.target.minor);
         let server = &node.agent().filter(|_| node.control_plane())?.findings.api_server;
         node.check("which API versions are in use", server, |server| {
-            let gone = server.deprecated.iter().filter_map(|RequestedApi { api, removed_in: reported }| {
-                let reported = Some(*reported).filter(|&minor| minor > 0);
-                let minor = reported.or_else(|| removed_in(situation, Removed::Api, api))?;
-                (from < minor && minor <= to).then(|| format!("{api} (removed in 1.{minor})"))
-            });
-            Some(format!(
-                "clients have requested API versions that the target version does not serve: {1}. Note: The \
-                 API server on {0} has received these requests since its last start. Hint: Find the clients \
-                 in the audit log (annotation k8s.io/deprecated). Then switch them to a later API version \
-                 before the upgrade",
-                node.name,
-                joined(gone)?
-            ))
+            unserved(&server.deprecated, (from, to), &format!("on {}", node.name))
         })
     }),
 };
+
+/// Describes the requested APIs that an upgrade between two minor versions removes. `server` says
+/// which API server got the requests, such as `on cp1`.
+pub(super) fn unserved(requested: &[RequestedApi], (from, to): (u16, u16), server: &str) -> Option<String> {
+    let gone = requested.iter().filter_map(|RequestedApi { api, removed_in: reported }| {
+        let reported = Some(*reported).filter(|&minor| minor > 0);
+        let minor = reported.or_else(|| Some(minors().removal(from, to, Removed::Api, api)?.0))?;
+        (from < minor && minor <= to).then(|| format!("{api} (removed in 1.{minor})"))
+    });
+    Some(format!(
+        "clients have requested API versions that the target version does not serve: {}. Note: The API server \
+         {server} has received these requests since its last start. Hint: Find the clients in the audit log \
+         (annotation k8s.io/deprecated). Then switch them to a later API version before the upgrade",
+        joined(gone)?
+    ))
+}
 
 /// Refuses an upgrade if etcd stores objects that the target version cannot read. These objects
 /// would stay in etcd, and nobody could delete them.

@@ -39,6 +39,10 @@ gates! {
         "the options for drains fit each other, the nodes and their agents";
     DRAIN_WILL_HALT = "drain-will-halt", Always,
         "the forecast expects no drain that halts the rollout";
+    REMOVED_API_IN_MANIFEST = "removed-api-in-manifest", Always,
+        "no Helm release and no last-applied annotation has an API version that the upgrade removes";
+    CHART_KUBE_VERSION = "chart-kube-version", Always,
+        "the `kubeVersion` of every Helm release's chart allows the target version";
     STRATEGY = "strategy", Never,
         "the strategies fit the other settings, the cluster and the catalogue";
     MAX_UNAVAILABLE = "max-unavailable", Never,

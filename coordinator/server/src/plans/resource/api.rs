@@ -8,10 +8,9 @@ use std::time::Duration;
 use http::header::{ACCEPT, RETRY_AFTER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
+use kube::Client;
 use kube::api::{ListParams, PostParams};
-use kube::core::{PartialObjectMeta, Request, request};
-use kube::{Client, Config};
+use kube::core::{Request, request};
 use liftlock_proto::causes::causes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -35,10 +34,6 @@ const MAX_RETRY_AFTER: Duration = Duration::from_mins(1);
 /// The maximum size of an answer from the API server, in bytes. This is plenty: even in a large
 /// cluster, the status of an object has only a few thousand bytes.
 const MAX_BYTES: usize = 16 * 1024 * 1024;
-
-/// The number of Nodes that the API server sends in one page. A Node object can be as large as 50
-/// KB. Most of that is image names.
-const NODES: u32 = 100;
 
 /// The reason why a request has failed.
 #[derive(Debug, thiserror::Error)]
@@ -90,11 +85,9 @@ pub(super) struct Api {
     server: String,
 }
 
-/// A list of objects, or one page of it.
+/// A list of objects.
 #[derive(Deserialize)]
 struct List<T> {
-    #[serde(default)]
-    metadata: ListMeta,
     items: Vec<T>,
 }
 
@@ -107,17 +100,7 @@ struct Refusal {
 impl Api {
     /// Reads the coordinator's kubeconfig. Does not connect yet.
     pub(super) fn open(path: &Path) -> Result<Self, ApiError> {
-        Self::with(path, kubeconfig::read(path)?)
-    }
-
-    /// Reads the kubeconfig of an operator. Does not connect yet.
-    pub(super) fn of_operator(path: &Path) -> Result<Self, ApiError> {
-        Self::with(path, kubeconfig::of_operator(path)?)
-    }
-
-    /// Creates a client from a kubeconfig. `path` is the kubeconfig's file, and is used in error
-    /// messages.
-    fn with(path: &Path, mut config: Config) -> Result<Self, ApiError> {
+        let mut config = kubeconfig::read(path)?;
         config.connect_timeout = Some(CONNECT);
         // The caller decides when to try again, because it must also obey `Retry-After`.
         config.default_retry = false;
@@ -138,19 +121,6 @@ impl Api {
 
     pub(super) async fn list(&self) -> Result<Vec<Value>, ApiError> {
         Ok(self.get(&upgrade_plans(), &ListParams::default()).await?.items)
-    }
-
-    /// The names of all Nodes.
-    pub(super) async fn nodes(&self) -> Result<Vec<String>, ApiError> {
-        let (mut names, mut wanted) = (Vec::new(), ListParams::default().limit(NODES));
-        loop {
-            let page: List<PartialObjectMeta> = self.get(&Request::new("/api/v1/nodes"), &wanted).await?;
-            names.extend(page.items.into_iter().filter_map(|node| node.metadata.name));
-            wanted.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-            if wanted.continue_token.is_none() {
-                return Ok(names);
-            }
-        }
     }
 
     /// Requests a list of objects.

@@ -101,13 +101,6 @@ pub(super) fn read(path: &Path) -> Result<Config, KubeconfigError> {
     parse(&text).map_err(|why| KubeconfigError::Unusable { path: path.to_owned(), why })
 }
 
-/// Reads the kubeconfig of an operator, such as the `admin.conf` of kubeadm. Like kubectl,
-/// accepts a file that other users can read.
-pub(super) fn of_operator(path: &Path) -> Result<Config, KubeconfigError> {
-    let text = files::read(path)?.ok_or_else(|| KubeconfigError::Missing(path.to_owned()))?;
-    parse(&text).map_err(|why| KubeconfigError::Unusable { path: path.to_owned(), why })
-}
-
 fn parse(text: &str) -> Result<Config, String> {
     let options = serde_saphyr::options! { with_snippet: false };
     let file: File =

@@ -33,7 +33,6 @@ mod api;
 mod definition;
 mod event;
 mod kubeconfig;
-mod nodes;
 mod object;
 mod status;
 mod structural;
@@ -43,7 +42,6 @@ mod tests;
 
 use api::{Api, ApiError};
 pub use definition::definition;
-pub use nodes::nodes;
 use object::Object;
 use status::{Acceptance, Status};
 

@@ -212,7 +212,7 @@ async fn grpc_call_is_denied_unless_the_role_of_the_client_permits_it() {
     let agent = served.identity(v1::Subject::Node, "cp1").await;
 
     let mut viewing = served.operator(&viewer).await;
-    viewing.list_nodes(v1::ListNodesRequest { ask_anew: false }).await.unwrap();
+    viewing.list_nodes(v1::ListNodesRequest::default()).await.unwrap();
     viewing.list_versions(v1::ListVersionsRequest {}).await.unwrap();
     viewing.history(v1::HistoryRequest::default()).await.unwrap();
     viewing.notify(v1::NotifyRequest { test: false }).await.unwrap();
@@ -221,7 +221,7 @@ async fn grpc_call_is_denied_unless_the_role_of_the_client_permits_it() {
     assert_code(Code::FailedPrecondition, [viewing.ask(ask_for_backups("cp1")).await.unwrap_err()]);
     let mut acting = served.operator(&agent).await;
     let denied = [
-        viewing.pause(v1::PauseRequest {}).await.unwrap_err(),
+        viewing.pause(v1::PauseRequest::default()).await.unwrap_err(),
         viewing.preview(v1::PreviewRequest::default()).await.unwrap_err(),
         viewing.apply(v1::ApplyRequest::default()).await.unwrap_err(),
         viewing.create_token(token_for(v1::Subject::Operator, "eve")).await.unwrap_err(),
@@ -267,7 +267,7 @@ async fn invalid_requests_are_refused_with_the_right_status_code() {
         operator.make_plan(version).await.unwrap_err(),
         operator.apply(v1::ApplyRequest::default()).await.unwrap_err(),
         operator.apply(plan).await.unwrap_err(),
-        operator.get(v1::GetRequest { plan_id: "no-plan".into() }).await.unwrap_err(),
+        operator.get(v1::GetRequest { plan_id: "no-plan".into(), run: 0 }).await.unwrap_err(),
         operator.retry(v1::RetryRequest { node: "..".into(), drain: None }).await.unwrap_err(),
         operator.create_token(token_for(v1::Subject::Node, "../x")).await.unwrap_err(),
     ];
@@ -275,8 +275,8 @@ async fn invalid_requests_are_refused_with_the_right_status_code() {
     let unknown = v1::RevokeTokenRequest { id: "00000000".into(), ..v1::RevokeTokenRequest::default() };
     let missing = [
         operator.get(v1::GetRequest::default()).await.unwrap_err(),
-        operator.get(v1::GetRequest { plan_id: "p-0123456789ab".into() }).await.unwrap_err(),
-        operator.pause(v1::PauseRequest {}).await.unwrap_err(),
+        operator.get(v1::GetRequest { plan_id: "p-0123456789ab".into(), run: 0 }).await.unwrap_err(),
+        operator.pause(v1::PauseRequest::default()).await.unwrap_err(),
         operator.revoke_token(unknown).await.unwrap_err(),
         operator.watch(v1::GetRequest::default()).await.unwrap().into_inner().message().await.unwrap_err(),
     ];

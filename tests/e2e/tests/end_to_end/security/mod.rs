@@ -6,6 +6,7 @@ mod network_process;
 mod rights;
 mod secrets;
 mod signing;
+mod ssh_login;
 mod table;
 
 use std::fs;

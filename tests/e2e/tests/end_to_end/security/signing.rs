@@ -89,6 +89,9 @@ async fn manual_cluster_rollback_waits_for_the_signature_of_an_operator() {
     fleet.cluster.add_unmanaged_pod("debug", "w2");
     sign(&fleet, "alice", &[&APPLY[..], &DESPITE_HALTS].concat()).await;
     ends(&fleet, RolloutPhase::Halted).await;
+    let warned = fleet.cli(&["rollback", "--cluster", "--dry-run"]).await.unwrap().success().unwrap();
+    warned.stderr.must_contain(&["will stop at the first upgraded node", "--sign KEY"]);
+    assert!(events(&fleet, "rollback-ordered").await.is_empty());
     run(&fleet, &["rollback", "--cluster"]).await;
     until_reason(&fleet, "the rollback needs a valid signature").await;
     assert_eq!(fleet.cluster.kubelet_version("w1"), TO.to_string());

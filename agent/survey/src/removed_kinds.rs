@@ -1,10 +1,10 @@
 //! Finds objects in etcd whose kind is removed in a later minor version of Kubernetes. That version
 //! cannot read these objects.
 
-use liftlock_agent_host::{Host, HostResult};
+use liftlock_agent_host::HostResult;
 use liftlock_proto::v1::{StoredFacts, StoredKind};
 
-use super::or_unread;
+use crate::{Api, or_unread};
 
 /// The object kinds that newer Kubernetes versions no longer support. Each entry has a kind and the
 /// API paths at which it was last served. A table in the coordinator says when and why each kind
@@ -37,19 +37,19 @@ pub const REMOVED_KINDS: [(&str, &[&str]); 11] = [
 
 /// Checks whether the cluster still has objects of the kinds that Kubernetes releases remove.
 /// [`REMOVED_KINDS`] lists these kinds.
-pub(crate) async fn stored(host: &Host) -> StoredFacts {
-    let kinds = count(host).await;
+pub(crate) async fn stored(api: &Api) -> StoredFacts {
+    let kinds = count(api).await;
     or_unread(kinds.map(|kinds| StoredFacts { unread: String::new(), kinds }), |facts| &mut facts.unread)
 }
 
-async fn count(host: &Host) -> HostResult<Vec<StoredKind>> {
+async fn count(api: &Api) -> HostResult<Vec<StoredKind>> {
     let mut kinds = Vec::new();
     for (kind, collections) in REMOVED_KINDS {
         // The API server lists the same objects under each API version that it serves. So take the
         // largest count, not the sum.
         let mut objects = 0;
         for collection in collections {
-            objects = host.kube.stored_objects(collection).await?.max(objects);
+            objects = api.kube.stored_objects(collection).await?.max(objects);
         }
         if objects > 0 {
             kinds.push(StoredKind { kind: kind.to_owned(), objects });

@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use liftlock_agent_host::{Host, HostError, HostResult};
+use liftlock_agent_host::{HostError, HostResult};
 use liftlock_agent_linux::kube::Selector;
 use liftlock_proto::v1::LoneWebhook;
 use serde::Deserialize;
 use serde_json::Value;
+
+use crate::Api;
 
 /// The API paths of webhook configurations.
 const CONFIGURATIONS: [&str; 2] = [
@@ -17,13 +19,13 @@ const CONFIGURATIONS: [&str; 2] = [
 
 /// Finds admission webhooks that are a single point of failure: they run on only one node, and they
 /// block new pods while they are down. Returns each webhook with the name of its node.
-pub(super) async fn single_node_webhooks(host: &Host) -> HostResult<Vec<LoneWebhook>> {
+pub(crate) async fn single_node_webhooks(api: &Api) -> HostResult<Vec<LoneWebhook>> {
     let mut lone = Vec::new();
     for path in CONFIGURATIONS {
-        let configurations = host.objects.list(path).await?;
+        let configurations = api.objects.list(path).await?;
         let webhooks = configurations.iter().flat_map(|configuration| items(&configuration["webhooks"]));
         for webhook in webhooks.filter(|webhook| guards_pods(webhook)) {
-            lone.extend(only_node(host, webhook).await?);
+            lone.extend(only_node(api, webhook).await?);
         }
     }
     Ok(lone)
@@ -50,12 +52,12 @@ fn guards_pods(webhook: &Value) -> bool {
 ///
 /// Also returns `None` if the webhook's selectors exclude its own pods. Such pods can be recreated
 /// even while the webhook is down.
-async fn only_node(host: &Host, webhook: &Value) -> HostResult<Option<LoneWebhook>> {
+async fn only_node(api: &Api, webhook: &Value) -> HostResult<Option<LoneWebhook>> {
     let service = ["/clientConfig/service/namespace", "/clientConfig/service/name"];
     let [Some(namespace), Some(name)] = service.map(|path| text(webhook, path)) else { return Ok(None) };
     let selector = format!("labelSelector=kubernetes.io%2Fservice-name%3D{name}");
     let slices = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?{selector}");
-    let slices = host.objects.list(&slices).await?;
+    let slices = api.objects.list(&slices).await?;
     let endpoints = slices.iter().flat_map(|slice| items(&slice["endpoints"]));
     let ready: Vec<&Value> = endpoints
         .filter(|endpoint| endpoint.pointer("/conditions/ready") != Some(&Value::Bool(false)))
@@ -67,8 +69,8 @@ async fn only_node(host: &Host, webhook: &Value) -> HostResult<Option<LoneWebhoo
     }
     let pod = text(first, "/targetRef/name").unwrap_or_default();
     let named = |path: &str, name: &str| format!("{path}?fieldSelector=metadata.name%3D{name}");
-    let own = host.objects.list(&named("/api/v1/namespaces", namespace)).await?;
-    let pods = host.objects.list(&named(&format!("/api/v1/namespaces/{namespace}/pods"), pod)).await?;
+    let own = api.objects.list(&named("/api/v1/namespaces", namespace)).await?;
+    let pods = api.objects.list(&named(&format!("/api/v1/namespaces/{namespace}/pods"), pod)).await?;
     let judged = selects(&webhook["namespaceSelector"], &own)? && selects(&webhook["objectSelector"], &pods)?;
     Ok(judged.then(|| LoneWebhook {
         name: text(webhook, "/name").unwrap_or_default().to_owned(),
@@ -133,8 +135,8 @@ mod tests {
             put(&format!("{}/guard", CONFIGURATIONS[1]), json!({"metadata": {}, "webhooks": [webhook]}));
         };
         let found = || {
-            let host = twin.host("cp1");
-            let lone = twin.drive(single_node_webhooks(&host)).done().unwrap().unwrap();
+            let api = Api::from(&twin.host("cp1"));
+            let lone = twin.drive(single_node_webhooks(&api)).done().unwrap().unwrap();
             lone.into_iter().map(|webhook| webhook.node).collect::<Vec<_>>()
         };
         judge("guard");

@@ -2,21 +2,21 @@
 //! pods: kubeadm first checks the cluster with a Job, and evicted pods must be created again.
 
 use liftlock_agent_host::objects::{Applied, ObjectName, Resource};
-use liftlock_agent_host::{Host, HostResult, NodeState};
+use liftlock_agent_host::{HostResult, NodeState};
 use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
 use liftlock_proto::v1::AdmissionFacts;
 use serde_json::{Value, json};
 
-use super::{or_unread, webhooks};
+use crate::{Api, or_unread, webhooks};
 
 /// Checks whether the API server accepts new pods. `nodes` contains all Nodes of the cluster.
-pub(crate) async fn admission(host: &Host, nodes: &[NodeState]) -> AdmissionFacts {
+pub async fn admission(api: &Api, nodes: &[NodeState]) -> AdmissionFacts {
     let found = async {
         Ok(AdmissionFacts {
             unread: String::new(),
-            job_refused: refusal_of_the_job(host).await?,
+            job_refused: refusal_of_the_job(api).await?,
             job_without_node: has_no_node(nodes),
-            lone_webhooks: webhooks::single_node_webhooks(host).await?,
+            lone_webhooks: webhooks::single_node_webhooks(api).await?,
         })
     };
     or_unread(found.await, |facts| &mut facts.unread)
@@ -33,8 +33,8 @@ fn has_no_node(nodes: &[NodeState]) -> bool {
 
 /// Tries to create kubeadm's health check Job and its pod, both as dry runs. If the API server
 /// refuses either, returns its reason. Otherwise returns an empty string.
-async fn refusal_of_the_job(host: &Host) -> HostResult<String> {
-    let pod = pod_of_the_job(&ClusterConfiguration::read(host).await?);
+async fn refusal_of_the_job(api: &Api) -> HostResult<String> {
+    let pod = pod_of_the_job(&api.configuration().await?);
     let job = json!({"backoffLimit": 0, "template": {"spec": pod}});
     let tried = [("batch/v1", "/apis/batch/v1", "Job", "jobs", job), ("v1", "/api/v1", "Pod", "pods", pod)];
     for (api_version, group, kind, plural, spec) in tried {
@@ -51,7 +51,7 @@ async fn refusal_of_the_job(host: &Host) -> HostResult<String> {
             "metadata": {"name": name.name, "namespace": name.namespace},
             "spec": spec,
         });
-        match host.objects.try_apply(&resource, &name, &object, true).await {
+        match api.objects.try_apply(&resource, &name, &object, true).await {
             Ok(Applied::Is(_)) => {}
             // A webhook without support for dry runs cannot be checked in advance.
             Ok(Applied::Refused { why, .. }) if why.contains("does not support dry run") => {}

@@ -3,11 +3,10 @@
 #![expect(clippy::indexing_slicing, reason = "a missing field of a JSON value is null")]
 
 use jiff::Timestamp;
-use liftlock_agent_host::Host;
 use liftlock_proto::v1::StorageFacts;
 use serde_json::Value;
 
-use super::or_unread;
+use crate::{Api, or_unread};
 
 /// Ceph's warnings that mean that a copy or a daemon is missing. Others, such as a clock skew, can
 /// last for months.
@@ -25,19 +24,19 @@ const CEPH_WARNINGS: [&str; 8] = [
 /// The facts name at most this many objects.
 const NAMED: usize = 10;
 
-pub(super) async fn storage(host: &Host) -> StorageFacts {
+pub(crate) async fn storage(api: &Api) -> StorageFacts {
     let found = async {
-        let mut cephs = host.objects.list("/apis/ceph.rook.io/v1/cephclusters").await?;
+        let mut cephs = api.objects.list("/apis/ceph.rook.io/v1/cephclusters").await?;
         cephs.retain(|cluster| cluster["spec"]["external"]["enable"] != true);
         let mut degraded: Vec<String> = cephs.iter().filter_map(ceph).collect();
         let mut note = |problem: Option<String>| {
             degraded.extend(problem);
             degraded.len() < NAMED
         };
-        host.objects.scan("/apis/longhorn.io/v1beta2/volumes", &mut |one| note(longhorn(&one))).await?;
-        host.objects.scan("/apis/postgresql.cnpg.io/v1/clusters", &mut |one| note(postgres(&one))).await?;
+        api.objects.scan("/apis/longhorn.io/v1beta2/volumes", &mut |one| note(longhorn(&one))).await?;
+        api.objects.scan("/apis/postgresql.cnpg.io/v1/clusters", &mut |one| note(postgres(&one))).await?;
         degraded.truncate(NAMED);
-        let age_s = cephs.iter().filter_map(|cluster| age_s(cluster, host.clock.unix_ms())).max();
+        let age_s = cephs.iter().filter_map(|cluster| age_s(cluster, api.clock.unix_ms())).max();
         Ok(StorageFacts { unread: String::new(), degraded, age_s })
     };
     or_unread(found.await, |facts| &mut facts.unread)

@@ -1,0 +1,105 @@
+# shellcheck shell=bash disable=SC2034
+ABOUT="the nodes have only sshd: check, install and apply, as in the README; also an install that is killed, a node that is away, and uninstall"
+CONTROL_PLANES=3 WORKERS=2 SIGNED=yes SLOW_APPS=yes MUST_ANSWER=(pair single)
+
+# The operator works in the folder with the packages. Nothing adds --sign to her commands.
+alice() { as_alice env --chdir /srv/liftlock "$@"; }
+liftlock() { alice liftlock "$@"; }
+install_() { liftlock install --ssh ubuntu "$@"; }
+KEY=/home/alice/.ssh/id_rsa
+
+# shellcheck disable=SC2016 # the shell on the node expands this
+sshd_start() {
+  on "$1" useradd --create-home --password '*' ubuntu
+  on "$1" install -d -o ubuntu /home/ubuntu/.ssh
+  on operator cat "$KEY.pub" | on "$1" tee /home/ubuntu/.ssh/authorized_keys
+  echo 'ubuntu ALL=(ALL) NOPASSWD: ALL' | on "$1" tee /etc/sudoers.d/ubuntu
+  on "$1" sh -c 'rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl start ssh'
+  echo "$(named "$1"),$(node_address "$1") $(on "$1" cat /etc/ssh/ssh_host_ed25519_key.pub)" | as_alice tee --append /home/alice/.ssh/known_hosts
+}
+
+operator_start() {
+  machine operator
+  on operator mkdir /srv/liftlock
+  docker cp "$(artifact COORDINATOR_DEB 'target/debian/liftlock_*_amd64.deb')" "${PREFIX}operator:/srv/liftlock/"
+  docker cp "$(artifact AGENT_DEB 'target/debian/liftlock-agent_*_amd64.deb')" "${PREFIX}operator:/srv/liftlock/"
+  on operator sh -c 'apt-get install --yes /srv/liftlock/liftlock_*.deb'
+  on operator useradd --create-home alice
+  as_alice mkdir /home/alice/.ssh /home/alice/.kube
+  as_alice ssh-keygen -q -t rsa -N '' -f "$KEY"
+  as_alice ssh-keygen -q -t ecdsa -N '' -f /home/alice/bob
+  on cp1 cat /etc/kubernetes/admin.conf | as_alice tee /home/alice/.kube/config > /dev/null
+  printf 'Host %s\n  HostName %s\n  ProxyJump ubuntu@%s\n' "$(named w1)" "$(node_address w1)" "$(node_address cp2)" | as_alice tee /home/alice/.ssh/config
+}
+
+liftlock_start() {
+  logged operator-start operator_start
+  # shellcheck disable=SC2046 # one word a node
+  together sshd_start $(nodes)
+}
+
+# ends_with STATUS TEXT COMMAND...: dies unless the command has this exit status, and prints this text
+ends_with() {
+  local status=0 said
+  said=$("${@:3}" 2>&1) || status=$?
+  echo "$said"
+  [[ $status == "$1" && $said == *"$2"* ]] || die "${*:3}: expected the exit status $1 and \"$2\", but got $status"
+}
+
+has_package() { on "$1" dpkg-query --status liftlock-agent > /dev/null 2>&1; }
+
+before() {
+  ends_with 0 "nothing that prevents" liftlock check "${TO%.*}"
+
+  install_ --sign "$KEY" --yes &
+  within 60 "the first package on cp2" has_package cp2
+  on operator pkill -KILL --uid alice
+  ! wait $! || die "install had ended before it was killed"
+  on w2 systemctl stop ssh
+  ends_with 1 "the work on $(named w2) is not done" install_ --sign "$KEY" --yes
+  liftlock nodes -o json | holds 'map(select(.connected)) | length == 4' || die "w2 has stopped the others"
+  on w2 systemctl start ssh
+  ends_with 0 "$(named w2): enrolled" install_ --yes
+  is_signed
+  ends_with 0 "nothing to do" install_ --sign "$KEY" --yes
+  ends_with 0 "accept the key" install_ --add-key /home/alice/bob.pub --yes
+  ends_with 0 "drop the key" install_ --remove-key /home/alice/bob.pub --yes
+  ends_with 1 "fewer keys" install_ --remove-key "$KEY" --yes
+  ends_with 0 "Removed 5 agents" liftlock uninstall --ssh ubuntu --yes
+
+  local node began
+  for node in $(nodes); do on "$node" dpkg --purge liftlock liftlock-agent; done
+  on cp1 rm -r /var/lib/liftlock-coordinator
+  began=$SECONDS
+  ends_with 0 "connected to 5 agents" answered "liftlock install --ssh ubuntu --sign $KEY"
+  echo $((SECONDS - began)) > "$STATE/install-s"
+}
+
+# answered COMMAND: runs the command on a terminal, and answers its question with yes
+answered() { echo y | alice script --quiet --return --command "$1" /dev/null; }
+
+shown() { liftlock plan "${TO%.*}"; }
+begun() { answered "liftlock apply ${TO%.*}"; }
+
+fault() {
+  reaches cp1 kubeadm-upgrade-apply
+  ends_with 3 "holds a lease" liftlock uninstall --ssh ubuntu --nodes-file - --yes <<< "$(named w2) worker $(node_address w2)"
+}
+
+proof() {
+  local node
+  (($(cat "$STATE/install-s") <= 60)) || echo "install took $(cat "$STATE/install-s") s"
+  holds 'any(.[]; .kind == "plan-signed" and .operator == "alice")' < "$LOGS/history.json" || echo "alice has not signed the plan"
+  on cp1 journalctl --no-pager --unit liftlock > "$LOGS/coordinator.log"
+  liftlock uninstall --ssh ubuntu --yes >&2 || echo "uninstall has failed"
+  for node in $(nodes); do
+    ! on "$node" test -e /usr/bin/liftlock-agent || echo "$node still has an agent"
+    # sudo logs every command line.
+    on "$node" journalctl --no-pager --all --identifier sudo > "$LOGS/sudo-$node.log"
+    grep --quiet "enrol $(named "$node")" "$LOGS/sudo-$node.log" || echo "sudo has not logged the enrolment of $node"
+    ! grep --quiet 'liftlock1\.' "$LOGS/sudo-$node.log" || echo "a command line on $node had a token"
+  done
+  check_backups || true
+}
+
+figures() { echo "{\"install_s\": $(cat "$STATE/install-s")}"; }

@@ -1,0 +1,77 @@
+//! Tests `liftlock check`. `tests/cluster/bare/check` runs it with the real API server and Helm.
+
+use liftlock_fleet::Fleet;
+use liftlock_standin::cluster::Shape;
+use liftlock_standin::objects::Key;
+use serde_json::Value;
+
+use crate::{Printed, fails, run, small_fleet, tree};
+
+/// The gates that have not passed, and the forecast's findings.
+fn problems(json: &str) -> (Vec<String>, Value) {
+    let answer: Value = serde_json::from_str(json).unwrap();
+    let closed = answer["gates"].as_array().unwrap().iter().filter(|gate| gate["state"] != "passed");
+    (
+        closed.map(|gate| gate["name"].as_str().unwrap().to_owned()).collect(),
+        answer["forecast"]["findings"].clone(),
+    )
+}
+
+// Invariant: FORECAST-4
+#[tokio::test]
+async fn check_needs_no_coordinator_and_counts_no_gate_of_the_agents_as_passed() {
+    let mut fleet = Fleet::without_agents(&Shape::new(1, 2)).await.unwrap();
+    fleet.kill_coordinator().unwrap();
+    let admin = tree(&fleet, "cp1").at("/etc/kubernetes/admin.conf");
+    let check = ["check", "1.31", "--kubeconfig", admin.as_str()];
+    let refused = fleet.cli(&check).await.unwrap();
+    assert_eq!(refused.code, 3, "{refused:?}");
+    refused.stdout.must_contain(&[
+        "v1.30.4 → v1.31.0",
+        "api-outage: etcd has 1 member",
+        "--accept api-outage",
+    ]);
+    let accepted = run(&fleet, &[&check[..], &["--accept", "api-outage", "-o", "json"]].concat()).await;
+    assert_eq!(problems(&accepted).0, ["api-outage"]);
+    let answer: Value = serde_json::from_str(&accepted).unwrap();
+    for gate in ["quorum", "disk-space", "certificate-expired", "removed-kubelet-flag"] {
+        assert!(answer["not_checked"].as_array().unwrap().contains(&gate.into()), "{gate}");
+    }
+    fails(&fleet, 3, &["check", "1.29", "--kubeconfig", admin.as_str()])
+        .await
+        .must_contain(&["older than v1.30.4"]);
+    fails(&fleet, 1, &[&check[..], &["--context", "other"]].concat())
+        .await
+        .must_contain(&["other", "kubeconfig"]);
+}
+
+#[tokio::test]
+async fn check_and_plan_make_the_same_forecast() {
+    let fleet = small_fleet().await;
+    fleet.cluster.add_unmanaged_pod("debug", "w2");
+    let admin = tree(&fleet, "cp1").at("/etc/kubernetes/admin.conf");
+    let options = ["v1.31.2", "--accept", "api-outage", "-o", "json"];
+    let checked =
+        fleet.cli(&[&["check", "--kubeconfig", admin.as_str()], &options[..]].concat()).await.unwrap();
+    let planned = fleet.cli(&[&["plan"], &options[..]].concat()).await.unwrap();
+    let (gates, findings) = problems(&checked.stdout);
+    assert_eq!((checked.code, planned.code), (3, 3));
+    assert_eq!(gates, ["api-outage", "drain-will-halt"]);
+    assert_eq!(findings, serde_json::from_str::<Value>(&planned.stdout).unwrap()["forecast"]["findings"]);
+}
+
+#[tokio::test]
+async fn plan_and_check_find_a_release_of_the_real_helm() {
+    let shape = Shape::new(1, 2);
+    let fleet = crate::fleet_between("v1.33.4".parse().unwrap(), "v1.34.1".parse().unwrap(), shape).await;
+    let secret = include_str!("../../../fixtures/helm/release.json");
+    let secret: Value = serde_json::from_str(secret).unwrap();
+    fleet.cluster.objects.put(&Key::of("secrets", &secret), secret);
+    let admin = tree(&fleet, "cp1").at("/etc/kubernetes/admin.conf");
+    let found =
+        ["removed-api-in-manifest: the Helm release default/shop", "chart-kube-version: ", "< 1.34.0-0"];
+    fails(&fleet, 3, &["plan", "1.34", "--accept", "api-outage"]).await.must_contain(&found);
+    fleet.cli(&["check", "1.34", "--kubeconfig", admin.as_str()]).await.unwrap().stdout.must_contain(&found);
+    let accepted = ["plan", "latest", "--accept", "api-outage,removed-api-in-manifest,chart-kube-version"];
+    run(&fleet, &accepted).await.must_contain(&["v1.33.4 → v1.34.1"]);
+}
