@@ -62,7 +62,7 @@ pub enum HostError {
         output: String,
     },
     /// An API did not answer, or refused the request.
-    #[error("{what}. Cause: {}", with_note(why, &format!("The agent tried to use {endpoint}")))]
+    #[error("{what}. Cause: {}", with_note(why, &format!("Liftlock tried to use {endpoint}")))]
     Api {
         /// Says which request failed, such as `cannot read the Node`.
         what: String,

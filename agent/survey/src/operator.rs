@@ -2,6 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "a missing field of a JSON value is null")]
 
+use std::env;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,11 +90,15 @@ impl Cluster {
     pub async fn open(file: Option<&Path>, context: Option<&str>) -> Result<Self, OpenError> {
         let config = config(file, context).await.map_err(|error| OpenError::Kubeconfig(described(&error)))?;
         let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+        let program = config.auth_info.exec.as_ref().and_then(|exec| exec.command.clone());
         let client = Client::try_from(config).map_err(|error| {
             OpenError::Kubeconfig(match error {
                 // This error can quote a line of the key.
                 kube::Error::RustlsTls(_) => "a certificate or its key is invalid".to_owned(),
-                error => error.to_string(),
+                error => format!(
+                    "{error}{}",
+                    program.map(|name| format!(" (the login program is {name})")).unwrap_or_default()
+                ),
             })
         })?;
         let version = match client.apiserver_version().await {
@@ -179,14 +184,21 @@ fn machine(node: &Value) -> Machine {
 }
 
 async fn config(file: Option<&Path>, context: Option<&str>) -> Result<Config, KubeconfigError> {
-    let kubeconfig = match file.map_or_else(Kubeconfig::read, Kubeconfig::read_from) {
+    let kubeconfig = match file.map_or_else(usual_kubeconfig, Kubeconfig::read_from) {
         Err(error) if file.is_none() && context.is_none() => return Config::incluster().map_err(|_| error),
         read => read?,
     };
     let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
     let proxies: Vec<_> =
         kubeconfig.clusters.iter().filter_map(|one| one.cluster.clone()?.proxy_url).collect();
-    let mut config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
+    let contexts: Vec<_> = kubeconfig.contexts.iter().map(|context| context.name.clone()).collect();
+    let mut config =
+        Config::from_custom_kubeconfig(kubeconfig, &options).await.map_err(|error| match error {
+            KubeconfigError::LoadContext(name) => {
+                KubeconfigError::LoadContext(format!("{name} is none of {contexts:?}"))
+            }
+            error => error,
+        })?;
     // kube compares `NO_PROXY` with the proxy's address instead of the server's.
     let is_own = proxies.iter().any(|proxy| proxy.parse().ok() == config.proxy_url);
     if !is_own && Matcher::from_env().intercept(&config.cluster_url).is_none() {
@@ -195,6 +207,14 @@ async fn config(file: Option<&Path>, context: Option<&str>) -> Result<Config, Ku
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.read_timeout = Some(3 * CONNECT_TIMEOUT);
     Ok(config)
+}
+
+/// Unlike kube, kubectl skips the files in `KUBECONFIG` that do not exist.
+fn usual_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
+    let listed = env::var_os("KUBECONFIG").unwrap_or_default();
+    let mut files = env::split_paths(&listed).filter(|file| file.exists());
+    let Some(first) = files.next() else { return Kubeconfig::read() };
+    files.try_fold(Kubeconfig::read_from(first)?, |merged, file| merged.merge(Kubeconfig::read_from(file)?))
 }
 
 /// Only the first line of a parser's error is safe. The others quote the file, with its secrets.

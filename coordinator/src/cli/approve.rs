@@ -167,8 +167,7 @@ impl SignArgs {
 
     /// The key with which the operator logs in, if it is one of the `accepted` fingerprints.
     pub(super) fn own_signer(&self, context: &CliContext, accepted: &[String]) -> Option<Signer> {
-        let key =
-            context.connect_options.own_key().ok()?.filter(|key| accepted.contains(&key.fingerprint))?;
+        let key = context.connect_options.own_key().filter(|key| accepted.contains(&key.fingerprint))?;
         Some(Signer { key, valid_for_ms: u64::from(self.valid_for) * 1000 })
     }
 }

@@ -51,6 +51,10 @@ pub(crate) async fn run(context: &CliContext, args: CheckArgs) -> Result<Exit, C
     })?;
     let to = release(wanted.target, from)?;
     let survey = cluster.survey(&stored_manifests::removed_apis(from, to)).await;
+    let runs_it = |node: &v1::ClusterNode| node.kubelet_version == to.to_string();
+    if from == to && survey.facts.nodes.iter().all(runs_it) {
+        return Err(CliError::Refused(format!("the cluster already runs {to}: there is nothing to upgrade")));
+    }
     let view = judge(&cluster, survey, (from, to), &policy);
     context.show(&view, args.output)?;
     Ok(match view.result {

@@ -9,18 +9,16 @@ use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::{causes, find_cause};
 use liftlock_proto::message::without_hints;
 use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
-use liftlock_proto::v1::{EnrollRequest, GetRequest, Rollout};
+use liftlock_proto::v1::{GetRequest, Rollout};
 use liftlock_server::rpc::operators;
-use liftlock_trust::enrollment::{
-    CertificateRequest, DialError, EnrollmentError, Identity, Trust, dial, new_key, request_certificate,
-};
-use liftlock_trust::ssh;
+use liftlock_trust::enrollment::{DialError, Identity, dial};
 use liftlock_view::time::{format_timestamp, from_unix_ms};
 use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::cli::error::CliError;
-use crate::cli::signing_key::SigningKey;
+
+mod ssh_key;
 
 /// The client of the coordinator's operator service.
 pub type Client = OperatorServiceClient<Channel>;
@@ -108,73 +106,14 @@ impl ConnectOptions {
         })
     }
 
-    /// The file of the user's SSH key: the one that is named, or else the one that a login has stored.
-    pub(super) fn own_key_file(&self) -> Option<PathBuf> {
-        let stored = || files::read(&self.folder().ok()?.join(SSH_KEY)).ok()?;
-        self.ssh_key.clone().or_else(|| Some(stored()?.trim_end_matches('\n').into()))
-    }
-
-    /// The user's SSH key; `None` if the user has none.
-    pub(super) fn own_key(&self) -> Result<Option<SigningKey>, CliError> {
-        self.own_key_file().as_deref().map(SigningKey::read).transpose()
-    }
-
-    /// Makes later commands use this SSH key.
-    pub(super) fn remember_key(&self, key: &SigningKey) -> Result<(), CliError> {
-        files::make_folder(self.folder()?)?;
-        let file = std::path::absolute(&key.file).unwrap_or_else(|_| key.file.clone());
-        Ok(files::write(&self.folder()?.join(SSH_KEY), &format!("{}\n", file.display()))?)
-    }
-
-    /// Gets a new certificate with a registered SSH key, and stores it.
-    pub(super) async fn log_in(&self, key: &SigningKey) -> Result<(), CliError> {
-        let (folder, earlier) = (self.folder()?, self.find().ok());
-        let coordinator = self.coordinator.as_ref().or(earlier.as_ref().map(|earlier| &earlier.coordinator));
-        let coordinator = coordinator.ok_or(CliError::NoCoordinator)?;
-        let trust = match (&self.ca_sha256, &earlier) {
-            (Some(hash), _) => Trust::CaSha256(hash.trim().to_ascii_lowercase()),
-            (None, Some(earlier)) => Trust::CaPem(earlier.identity.ca_pem.clone()),
-            (None, None) => {
-                return Err(CliError::Usage(
-                    "the coordinator's CA is unknown. Hint: Give --ca SHA256, as `liftlock token create --public-key` \
-                     has printed it"
-                        .to_owned(),
-                ));
-            }
-        };
-        // The key stays, so the folder's files fit together even if two commands log in at once.
-        let key_pem = match &earlier {
-            Some(earlier) => earlier.identity.key_pem.clone(),
-            None => new_key().map_err(EnrollmentError::Key)?,
-        };
-        let csr_der = CertificateRequest::for_key(&key_pem, "").map_err(EnrollmentError::Key)?.csr_der;
-        let ssh_signature = key.sign(ssh::LOGIN, &ssh::login_statement(&csr_der)).await?;
-        let request = EnrollRequest { csr_der, ssh_signature, ..EnrollRequest::default() };
-        let answer = request_certificate(coordinator, trust, request).await.map_err(|error| match error {
-            EnrollmentError::Refused { status, .. } => CliError::NotPermitted(status.message().to_owned()),
-            error => error.into(),
-        })?;
-        store(
-            folder,
-            &Identity { key_pem, certificate_pem: answer.certificate_pem, ca_pem: answer.ca_pem },
-            coordinator,
-        )
-    }
-
-    /// Whether the user has no certificate that is good for a while.
-    fn needs_login(&self) -> bool {
-        let ends_ms = self.find().and_then(|found| found.expires_at_ms());
-        ends_ms.is_err() || ends_ms.is_ok_and(|ends_ms| ends_ms < SystemClock.unix_ms() + RENEWAL_MS)
+    /// The coordinator that a command connects to.
+    pub(super) fn coordinator(&self) -> Result<CoordinatorUrl, CliError> {
+        self.coordinator.clone().map_or_else(|| Ok(self.find()?.coordinator), Ok)
     }
 
     /// Connects to the coordinator. Logs in first if that is due, and the user has an SSH key.
     pub async fn connect(&self) -> Result<Client, CliError> {
-        if self.needs_login()
-            && let Some(key) = self.own_key()?
-        {
-            Box::pin(self.log_in(&key)).await?;
-        }
-        let found = self.find()?;
+        let found = Box::pin(self.current()).await?;
         found.ensure_not_expired(SystemClock.unix_ms())?;
         let endpoint =
             found.identity.endpoint(&found.coordinator).map_err(|error| found.unusable(causes(&error)))?;
@@ -249,9 +188,6 @@ pub(super) fn forget(folder: &Path) -> Result<(), CliError> {
         .filter(|_| folder != Path::new(LOCAL_OPERATOR));
     Ok(files.map(|file| folder.join(file)).try_for_each(|file| files::remove(&file))?)
 }
-
-/// A certificate is renewed this many milliseconds before it expires, so that it lasts for an upgrade.
-const RENEWAL_MS: u64 = 24 * 3_600_000;
 
 /// The file with the path of the user's SSH key.
 const SSH_KEY: &str = "ssh-key";

@@ -44,7 +44,7 @@ pub(crate) async fn run(context: &CliContext, args: LoginArgs) -> Result<Exit, C
             let coordinator = options.coordinator.as_ref().ok_or(CliError::NoCoordinator)?;
             with_token(options, coordinator, &read_token(file)?.parse()?, &args.name).await?;
             if let Some(key) = &key {
-                register_own_key(options, &mut options.connect().await?, key).await?;
+                register_own_key(options, &mut options.stored().connect().await?, key).await?;
             }
         }
         (None, Some(key)) => {

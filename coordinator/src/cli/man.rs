@@ -34,7 +34,7 @@ pub const ENVIRONMENT: [(&str, &str); 9] = [
     ("LIFTLOCK_COORDINATOR", "URL of the coordinator; --coordinator overrides it"),
     ("LIFTLOCK_IDENTITY", "folder with your key and certificate; --identity overrides it"),
     ("LIFTLOCK_LOG", "level of the log messages, such as info or liftlock=debug"),
-    ("LIFTLOCK_SSH_KEY", "SSH key that logs in and signs; --ssh-key overrides it"),
+    ("LIFTLOCK_SSH_KEY", "file of the SSH key that logs in and signs; --ssh-key overrides it"),
     ("NO_COLOR", "if not empty, disables colours unless you give --color always"),
     ("SSH_AUTH_SOCK", "socket of the ssh-agent that --sign uses"),
     ("XDG_CONFIG_HOME", "folder that is used instead of ~/.config"),

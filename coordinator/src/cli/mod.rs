@@ -130,9 +130,16 @@ pub struct Globals {
     /// if that folder contains a certificate, otherwise /var/lib/liftlock-coordinator/operator].
     #[arg(long, global = true, value_name = "DIR", env = "LIFTLOCK_IDENTITY", help_heading = "Connection")]
     pub identity: Option<PathBuf>,
-    /// A registered SSH key. Liftlock logs in with it when needed, and signs with it if the agents
+    /// The file of a registered SSH key. The command logs in with it, and signs with it if the agents
     /// accept it [default: the key that `install` or `login` has stored].
-    #[arg(long, global = true, value_name = "KEY", env = "LIFTLOCK_SSH_KEY", help_heading = "Connection")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "KEY",
+        env = "LIFTLOCK_SSH_KEY",
+        hide_env_values = true,
+        help_heading = "Connection"
+    )]
     pub ssh_key: Option<PathBuf>,
     /// The SHA-256 of the coordinator's CA. Only the first login with an SSH key needs it.
     #[arg(long, global = true, value_name = "SHA256", env = "LIFTLOCK_CA", help_heading = "Connection")]

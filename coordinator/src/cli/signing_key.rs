@@ -13,6 +13,7 @@ use ssh_key::{Algorithm, HashAlg, LineEnding, PrivateKey, PublicKey};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
+use crate::cli::confirm::can_ask;
 use crate::cli::error::CliError;
 
 /// An operator's key.
@@ -28,6 +29,11 @@ pub(super) struct SigningKey {
 impl SigningKey {
     /// Reads a file with an OpenSSH private or public key.
     pub(super) fn read(file: &Path) -> Result<Self, CliError> {
+        if file.to_string_lossy().contains("PRIVATE KEY") {
+            let why =
+                "you have given a private key itself. Hint: Write it to a file, and give the file's path";
+            return Err(CliError::Usage(why.to_owned()));
+        }
         let unusable =
             |why: &str| CliError::Usage(format!("cannot use the key {}. Cause: {why}", file.display()));
         let text = files::read(file)?.ok_or_else(|| CliError::NoFile(file.to_owned()))?;
@@ -109,8 +115,13 @@ async fn openssh(program: &str, arguments: &[&str], input: &str) -> io::Result<S
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let said = String::from_utf8_lossy(&output.stderr);
+    let hint = if can_ask() {
+        ""
+    } else {
+        ". Hint: If the key has a passphrase, add it to ssh-agent with `ssh-add`"
+    };
     Err(io::Error::other(format!(
-        "{program} failed: {}. Hint: Without a terminal, add a key that has a passphrase to ssh-agent with `ssh-add`",
+        "{program} failed: {}{hint}",
         said.trim().lines().last().unwrap_or_default()
     )))
 }

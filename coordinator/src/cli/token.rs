@@ -216,12 +216,19 @@ async fn revoke(context: &CliContext, args: RevokeArgs) -> Result<Exit, CliError
     let mut client = context.connect_options.connect().await?;
     let tokens = client.list_tokens(ListTokensRequest {}).await?.into_inner().tokens;
     for id in ids_of(&id, &tokens)? {
+        let entry = tokens.iter().find(|token| token.id == id);
+        let owner = entry.map(|token| format!(" of {}", token.name)).unwrap_or_default();
         let request = RevokeTokenRequest { id: id.to_owned(), fenced, unused: Vec::new() };
         let answer = client.revoke_token(request).await?.into_inner();
         output::note(&format!(
-            "Revoked token {id}. If an agent or a user has already used this token, their certificates are \
+            "Revoked token {id}{owner}. If an agent or a user has already used this token, their certificates are \
              revoked, too."
         ));
+        if let Some(key) = entry.map(|token| &token.ssh_key).filter(|key| !key.is_empty()) {
+            output::note(&format!(
+                "If the agents accept this SSH key for signing, also run `liftlock install --remove-key {key}`."
+            ));
+        }
         if !answer.ended.is_empty() {
             output::note(&answer.ended);
         }

@@ -1,5 +1,6 @@
 //! The result of `liftlock check`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use liftlock_proto::v1::{self, GateVerdict};
@@ -65,6 +66,31 @@ impl CheckView {
         self.gates.iter().filter(move |gate| gate.state == state)
     }
 
+    /// One missing right can blind many gates, so each cause is shown once, with its gates.
+    fn unseen(&self, paint: Paint) -> String {
+        let mut causes = BTreeMap::<&str, BTreeSet<&str>>::new();
+        for gate in self.with_state("unknown") {
+            for finding in &gate.findings {
+                let cause = finding.split_once(". Cause: ").map_or(finding.as_str(), |(_, cause)| cause);
+                causes.entry(cause).or_default().insert(&gate.name);
+            }
+        }
+        let mut text = String::new();
+        for (cause, gates) in &causes {
+            let _ = writeln!(
+                text,
+                "  {}: {cause}",
+                paint.paint(Tone::Strong, &Vec::from_iter(gates.clone()).join(", "))
+            );
+        }
+        if causes.keys().any(|cause| cause.contains("(403 ")) {
+            text.push_str(
+                "  The roles in /usr/share/doc/liftlock/kubernetes/check.yaml have the missing rights.\n",
+            );
+        }
+        text
+    }
+
     fn summary(&self, paint: Paint) -> String {
         let gates = |state| counted(self.with_state(state).count(), "gate");
         let (tone, text) = match self.result {
@@ -90,6 +116,10 @@ impl View for CheckView {
             sections.into_iter().filter(|(state, ..)| self.with_state(state).count() > 0)
         {
             let _ = writeln!(text, "\n{}", paint.paint(tone, &format!("{heading}:")));
+            if state == "unknown" {
+                text.push_str(&self.unseen(paint));
+                continue;
+            }
             for gate in self.with_state(state) {
                 let may_accept = state == "refused" && gate.consent == "always";
                 for finding in &gate.findings {

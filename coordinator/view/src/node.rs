@@ -58,7 +58,7 @@ impl RolloutNodeDetails {
         if let Some(failure) = node.failure_line(paint).filter(|_| !is_shown) {
             let _ = writeln!(text, "{failure}");
         }
-        if let Some(output) = &node.last_output {
+        if let Some(output) = node.last_output.as_ref().filter(|output| !text.contains(output.as_str())) {
             let _ = writeln!(text, "{} {output}", paint.paint(Tone::Strong, "Last output:"));
         }
         if !self.events.is_empty() {

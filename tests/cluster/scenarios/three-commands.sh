@@ -65,6 +65,9 @@ before() {
   ends_with 0 "accept the key" install_ --add-key /home/alice/bob.pub --yes
   ends_with 0 "drop the key" install_ --remove-key /home/alice/bob.pub --yes
   ends_with 1 "fewer keys" install_ --remove-key "$KEY" --yes
+  ends_with 1 "is the node $(named w2), not" install_ --nodes-file - --yes <<< "$(named w1) worker $(node_address w2)"
+  ends_with 0 "The coordinator stays" liftlock uninstall --ssh ubuntu --nodes-file - --dry-run <<< "$(named cp1) control-plane"
+  liftlock doctor
   ends_with 0 "Removed 5 agents" liftlock uninstall --ssh ubuntu --yes
 
   local node began
@@ -82,7 +85,7 @@ shown() { liftlock plan "${TO%.*}"; }
 begun() { answered "liftlock apply ${TO%.*}"; }
 
 fault() {
-  reaches cp1 kubeadm-upgrade-apply
+  within 300 "the first lease" status_is 'any(.nodes[]; .step == "kubeadm-upgrade-apply")'
   ends_with 3 "holds a lease" liftlock uninstall --ssh ubuntu --nodes-file - --yes <<< "$(named w2) worker $(node_address w2)"
 }
 
@@ -93,7 +96,7 @@ proof() {
   on cp1 journalctl --no-pager --unit liftlock > "$LOGS/coordinator.log"
   liftlock uninstall --ssh ubuntu --yes >&2 || echo "uninstall has failed"
   for node in $(nodes); do
-    ! on "$node" test -e /usr/bin/liftlock-agent || echo "$node still has an agent"
+    ! on "$node" test -e /usr/bin/liftlock-agent -o -e /var/cache/liftlock-install || echo "$node still has an agent or its package"
     # sudo logs every command line.
     on "$node" journalctl --no-pager --all --identifier sudo > "$LOGS/sudo-$node.log"
     grep --quiet "enrol $(named "$node")" "$LOGS/sudo-$node.log" || echo "sudo has not logged the enrolment of $node"

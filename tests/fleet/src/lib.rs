@@ -288,7 +288,7 @@ impl Fleet {
     /// again.
     pub async fn reconfigure_coordinator(&mut self, config: &str) -> Result<()> {
         self.kill_coordinator()?;
-        fs::write(self.coordinator_config(), config)?;
+        write_secret(&self.coordinator_config(), config)?;
         self.start_coordinator().await?;
         let nodes: Vec<String> = self.agents.keys().cloned().collect();
         self.operator().await?.wait_for_facts(&nodes, START_LIMIT).await

@@ -162,7 +162,7 @@ impl Mail {
         for to in &self.to {
             match server.command(commands::Rcpt::new(to.clone(), Vec::new())).await {
                 Err(error) if error.is_permanent() || error.is_transient() => {
-                    refused.push(format!("{to}: {error}"))
+                    refused.push(format!("{to}: {error}"));
                 }
                 answer => drop(answer?),
             }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use liftlock_core::rollout::window::minutes;
+use liftlock_proto::message;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 use liftlock_view::history::{HistoryEventView, HistoryView};
 use liftlock_view::logs::LogsView;
@@ -159,6 +160,9 @@ impl Upgrade {
                         (prose(self.why(standstill, medium)))
                         @if let Some(since) = standstill.since { " (since " (moment(since)) ")" }
                     }
+                    @if let Some(cause) = self.cause(standstill) {
+                        p.cause { (prose(cause)) }
+                    }
                 }
                 @if medium.may_order() {
                     (orders::links(rollout))
@@ -184,6 +188,14 @@ impl Upgrade {
                 }
             }
         }
+    }
+
+    /// The first line of the deepest cause in the failure of the node that blocks the upgrade.
+    fn cause(&self, standstill: &Standstill) -> Option<&str> {
+        let node = self.rollout.nodes.iter().find(|node| standstill.node.as_ref() == Some(&node.name))?;
+        let parts = message::parts(node.failure.as_deref()?);
+        let cause = parts.iter().rfind(|part| part.starts_with("Cause: ")).or(parts.first())?;
+        cause.lines().next()
     }
 
     /// Explains why the upgrade makes no progress. If the upgrade waits until a known time, the

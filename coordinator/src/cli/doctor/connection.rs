@@ -27,6 +27,9 @@ const EXPIRY_WARNING_MS: u64 = 5 * 24 * 3600 * 1000;
 /// coordinator.
 pub(super) fn identity(connect_options: &ConnectOptions) -> Check {
     const NAME: &str = "identity";
+    if connect_options.ssh_key.is_some() {
+        return Check::passed(NAME, "each command logs in with the SSH key that you have named");
+    }
     let now_ms = SystemClock.unix_ms();
     let valid = |found: LoadedIdentity| {
         found.ensure_not_expired(now_ms).and_then(|()| Ok((found.expires_at_ms()?, found)))

@@ -17,6 +17,9 @@ use tokio::time::timeout;
 /// The services of Liftlock that can run on this machine.
 const SERVICES: [&str; 2] = ["liftlock", "liftlock-agent"];
 
+/// systemd creates this folder when the coordinator first starts.
+const STATE: &str = "/var/lib/liftlock-coordinator";
+
 /// The agent's configuration file.
 const AGENT_CONFIG: &str = "/etc/liftlock/agent.toml";
 
@@ -38,6 +41,11 @@ pub(super) async fn check() -> Vec<CheckView> {
         // On a machine without systemd, this command fails. The service then counts as not
         // installed.
         let shown = output(&systemctl_show_service(service)).await.unwrap_or_default();
+        // On an operator's machine, the package `liftlock` is only the command line.
+        let has_coordinated = || files::metadata(Path::new(STATE)).is_ok_and(|found| found.is_some());
+        if service == "liftlock" && shown.contains("ActiveState=inactive") && !has_coordinated() {
+            continue;
+        }
         checks.extend(Check::of_service(service, &shown, "on this machine"));
     }
     let coordinator = |_: &str| check_configuration().map_err(|error| error.to_string());

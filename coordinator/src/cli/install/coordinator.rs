@@ -9,6 +9,7 @@ use super::machines::{Machine, Site};
 use super::packages::Packages;
 use crate::cli::connect::{Client, ConnectOptions};
 use crate::cli::error::CliError;
+use crate::cli::exit::Exit;
 use crate::cli::{login, output};
 
 const PACKAGE: &str = "liftlock";
@@ -34,7 +35,17 @@ pub(super) async fn logged_in(
     site: &Site,
 ) -> Result<Option<(Client, Vec<NodeEntry>)>, CliError> {
     let mut client = match options.connect().await {
-        Err(CliError::NoIdentity(_) | CliError::CertificateEnded { .. }) => return Ok(None),
+        Err(CliError::NoIdentity(_) | CliError::NoCoordinator | CliError::CertificateEnded { .. }) => {
+            return Ok(None);
+        }
+        // The coordinator of the stored login is gone, or the operator is moving to another one.
+        Err(CliError::Unreachable { .. }) if site.named.is_some() => return Ok(None),
+        Err(error @ CliError::Unreachable { .. }) => {
+            output::note(
+                "If this coordinator is gone for good, name the machine for a new one with --on HOST.",
+            );
+            return Err(error);
+        }
         connected => connected?,
     };
     let request = ListNodesRequest { refresh: true, ..ListNodesRequest::default() };
@@ -56,7 +67,7 @@ pub(super) async fn logged_in(
         return Err(CliError::Refused(format!(
             "you are logged in to the coordinator of another cluster, at {}. Hint: Give each cluster its own folder \
              with --identity DIR",
-            options.find()?.coordinator()
+            options.coordinator()?
         )));
     }
     Ok(Some((client, known)))
@@ -129,7 +140,10 @@ impl<'a> Coordinator<'a> {
             Some(named) => named.clone(),
             None => own.parse().map_err(|_| failed(format!("its address {own} is invalid")))?,
         };
-        login::with_token(options, &url, &created.token.parse()?, "").await.inspect_err(|_| {
+        login::with_token(options, &url, &created.token.parse()?, "").await.inspect_err(|error| {
+            if error.exit() != Exit::Unreachable {
+                return;
+            }
             output::note(&format!(
                 "The coordinator runs, but this machine must reach it too. Give it another address with --name. Or \
                  run `ssh -N -L {DEFAULT_PORT}:localhost:{DEFAULT_PORT} {}`, and add --coordinator \
@@ -138,7 +152,7 @@ impl<'a> Coordinator<'a> {
             ));
         })?;
         output::note(&format!("coordinator: runs at {own}, and you are logged in"));
-        let mut client = options.connect().await?;
+        let mut client = options.stored().connect().await?;
         let known = client.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
         Ok((client, known))
     }

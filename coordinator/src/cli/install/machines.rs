@@ -147,6 +147,12 @@ impl MachineArgs {
 impl Listed {
     async fn look_at(&self, ssh: &Ssh) -> Node {
         let machine = reach(ssh, self.host(ssh).await, self.internal.clone()).await;
+        let machine = machine.and_then(|machine| match &machine.state.node {
+            Some(other) if other != self.name.as_str() => {
+                Err(format!("{} is the node {other}, not {}", machine.host, self.name))
+            }
+            _ => Ok(machine),
+        });
         Node { name: self.name.clone(), role: self.role, machine }
     }
 

@@ -19,11 +19,13 @@ use clap::Args;
 use futures::{StreamExt as _, stream};
 use liftlock_core::lists::listed_if_any;
 use liftlock_identity::subject::Subject;
+use liftlock_proto::message::without_hints;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 use liftlock_server::serve::parse_name;
 use liftlock_view::counted;
 use nix::unistd::{User, geteuid};
+use ssh_key::Fingerprint;
 
 use crate::cli::confirm::{ConfirmArgs, confirm};
 use crate::cli::error::CliError;
@@ -95,18 +97,25 @@ pub(crate) async fn run(context: &CliContext, args: InstallArgs) -> Result<Exit,
             Err(why) => drop(failures.insert(node.name.clone(), why)),
         }
     }
-    let is_registered = |key: &&SigningKey| {
-        options.own_key().is_ok_and(|own| own.is_some_and(|own| own.fingerprint == key.fingerprint))
-    };
-    let new_key = own_key.as_ref().filter(|key| !is_registered(key));
+    let known_key = options.stored().own_key().filter(|_| matches!(coordinator, Coordinator::Known(..)));
+    let new_key =
+        own_key.as_ref().filter(|key| known_key.is_none_or(|known| known.fingerprint != key.fingerprint));
     let mut lines = Vec::from_iter(coordinator.work(&packages, &login)?);
     lines.extend(
         new_key.map(|key| format!("you: log in and sign with the key {} from now on", key.fingerprint)),
     );
     let described =
         work.iter().map(|work| (&work.node.name, work.described())).filter(|(_, text)| !text.is_empty());
-    lines.extend(described.map(|(name, text)| format!("{name}: {text}")));
+    lines.extend(grouped(described));
     show(&lines, &failures)?;
+    let has = |key: &String| {
+        site.reached()
+            .filter_map(|machine| Signers::of(&machine.state.configuration))
+            .any(|signers| signers.has(key))
+    };
+    for key in keys.removed.iter().filter(|key| !has(key)) {
+        output::note(&format!("warning: none of these nodes has the key {key}"));
+    }
     if args.confirm.dry_run {
         return ending(&failures, "Nothing was changed.");
     }
@@ -139,6 +148,11 @@ impl InstallArgs {
         let added: Vec<&SigningKey> = own.into_iter().chain(&others).collect();
         let fingerprint = |key: &String| {
             if key.starts_with("SHA256:") {
+                key.parse::<Fingerprint>().map_err(|_| {
+                    CliError::Usage(format!(
+                        "{key} is not a fingerprint. Hint: `ssh-keygen -l -f KEY` prints one"
+                    ))
+                })?;
                 Ok(key.clone())
             } else {
                 SigningKey::read(Path::new(key)).map(|key| key.fingerprint)
@@ -179,10 +193,22 @@ async fn on_each<'a>(
     work.retain(|work| !failures.contains_key(&work.node.name));
 }
 
+/// One line for each text, which starts with the nodes that have this text.
+fn grouped<'a>(texts: impl Iterator<Item = (&'a NodeName, String)>) -> Vec<String> {
+    let mut groups = BTreeMap::<String, Vec<&str>>::new();
+    for (name, text) in texts {
+        groups.entry(text).or_default().push(name.as_str());
+    }
+    let mut lines: Vec<_> =
+        groups.into_iter().map(|(text, names)| format!("{}: {text}", names.join(", "))).collect();
+    lines.sort();
+    lines
+}
+
 fn show(work: &[String], failures: &Failures) -> Result<(), CliError> {
-    let left_out = failures.iter().map(|(name, why)| {
-        format!("{name}: left out. Cause: {}", liftlock_proto::message::without_hints(why))
-    });
+    let left_out = grouped(
+        failures.iter().map(|(name, why)| (name, format!("left out. Cause: {}", without_hints(why)))),
+    );
     let lines: Vec<String> = work.iter().cloned().chain(left_out).map(|line| format!("  {line}\n")).collect();
     output::write_wrapped(&if lines.is_empty() {
         "There is nothing to do.\n".to_owned()
@@ -208,8 +234,8 @@ fn summary(site: &Site, keys: &Wanted) -> String {
 
 /// Prints `done`, or fails with the reason for each node.
 fn ending(failures: &Failures, done: &str) -> Result<Exit, CliError> {
-    for (name, why) in failures {
-        output::note(&format!("{name}: {why}"));
+    for line in grouped(failures.iter().map(|(name, why)| (name, why.clone()))) {
+        output::note(&line);
     }
     match listed_if_any(failures.keys()) {
         None => output::write_wrapped(&format!("{done}\n")).map(|()| Exit::Done),

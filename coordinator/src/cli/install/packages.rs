@@ -86,9 +86,10 @@ impl Packages {
         machine: &Machine,
         package: &str,
     ) -> Result<Vec<u8>, String> {
-        let content = self.content(self.file(package, &machine.state)?)?;
+        let file = self.file(package, &machine.state)?;
+        let content = self.content(file)?;
         let answer = ssh.run(&machine.host, &["package", package, &content.1], &content.0).await;
-        let answer = answer.map_err(|why| format!("cannot install the package {package}. Cause: {why}"))?;
+        let answer = answer.map_err(|why| format!("cannot install {}. Cause: {why}", file.display()))?;
         Ok(State::parse(&answer).configuration)
     }
 

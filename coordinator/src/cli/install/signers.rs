@@ -59,6 +59,11 @@ fn signing(text: &str) -> Result<Option<Signing>, String> {
 }
 
 impl Signers {
+    /// Whether one of the keys has this fingerprint.
+    pub(super) fn has(&self, wanted: &str) -> bool {
+        self.keys.iter().any(|key| fingerprint(key) == wanted)
+    }
+
     /// `None` if the configuration is invalid, or accepts unsigned plans.
     pub(super) fn of(configuration: &[u8]) -> Option<Self> {
         let Signing { keys, required } = signing(&text_file::decode(configuration).ok()?).ok()??;
@@ -72,13 +77,20 @@ impl Wanted {
     pub(super) fn edit(&self, configuration: &[u8], is_new: bool) -> Result<Option<Edit>, String> {
         let text = text_file::decode(configuration).map_err(|error| error.to_string())?;
         let mut edit = Edit { text: text.into_owned(), changes: Vec::new() };
-        let inherited = Some(&self.inherited).filter(|_| is_new && Signers::of(configuration).is_none());
+        let inherited = Some(&self.inherited).filter(|_| is_new && !self.inherited.keys.is_empty());
         let added = inherited.into_iter().flat_map(|signers| &signers.keys).chain(&self.added);
         for key in added.filter(|key| !self.removed.contains(&fingerprint(key))) {
             edit.add(key, inherited.and_then(|signers| signers.required))?;
         }
-        for key in &self.removed {
-            edit.remove(key)?;
+        // An earlier installation may have left a key that the other nodes have dropped since.
+        let left = inherited.and(Signers::of(configuration)).unwrap_or_default().keys;
+        let is_wanted = |key: &String| {
+            self.inherited.has(key) || self.added.iter().any(|added| fingerprint(added) == *key)
+        };
+        for key in
+            left.iter().map(|key| fingerprint(key)).filter(|key| !is_wanted(key)).chain(self.removed.clone())
+        {
+            edit.remove(&key)?;
         }
         Ok(Some(edit).filter(|edit| !edit.changes.is_empty()))
     }
@@ -94,7 +106,7 @@ impl Edit {
                 return Ok(());
             }
             Some(Signing { keys, .. }) => {
-                self.text.insert_str(keys.span().start + 1, &format!("\n  {entry},"))
+                self.text.insert_str(keys.span().start + 1, &format!("\n  {entry},"));
             }
             None => {
                 let required = required.map(|count| format!("required = {count}\n")).unwrap_or_default();
@@ -168,6 +180,8 @@ mod tests {
         let signers = Signers::of(wanted.edit(b"#node = 'a'", true).unwrap().unwrap().text.as_bytes());
         assert_eq!(signers, Some(Signers { keys: vec![key(2), key(1)], required: Some(2) }));
         assert_eq!(wanted.edit(b"", false), Ok(None));
+        let left = format!("signing.keys = ['{}', '{}']", key(1), key(9));
+        assert_eq!(keys(&wanted.edit(left.as_bytes(), true).unwrap().unwrap().text), [key(2), key(1)]);
     }
 
     #[test]

@@ -150,8 +150,11 @@ fn answer(host: &str, Output { status, stdout, stderr }: &Output) -> Result<Vec<
     let said = if said.is_empty() { status.to_string() } else { said.trim_end_matches('.').to_owned() };
     match (status.code(), answer) {
         (Some(0), Some(answer)) => Ok(answer.to_vec()),
-        (Some(NO_LOGIN), None) => {
-            Err(format!("cannot log in to {host}. Cause: {said}. Hint: Check `ssh {host}`"))
+        (Some(NO_LOGIN), None) => Err(format!(
+            "cannot log in to {host}. Cause: {said}. Hint: Check that `ssh {host}` works. Hint: Or name the user with --ssh USER"
+        )),
+        (_, None) if said.contains("incorrect password") => {
+            Err(format!("sudo on {host} refuses the password"))
         }
         (_, None) if said.contains("sudo") => Err(format!(
             "cannot become root on {host}. Cause: {said}. Hint: Run this command on a terminal if sudo needs a password"

@@ -10,6 +10,8 @@ pub(super) struct State {
     pub(super) format: String,
     /// `x86_64` or `aarch64`
     pub(super) architecture: String,
+    /// The node's name in the kubelet's certificate; `None` if it is unknown.
+    pub(super) node: Option<String>,
     pub(super) has_agent: bool,
     /// Whether the package `liftlock` is installed. It may serve only as the command line.
     pub(super) has_coordinator: bool,
@@ -34,6 +36,7 @@ impl State {
         Self {
             format: text("format").unwrap_or_default(),
             architecture: text("architecture").unwrap_or_default(),
+            node: text("node").filter(|name| !name.is_empty()),
             has_agent: value("agent").is_some(),
             has_coordinator: value("coordinator").is_some(),
             runs_coordinator: value("coordinates").is_some(),

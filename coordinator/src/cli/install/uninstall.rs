@@ -2,12 +2,12 @@
 
 use clap::Args;
 use futures::{StreamExt as _, stream};
-use liftlock_proto::v1::NodePhase;
+use liftlock_proto::v1::{NodeEntry, NodePhase, RolloutPhase};
 use liftlock_view::counted;
 use liftlock_view::rollout::RolloutView;
 
 use super::machines::{Machine, MachineArgs, Site};
-use super::{AT_ONCE, Failures, agents, coordinator, ending, show};
+use super::{AT_ONCE, Failures, agents, coordinator, ending, grouped, show};
 use crate::cli::CliContext;
 use crate::cli::confirm::{ConfirmArgs, confirm};
 use crate::cli::connect::{self, Client, newest_rollout};
@@ -40,13 +40,20 @@ pub(crate) async fn run(context: &CliContext, args: UninstallArgs) -> Result<Exi
         .collect();
     // An agent that has not enrolled cannot hold a lease, so its removal needs no coordinator.
     let is_enrolled = agents.iter().any(|(_, machine)| machine.state.enrolled.is_some());
-    let mut client = if is_enrolled { Some(log_in(context, &site).await?) } else { None };
+    let (mut client, known) = if is_enrolled { Some(log_in(context, &site).await?) } else { None }.unzip();
     refuse_rollout(client.as_mut()).await?;
-    let own = site.coordinator().filter(|machine| machine.state.has_coordinator && !site.is_partial);
-    let work = agents.iter().map(|(name, _)| format!("{name}: remove the agent and its certificate"));
-    let work: Vec<_> =
-        work.chain(own.map(|machine| format!("coordinator on {}: remove it", machine.host))).collect();
+    let is_left =
+        |entry: &NodeEntry| entry.connected && site.nodes.iter().all(|node| node.name.as_str() != entry.name);
+    let is_needed = site.is_partial || known.iter().flatten().any(is_left);
+    let own = site.coordinator().filter(|machine| machine.state.has_coordinator && !is_needed);
+    let mut work =
+        grouped(agents.iter().map(|(name, _)| (*name, "remove the agent and its certificate".to_owned())));
+    work.extend(own.map(|machine| format!("coordinator on {}: remove it", machine.host)));
     show(&work, &failures)?;
+    if own.is_none() && client.is_some() {
+        let why = if is_needed { "other agents need it" } else { "no --on HOST names its machine" };
+        output::note(&format!("The coordinator stays, because {why}."));
+    }
     if work.is_empty() || args.confirm.dry_run {
         return ending(&failures, "Nothing was removed.");
     }
@@ -69,8 +76,10 @@ pub(crate) async fn run(context: &CliContext, args: UninstallArgs) -> Result<Exi
             CliError::Failed(format!("cannot remove the coordinator from {}. Cause: {why}", machine.host))
         };
         site.ssh.run(&machine.host, &["remove", "liftlock"], &[]).await.map_err(failed)?;
-        if client.is_some() {
-            connect::forget(context.connect_options.find()?.folder())?;
+        // The login may be for another coordinator, which then still answers.
+        let options = context.connect_options.stored();
+        if options.connect().await.is_err_and(|error| error.exit() == Exit::Unreachable) {
+            connect::forget(options.folder()?)?;
         }
         output::note("coordinator: removed it. Its history and its CA stay in /var/lib/liftlock-coordinator");
     }
@@ -80,15 +89,14 @@ pub(crate) async fn run(context: &CliContext, args: UninstallArgs) -> Result<Exi
     )
 }
 
-async fn log_in(context: &CliContext, site: &Site) -> Result<Client, CliError> {
-    let (client, _) = coordinator::logged_in(&context.connect_options, site).await?.ok_or_else(|| {
+async fn log_in(context: &CliContext, site: &Site) -> Result<(Client, Vec<NodeEntry>), CliError> {
+    coordinator::logged_in(&context.connect_options, site).await?.ok_or_else(|| {
         CliError::Refused(
             "only the coordinator knows whether a node holds a lease, but you are not logged in. Hint: Run \
              `liftlock install` or `liftlock login` first"
                 .to_owned(),
         )
-    })?;
-    Ok(client)
+    })
 }
 
 /// A rollout that has not ended can grant a lease at any moment.
@@ -97,9 +105,7 @@ async fn refuse_rollout(client: Option<&mut Client>) -> Result<(), CliError> {
     let Some(rollout) = newest_rollout(client).await?.map(RolloutView::from) else { return Ok(()) };
     let why = match rollout.nodes.iter().find(|node| node.phase == NodePhase::Leased) {
         Some(node) => format!("{} holds a lease", node.name),
-        None if rollout.ended_at.is_none()
-            || rollout.phase == liftlock_proto::v1::RolloutPhase::BetweenStops =>
-        {
+        None if rollout.ended_at.is_none() || rollout.phase == RolloutPhase::BetweenStops => {
             format!("the rollout of plan {} has not ended", rollout.plan)
         }
         None => return Ok(()),

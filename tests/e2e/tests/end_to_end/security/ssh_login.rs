@@ -35,13 +35,16 @@ async fn pipeline_logs_in_and_signs_with_its_key_until_its_name_is_revoked() {
     };
     assert_eq!(job(1, &stranger, &["nodes"]).await.code, 6);
     assert_eq!(job(2, &key, &["token", "list"]).await.code, 6, "the key has only its own rights");
+    let pasted = job(2, &fs::read_to_string(&key).unwrap(), &["nodes"]).await;
+    assert!(pasted.code == 2 && !pasted.stderr.contains("BEGIN"), "{pasted:?}");
+    let beside_a_login = fleet.cli(&["token", "list", "--ssh-key", &key]).await.unwrap();
+    assert_eq!(beside_a_login.code, 6, "a named key must not get the rights of a stored login");
     job(3, &key, &PLAN).await.success().unwrap().stderr.must_contain(&["only signed plans", &key]);
     job(4, &key, &APPLY).await.success().unwrap();
     ends(&fleet, RolloutPhase::Raised).await;
     assert_eq!(events(&fleet, "plan-signed").await[0].operator, "ci");
 
     run(&fleet, &["token", "revoke", "ci"]).await;
-    assert_ne!(job(4, &key, &["nodes"]).await.code, 0, "the certificate still works");
     let refused = job(5, &key, &["nodes"]).await;
     assert_eq!(refused.code, 6);
     refused.stderr.must_contain(&["not registered, or was revoked"]);
@@ -64,4 +67,6 @@ async fn stored_key_replaces_a_certificate_that_is_no_longer_good() {
     fs::write(folder.join("cert.pem"), &expired).unwrap();
     fleet.cli_as(&folder, &["nodes"]).await.unwrap().success().unwrap().stdout.must_contain(&["cp1"]);
     assert_ne!(fs::read_to_string(folder.join("cert.pem")).unwrap(), expired);
+    run(&fleet, &["token", "revoke", "bob"]).await;
+    assert_ne!(fleet.cli_as(&folder, &["nodes"]).await.unwrap().code, 0);
 }
