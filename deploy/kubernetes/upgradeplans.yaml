@@ -392,6 +392,8 @@ spec:
                       - alerts-firing
                       - drain-only-node
                       - drain-will-halt
+                      - removed-api-in-manifest
+                      - chart-kube-version
                       - rehearsal
                       - workloads-worse
                       - kured-lock

@@ -47,16 +47,18 @@ pub enum Order {
     Rollback(Option<NodeName>),
 }
 
-/// The text in the history for a pause without a reason.
-pub(super) const PAUSED: &str = "the rollout is paused";
+/// In the history, an operator's reason for a pause follows these words.
+pub(super) const PAUSED_BECAUSE: &str = "the rollout is paused: ";
 
 impl Order {
     /// Returns the rollout event for this command. Also returns the kind and the text of its
     /// history record.
     fn event(&self, at_ms: u64) -> (Event, HistoryKind, String) {
         match self {
-            Self::Pause => (Event::Paused, HistoryKind::Paused, PAUSED.to_owned()),
-            Self::PauseBecause(reason) => (Event::Paused, HistoryKind::Paused, format!("{PAUSED}: {reason}")),
+            Self::Pause => (Event::Paused, HistoryKind::Paused, "the rollout is paused".to_owned()),
+            Self::PauseBecause(reason) => {
+                (Event::Paused, HistoryKind::Paused, format!("{PAUSED_BECAUSE}{reason}"))
+            }
             Self::Resume => (Event::Resumed, HistoryKind::Resumed, "the rollout is resumed".to_owned()),
             Self::Abort => {
                 (Event::Aborted { at_ms }, HistoryKind::Aborted, "the rollout is aborted".to_owned())

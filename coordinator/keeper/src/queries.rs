@@ -263,7 +263,7 @@ impl State {
             && let Some(last) =
                 history().rfind(|record| matches!(record.kind, HistoryKind::Paused | HistoryKind::Resumed))
             && last.kind == HistoryKind::Paused
-            && last.text != super::orders::PAUSED
+            && last.text.starts_with(super::orders::PAUSED_BECAUSE)
         {
             let reasons = [last.text.as_str(), &message.reason];
             message.reason =

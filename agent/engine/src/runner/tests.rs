@@ -309,6 +309,17 @@ fn step_keeps_its_saved_rollback_data_across_agent_crashes() {
 }
 
 #[test]
+fn time_without_power_counts_as_waiting() {
+    let bench = Bench::new(Behaviour { die: all(1), ..Behaviour::default() });
+    assert_eq!(bench.run(header(7)).done().map(|_| ()), None, "it did not die");
+    let outage = Duration::from_secs(600);
+    bench.twin.drive(bench.twin.host("cp1").clock.sleep(outage)).done().unwrap();
+    let End { lease_ms, spent, .. } = bench.ended(header(7));
+    assert!(Duration::from_millis(spent.wait_ms) >= outage, "{spent:?}");
+    assert_eq!(lease_ms, spent.child_ms + spent.wait_ms);
+}
+
+#[test]
 fn lease_fails_if_the_agent_crashes_too_often_during_one_step() {
     let bench = Bench::new(Behaviour { die: all(u32::MAX), ..Behaviour::default() });
     for _ in 0..MAX_INTERRUPTIONS {

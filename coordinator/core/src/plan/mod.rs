@@ -5,12 +5,14 @@
 //! - [`replace`] makes plans that replace nodes with other machines.
 //! - [`path`] combines several plans.
 //! - [`rehearsal`] decides what follows from the rehearsal on each node.
+//! - [`check`] does what is possible without agents.
 //! - [`forecast`] predicts what happens during the drains.
 
 pub mod addons;
 pub mod batches;
 pub mod blocked;
 pub mod catalogue;
+pub mod check;
 pub mod etcd_minors;
 pub mod forecast;
 pub mod gates;

@@ -67,9 +67,10 @@ async fn invalid_plan_file_is_refused_with_line_and_column() {
     }
     let missing = fails(&fleet, 1, &["plan", "--file", "/no/such/plan.yaml"]).await;
     missing.must_contain(&["/no/such/plan.yaml"]);
-    for version in ["banana", "1.31", "v1.31.2-rc.1"] {
+    for version in ["banana", "1.31.", "v1.31.2-rc.1"] {
         fails(&fleet, 2, &["plan", version]).await;
     }
+    fails(&fleet, 3, &["plan", "1.31"]).await.must_contain(&["there is no release for \"v1.31\""]);
 }
 
 /// Tries to enrol a node with a token. Returns the agent's exit code and its standard error.

@@ -81,7 +81,7 @@ async fn doctor_reports_each_problem_and_how_to_fix_it() {
     nobody.stderr.must_contain(&["there is no node nobody"]);
 
     fleet.kill_coordinator().unwrap();
-    let output = on_coordinators_machine(&fleet, &["doctor"]).await;
+    let output = on_coordinators_machine(&fleet, &["doctor", "--all"]).await;
     assert_eq!(output.code, 5, "{output:?}");
     let first = format!(" Solve this first (this machine): no program listens at {}. Hint: ", fleet.url());
     output.stdout.must_contain(&[

@@ -1,5 +1,7 @@
 //! Tests the output that an on-call operator needs to understand a problem quickly.
 
+use std::time::{Duration, Instant};
+
 use liftlock_fleet::Fleet;
 use liftlock_proto::v1::RolloutPhase;
 use liftlock_standin::cluster::Shape;
@@ -79,4 +81,17 @@ async fn pause_shows_its_reason_and_reports_tell_the_runs_of_a_plan_apart() {
     assert!(first.contains("sale until noon") && !first.contains("w2 completed"), "{first}");
     assert!(second.contains("run 2 of the plan") && !second.contains("sale until noon"), "{second}");
     fails(&fleet, 1, &["report", &plan, "--run", "3", "-o", "-"]).await.must_contain(&["knows 2 runs"]);
+}
+
+#[tokio::test]
+async fn nodes_shows_a_change_long_before_the_next_regular_report() {
+    let fleet = small_fleet().await;
+    for ready in [false, true] {
+        fleet.cluster.set_ready("w1", ready);
+        let end = Instant::now() + Duration::from_secs(20);
+        while run(&fleet, &["nodes"]).await.contains("not ready") == ready {
+            assert!(Instant::now() < end, "`nodes` does not show that w1 is ready: {ready}");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    }
 }

@@ -12,8 +12,6 @@ use super::{
     system,
 };
 use crate::cluster::{ClusterReport, Fact, RequestedApi};
-use crate::plan::path::{Path, raise};
-use crate::plan::planning::arranged;
 use crate::plan::situation::Situation;
 
 /// What a gate needs besides its own facts, which can say themselves that they are unknown.
@@ -61,57 +59,37 @@ pub struct Seen {
     pub manifests: ManifestFacts,
 }
 
-/// The result of a check.
-pub struct Checked {
-    /// The gates that the API can answer, each with its verdict and its findings.
-    pub gates: Vec<(&'static Gate, Verdict, Vec<String>)>,
-    /// The gates that only `liftlock plan` can check.
-    pub unchecked: Vec<&'static Gate>,
-    /// The plans that the upgrade would have if all gates were open. They are only for the
-    /// forecast. `None` if the Nodes are unknown.
-    pub path: Option<Path>,
-}
+/// A gate with its verdict and its findings.
+pub type Answer = (&'static Gate, Verdict, Vec<String>);
 
-/// Checks an upgrade from `from` to `to`, with a stop at the `.0` release of each minor between.
-pub fn check(seen: &Seen, (from, to): (KubernetesVersion, KubernetesVersion), policy: &Policy) -> Checked {
-    let mut found: Vec<(&Gate, Vec<Finding>)> =
-        ANSWERED.iter().map(|(gate, _)| (*gate, Vec::new())).collect();
-    let (mut report, mut plans) = (seen.report.clone(), Vec::new());
-    let between = (from.minor + 1..to.minor).map(|minor| KubernetesVersion::new(to.major, minor, 0));
-    for stop in between.chain([to]) {
-        let situation = Situation::new(&report, stop);
-        for ((gate, findings), (_, needs)) in found.iter_mut().zip(ANSWERED) {
-            let nodes = seen.nodes_unread.as_ref().filter(|_| needs != Needs::Nothing);
-            let configuration =
-                seen.configuration_unread.as_ref().filter(|_| needs == Needs::NodesAndConfiguration);
-            match nodes.or(configuration) {
-                Some(why) => findings.push(Finding::unknown(&format!("whether {}", gate.about), why)),
-                None => findings.extend(gate.findings(&situation, policy)),
-            }
-        }
-        plans.extend(situation.cluster().and_then(|cluster| arranged(&situation, cluster, policy).ok()));
-        raise(&mut report, stop, &BTreeSet::new());
-    }
+/// Answers the gates for an upgrade from `from` to `to`. `stops` has the situation before each of
+/// the upgrade's plans.
+pub(in crate::plan) fn answers(
+    seen: &Seen,
+    stops: &[Situation<'_>],
+    (from, to): (KubernetesVersion, KubernetesVersion),
+    policy: &Policy,
+) -> Vec<Answer> {
+    let findings = |(gate, needs): (&'static Gate, Needs)| {
+        let nodes = seen.nodes_unread.as_ref().filter(|_| needs != Needs::Nothing);
+        let configuration =
+            seen.configuration_unread.as_ref().filter(|_| needs == Needs::NodesAndConfiguration);
+        let findings = match nodes.or(configuration) {
+            Some(why) => vec![Finding::unknown(&format!("whether {}", gate.about), why)],
+            None => stops.iter().flat_map(|situation| gate.findings(situation, policy)).collect(),
+        };
+        (gate, findings)
+    };
+    let mut found = Vec::from(ANSWERED.map(findings));
     let requested = Finding::of("which API versions are in use", &seen.requested, |requested| {
         removed::unserved(requested, (from.minor, to.minor), "that answered")
     });
     found.push((&removed::API, requested.into_iter().collect()));
     found.extend(stored_manifests::findings(&seen.manifests, from, to));
-    let unchecked =
-        super::all().filter(|gate| found.iter().all(|(known, _)| known.name != gate.name)).collect();
-    let mut plans = plans.into_iter().filter(|_| seen.nodes_unread.is_none());
-    Checked {
-        gates: found.into_iter().map(|(gate, findings)| judged(gate, findings, policy)).collect(),
-        unchecked,
-        path: plans.next().map(|first| Path { first, onward: plans.collect() }),
-    }
+    found.into_iter().map(|(gate, findings)| judged(gate, findings, policy)).collect()
 }
 
-fn judged(
-    gate: &'static Gate,
-    findings: Vec<Finding>,
-    policy: &Policy,
-) -> (&'static Gate, Verdict, Vec<String>) {
+fn judged(gate: &'static Gate, findings: Vec<Finding>, policy: &Policy) -> Answer {
     let verdict = |finding: &Finding| {
         let may_accept = gate.acceptable.covers(finding.unread.is_some()) && !finding.fatal;
         match (may_accept && policy.accepts(gate.name), &finding.unread) {

@@ -7,7 +7,8 @@ use liftlock_fleet::process;
 use liftlock_proto::v1::RolloutPhase;
 
 use super::fleet;
-use crate::{APPLY, PLAN, Printed, ends, events, fails, restart_coordinator, run, run_json};
+use crate::holds::window;
+use crate::{APPLY, PLAN, Printed, document, ends, events, fails, restart_coordinator, run, run_json};
 
 // Invariant: ACCESS-14
 #[tokio::test]
@@ -69,4 +70,15 @@ async fn stored_key_replaces_a_certificate_that_is_no_longer_good() {
     assert_ne!(fs::read_to_string(folder.join("cert.pem")).unwrap(), expired);
     run(&fleet, &["token", "revoke", "bob"]).await;
     assert_ne!(fleet.cli_as(&folder, &["nodes"]).await.unwrap().code, 0);
+}
+
+#[tokio::test]
+async fn signer_is_warned_if_the_signature_ends_before_the_maintenance_window_opens() {
+    let fleet = fleet(1).await;
+    let key = fleet.key_of("alice").unwrap();
+    let apply = ["apply", "-f", "-", "--yes", "--detach", "--sign", &key, "--valid-for", "1h"];
+    let applied = fleet.cli_with_input(&apply, &document(&window(3))).await.unwrap().success().unwrap();
+    applied.stderr.must_contain(&["the next maintenance window opens at"]);
+    let again = fleet.cli(&["approve", "--yes", "--sign", &key, "--valid-for", "5h"]).await.unwrap();
+    assert!(again.code == 0 && !again.stderr.contains("your signature expires"), "{again:?}");
 }
