@@ -312,7 +312,7 @@ fn step_keeps_its_saved_rollback_data_across_agent_crashes() {
 fn time_without_power_counts_as_waiting() {
     let bench = Bench::new(Behaviour { die: all(1), ..Behaviour::default() });
     assert_eq!(bench.run(header(7)).done().map(|_| ()), None, "it did not die");
-    let outage = Duration::from_secs(600);
+    let outage = Duration::from_mins(10);
     bench.twin.drive(bench.twin.host("cp1").clock.sleep(outage)).done().unwrap();
     let End { lease_ms, spent, .. } = bench.ended(header(7));
     assert!(Duration::from_millis(spent.wait_ms) >= outage, "{spent:?}");
