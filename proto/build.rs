@@ -23,7 +23,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     // These messages contain secrets, so do not derive `Debug` for them. lib.rs has implementations
     // of `Debug` that hide the secrets.
     let secret = [".liftlock.v1.Invitation", ".liftlock.v1.OpenSession"];
-    own_messages.btree_map(".").skip_debug(secret).compile_fds(own)?;
+    own_messages
+        .btree_map(".")
+        .skip_debug(secret)
+        .codec_path("crate::codec::SmallBuffers")
+        .compile_fds(own)?;
 
     let alpha = runtime_v1alpha2(&out)?;
     for file in [Path::new("etcd/rpc.proto"), Path::new("cri/runtime.proto"), &alpha] {

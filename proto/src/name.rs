@@ -1,7 +1,9 @@
 //! Names and numbers that the coordinator and the agents use.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,13 +12,13 @@ use crate::convert::as_text;
 /// The name of a Kubernetes Node: a DNS-1123 subdomain. It is safe to use as a file name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct NodeName(String);
+pub struct NodeName(Arc<str>);
 
 /// The id of a plan: `p-` and the first 12 hexadecimal digits of its hash. It can safely be the
 /// name of a file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct PlanId(String);
+pub struct PlanId(Arc<str>);
 
 /// The number of a lease. Each lease has a higher number than every earlier lease, even across
 /// restarts of the coordinator. 0 means that there is no lease.
@@ -43,6 +45,12 @@ impl NodeName {
     }
 }
 
+impl Borrow<str> for NodeName {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
 impl FromStr for NodeName {
     type Err = NameError;
 
@@ -55,7 +63,7 @@ impl FromStr for NodeName {
                 && bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-')
         };
         if text.len() <= 253 && text.split('.').all(label) {
-            Ok(Self(text.to_owned()))
+            Ok(Self(text.into()))
         } else {
             Err(NameError {
                 text: text.to_owned(),
@@ -84,7 +92,7 @@ impl FromStr for PlanId {
     fn from_str(text: &str) -> Result<Self, NameError> {
         let digits = text.strip_prefix("p-").unwrap_or_default();
         if digits.len() == 12 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
-            Ok(Self(text.to_owned()))
+            Ok(Self(text.into()))
         } else {
             Err(NameError {
                 text: text.to_owned(),

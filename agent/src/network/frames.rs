@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
+use liftlock_proto::limits::MAX_AGENT_MESSAGE;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 /// The size limit for a message between the agent's two processes, in bytes. The largest message to
 /// or from the coordinator fits within this limit.
-const MAX_MESSAGE_BYTES: usize = 5 << 20;
+const MAX_MESSAGE_BYTES: usize = MAX_AGENT_MESSAGE + (1 << 20);
 
 /// Each of the agent's two processes sends an empty heartbeat message if it has sent nothing for
 /// this long.

@@ -2,6 +2,7 @@
 //! state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::message;
@@ -524,7 +525,7 @@ pub struct NodeObject {
     /// The label `topology.kubernetes.io/zone`; `None` if the Node has no such label.
     pub zone: Option<String>,
     /// All labels of the Node; `None` if they were too large for the control plane's report.
-    pub labels: Option<Labels>,
+    pub labels: Option<Arc<Labels>>,
     /// The annotation `liftlock.dev/on-blocked`; `None` if the Node has none.
     pub on_blocked: Option<String>,
 }

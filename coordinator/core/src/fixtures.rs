@@ -69,7 +69,7 @@ pub(super) fn cluster(control_planes: u32, workers: u32, present: KubernetesVers
             ready: true,
             tainted: control_plane,
             container_runtime: "containerd://1.7.2".to_owned(),
-            labels: Some(BTreeMap::new()),
+            labels: Some(BTreeMap::new().into()),
             ..NodeObject::default()
         };
         (name(&text), NodeReport { agent: Some(agent), object: Some(object) })

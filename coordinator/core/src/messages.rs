@@ -72,6 +72,8 @@ pub fn gate((gate, verdict, findings): (&Gate, Verdict, Vec<String>)) -> v1::Gat
 /// Converts a rollout to the gRPC message for operators. `obstacle` says why the rollout cannot
 /// continue now. It is `None` if the rollout is just waiting for a lease to end or for an
 /// operator's command.
+///
+/// The plan is left out, because it is large and never changes.
 pub fn rollout(
     rollout: &Rollout,
     live: &dyn Fn(&NodeName, Option<Lease>) -> Live,
@@ -104,7 +106,7 @@ pub fn rollout(
     };
     let reasons: Vec<String> = obstacle.map(str::to_owned).into_iter().chain(reason).collect();
     v1::Rollout {
-        plan: Some(Plan::clone(&rollout.plan).into()),
+        plan: None,
         phase: phase.into(),
         reason: message::joined(&reasons),
         nodes: rollout.nodes().map(one).collect(),
@@ -118,7 +120,7 @@ pub fn rollout(
         held_until_ms: 0,
         held_since_ms: 0,
         run: 0,
-        membership: describe_membership(Membership::of(&rollout.plan)),
+        membership: describe_membership(rollout.plan.membership().cloned()),
         document: rollout.document.clone().unwrap_or_default(),
         taint: String::new(),
         left_behind: Vec::new(),
@@ -129,6 +131,11 @@ pub fn rollout(
         warnings: Vec::new(),
         accepted_orders: None,
     }
+}
+
+/// Adds the plan to a message from [`rollout`].
+pub fn with_plan(message: v1::Rollout, plan: &Plan) -> v1::Rollout {
+    v1::Rollout { plan: Some(plan.clone().into()), ..message }
 }
 
 /// Makes a gRPC message that says which commands an operator may give now, such as pause or abort.
@@ -189,9 +196,9 @@ fn node(plan: &Plan, planned: &PlannedNode, state: &NodeState, live: Live) -> v1
     let last = Last::of(planned, state);
     let steps = match state {
         NodeState::Leased { purpose, .. } | NodeState::Failed { purpose, .. } => {
-            under_lease(plan, planned, *purpose).0
+            &under_lease(plan, planned, *purpose).0
         }
-        _ => planned.steps.clone(),
+        _ => &planned.steps,
     };
     let step = last.step.and_then(|index| steps.get(usize::try_from(index).ok()?));
     v1::RolloutNode {

@@ -4,7 +4,7 @@
 //! Nothing here is stored. An agent acts on an answer at once and asks again every few seconds, so
 //! a restarted coordinator finds all earlier evictions in the cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_core::lists::listed_if_any;
 use liftlock_core::plan::blocked::drains;
@@ -12,7 +12,7 @@ use liftlock_core::plan::gates;
 use liftlock_core::plan::path::Path;
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::rollout::sparing::{Drain, Released};
-use liftlock_core::rollout::{NodeState, Rollout, load_balancers};
+use liftlock_core::rollout::{Kind as NodeKind, NodeState, Rollout, load_balancers};
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::PlannedNode;
 use liftlock_proto::step::Step;
@@ -36,6 +36,23 @@ const LEAST_RECOVERY_S: u32 = 60;
 enum Next {
     Answer(Advice),
     Ask(Asked),
+}
+
+/// The pods that the drain under each lease was allowed to evict.
+#[derive(Default)]
+pub(super) struct Drains(BTreeMap<FencingToken, Released>);
+
+impl Drains {
+    /// Forgets the drains whose leases have ended.
+    pub(super) fn keep_running(&mut self, rollout: &Rollout) {
+        let running: BTreeSet<FencingToken> = rollout.leased().map(|(_, lease)| lease.token).collect();
+        self.0.retain(|token, _| running.contains(token));
+    }
+
+    /// Whether a drain was allowed to evict pods of this workload.
+    pub(super) fn are_moving(&self, workload: &WorkloadName) -> bool {
+        self.0.values().any(|pods| pods.contains_key(workload))
+    }
 }
 
 impl State {
@@ -75,13 +92,6 @@ impl State {
         self.send(node, ToAgent::AdviceAnswer(v1::AdviceAnswer { number, outcome }));
     }
 
-    /// Whether a drain that still runs was allowed to evict pods of this workload.
-    pub(super) fn is_moving(&self, workload: &WorkloadName) -> bool {
-        self.released
-            .iter()
-            .any(|((node, token), pods)| pods.contains_key(workload) && self.holds(node, *token))
-    }
-
     /// Refuses `--wait-for-jobs` and `--new-pod-first` if an agent would ignore them.
     pub(super) fn drain_option_refusal(&self, path: &Path) -> Option<Refusal> {
         if path.first.policy.wait_for_jobs.is_empty() && !path.first.policy.new_pod_first {
@@ -101,12 +111,12 @@ impl State {
     }
 
     pub(super) fn has_sparing_agent(&self, node: &NodeName) -> bool {
-        self.facts.get(node).is_some_and(|reported| reported.facts.spares_workloads)
+        self.facts.get(node).is_some_and(|facts| facts.spares_workloads)
     }
 
     /// Whether the agent of some control plane can describe the pods of workloads.
     pub(super) fn has_describer(&self) -> bool {
-        self.facts.values().any(|reported| reported.facts.control_plane && reported.facts.spares_workloads)
+        self.facts.control_planes().any(|(_, facts)| facts.spares_workloads)
     }
 
     fn holder(&self, node: &NodeName, asked: &AskForAdvice) -> Result<(&Rollout, &PlannedNode), String> {
@@ -123,7 +133,7 @@ impl State {
             return Ok(Next::Answer(plain));
         }
         // A coordinator that has just started knows no facts yet. Then the agent must ask again.
-        if self.cluster().is_some() && !self.has_describer() {
+        if self.facts.cluster().is_some() && !self.has_describer() {
             let warning = "this drain does not spare workloads, because the agents of the control planes are \
                            too old. Hint: Run `liftlock upgrade-agents` before the next upgrade";
             return Ok(Next::Answer(Advice { warnings: vec![warning.to_owned()], ..plain }));
@@ -132,7 +142,7 @@ impl State {
             let workloads = asked.displaced.iter().filter_map(|one| one.workload.clone()).collect();
             Next::Ask(Asked::DescribeReplicas(v1::DescribeReplicas { node, workloads }))
         };
-        let released = self.released.get(&(node.clone(), FencingToken(asked.fencing_token)));
+        let released = self.drains.0.get(&FencingToken(asked.fencing_token));
         let uncordons = planned.steps.contains(&Step::RestoreSchedulability {});
         Ok(match asked.phase() {
             DrainPhase::Before => describe(node.to_string()),
@@ -162,7 +172,7 @@ impl State {
         // The agent's numbers rise, so a control plane that fails or hangs is not asked each time.
         let turn = usize::try_from(asked.number).unwrap_or_default().checked_rem(able.len());
         let host = turn.and_then(|turn| able.get(turn)).ok_or("no control plane has a connected agent")?;
-        if let Some(unanswered) = self.unanswered_of(host) {
+        if let Some(unanswered) = self.sessions.unanswered_of(host) {
             unanswered
                 .retain(|_, waiting| !matches!(waiting, Waiting::Draining(earlier, _) if earlier == node));
         }
@@ -179,37 +189,29 @@ impl State {
         now_ms: u64,
     ) -> Result<Advice, String> {
         self.holder(node, asked)?;
-        let lease = (node.clone(), FencingToken(asked.fencing_token));
-        let mut released = std::mem::take(&mut self.released);
-        released.retain(|(node, token), _| self.holds(node, *token));
-        let mut own = released.remove(&lease).unwrap_or_default();
+        let lease = FencingToken(asked.fencing_token);
+        let mut own = self.drains.0.remove(&lease).unwrap_or_default();
         let (rollout, _) = self.holder(node, asked)?;
         let policy = &rollout.plan.policy;
-        let others: Vec<&Released> = released.values().collect();
+        let others: Vec<&Released> = self.drains.0.values().collect();
         let rollout_s = (now_ms.saturating_sub(rollout.started_at_ms) / 1000).try_into().unwrap_or(u32::MAX);
         let drain = Drain { node, policy, baseline: &rollout.baseline, rollout_s, others: &others };
         let mut advice = drain.advise(asked, described, &mut own);
         if asked.phase() == DrainPhase::Before {
-            let leased: BTreeSet<&str> = rollout.leased().map(|(planned, _)| planned.name.as_str()).collect();
-            let nodes = self.cluster().into_iter().flat_map(|cluster| &cluster.nodes);
-            let staying = nodes.filter(|node| !leased.contains(node.name.as_str()));
+            let is_leased = |node: &NodeName| self.lease_of(node).is_some();
             advice.needed_by_balancers =
-                load_balancers::why_needed(staying, described, &asked.local_traffic).unwrap_or_default();
+                load_balancers::why_needed(self.facts.report(), is_leased, described, &asked.local_traffic)
+                    .unwrap_or_default();
         }
         let timeout_s =
             rollout.drain_options_of(node).timeout_seconds.unwrap_or(policy.drain_timeout_seconds);
-        released.insert(lease, own);
-        self.released = released;
+        self.drains.0.insert(lease, own);
         Ok(Advice { recovery_limit_s: timeout_s.max(LEAST_RECOVERY_S), ..advice })
     }
 }
 
 /// Whether no other node of the whole path has its drain before it.
 fn is_last_drain(rollout: &Rollout, node: &NodeName) -> bool {
-    let is_to_drain = |(planned, state): (&PlannedNode, &NodeState)| {
-        planned.name != *node
-            && !matches!(state, NodeState::Raised { .. } | NodeState::Gone)
-            && drains(planned)
-    };
-    rollout.path.onward.is_empty() && !rollout.nodes().any(is_to_drain)
+    let is_to_drain = |(planned, _): (&PlannedNode, &NodeState)| planned.name != *node && drains(planned);
+    rollout.path.onward.is_empty() && !rollout.nodes_that_are(NodeKind::NOT_DONE).any(is_to_drain)
 }

@@ -29,7 +29,7 @@ impl Keeper {
     pub fn start_agent_upgrade(&self, node: &NodeName, version: &str, operator: &str) -> Result<()> {
         let mut state = self.lock();
         state.may_upgrade_agent(node)?;
-        if !state.sessions.contains_key(node) {
+        if !state.sessions.has(node) {
             // The agent is disconnected, so store nothing. No error is needed here: the caller's
             // request to upgrade the agent will fail and give the reason.
             return Ok(());
@@ -108,7 +108,7 @@ impl State {
     /// - Any agent is being upgraded.
     /// - An upgraded agent has not reconnected yet.
     fn may_upgrade_agent(&self, node: &NodeName) -> Result<()> {
-        let other = self.sessions.keys().find(|node| self.upgrades_agent(node)).map(|node| {
+        let other = self.sessions.all().keys().find(|node| self.upgrades_agent(node)).map(|node| {
             format!(
                 "the agent on {node} is being upgraded. Hint: Try again when `liftlock nodes` shows that \
                  this agent is connected"
@@ -122,7 +122,7 @@ impl State {
     /// version may be broken, so no other agent may be upgraded until that agent reconnects. This
     /// function ignores agents with a revoked certificate.
     fn lost_agent(&self) -> Option<String> {
-        let mut away = self.saved.enrolled.keys().filter(|node| !self.sessions.contains_key(*node));
+        let mut away = self.saved.enrolled.keys().filter(|node| !self.sessions.has(node));
         let (node, version) = away.find_map(|node| Some((node, self.next_agent(node)?)))?;
         Some(format!(
             "no other agent can be upgraded until the agent on {node} reconnects with its new version \
@@ -143,9 +143,9 @@ impl State {
     pub(super) fn awaits_new_agent(&mut self, node: &NodeName) -> bool {
         let waits = self.upgrades_agent(node);
         if waits {
-            self.held = Some(Hold::AgentUpgrade(node.clone()));
-        } else if matches!(self.held, Some(Hold::AgentUpgrade(_))) {
-            self.held = None;
+            self.holding.hold(Hold::AgentUpgrade(node.clone()));
+        } else if matches!(self.holding.reason(), Some(Hold::AgentUpgrade(_))) {
+            self.holding.release();
         }
         waits
     }

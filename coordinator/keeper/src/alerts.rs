@@ -43,9 +43,9 @@ impl Keeper {
         self
     }
 
-    /// Returns whether the caller must query Prometheus for alerts now.
+    /// Returns whether the caller must query Prometheus for alerts now. Never waits.
     pub fn wants_alerts(&self) -> bool {
-        self.lock().wants_alerts()
+        self.published().wants_alerts
     }
 
     /// Stores the currently firing alerts, or the reason why the Prometheus query failed.
@@ -54,7 +54,8 @@ impl Keeper {
         let answer = Answer { at_ms: self.clock.steady_ms(), after: state.saved.fence, result };
         if let Some(alerts) = &mut state.alerts {
             *alerts = Alerts { wanted: false, answer: Some(answer) };
-            self.advance(&mut state);
+            self.advance_for(&mut state, [].into());
+            self.publish(&state);
         }
     }
 }
@@ -67,10 +68,10 @@ impl State {
     /// Checks whether the firing alerts allow the upgrade of the next node.
     pub(super) fn clearance_from_alerts(&mut self, rollout: &Rollout, clock: &dyn Clock) -> Clearance {
         if rollout.plan.policy.accepts(ALERTS_GATE) {
-            return Clearance::Open;
+            return Clearance::Open(());
         }
         let last = self.saved.fence;
-        let Some(alerts) = &mut self.alerts else { return Clearance::Open };
+        let Some(alerts) = &mut self.alerts else { return Clearance::Open(()) };
         let fresh = |answer: &&Answer| {
             answer.after == last && clock.steady_ms().saturating_sub(answer.at_ms) <= FRESH_MS
         };
@@ -79,7 +80,7 @@ impl State {
             return Clearance::Awaited;
         };
         let alarm = rollout.conduct.alerts.alarm(&answer.result);
-        alarm.map_or(Clearance::Open, |alarm| Clearance::Closed(Hold::Alerts(alarm)))
+        alarm.map_or(Clearance::Open(()), |alarm| Clearance::Closed(Hold::Alerts(alarm)))
     }
 
     pub(super) fn forget_alerts(&mut self) {

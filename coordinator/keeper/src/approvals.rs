@@ -9,10 +9,10 @@ use liftlock_core::approval::{Approved, MAX_DIGESTS, Proposal, Received, Terms};
 use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::path::Path;
+use liftlock_core::rollout::Kind;
 use liftlock_core::rollout::NodeState;
 use liftlock_core::rollout::decide::Decision;
 use liftlock_core::rollout::membership::rollback_steps;
-use liftlock_identity::clock::Clock;
 use liftlock_proto::checksums::is_sha256;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{OnFailure, Plan, Purpose};
@@ -128,7 +128,7 @@ impl State {
                  also controls their nodes. Hint: Run `liftlock doctor` to see what to do"
             );
         }
-        (unsigned.len() < self.sessions.len()).then(|| {
+        (unsigned.len() < self.sessions.all().len()).then(|| {
             let terms = self.terms(path.plans(), now_ms);
             Approved::new(number, Proposal { plans: path.plans().cloned().collect(), terms })
         })
@@ -136,7 +136,12 @@ impl State {
 
     /// The connected nodes whose agents require no signatures.
     pub(super) fn accept_unsigned_plans(&self) -> Vec<&NodeName> {
-        self.sessions.iter().filter(|(_, session)| session.signers.is_none()).map(|(node, _)| node).collect()
+        self.sessions
+            .all()
+            .iter()
+            .filter(|(_, session)| session.signers.is_none())
+            .map(|(node, _)| node)
+            .collect()
     }
 
     /// Returns the proof that operators have signed this node's part of the current rollout. The
@@ -146,17 +151,37 @@ impl State {
         approved.approval(stop, node)
     }
 
-    /// Returns true if the order in `decision` lacks signatures that the node's agent requires. In
-    /// that case, also saves a message that tells operators why the node waits.
-    pub(super) fn awaits_signatures(&mut self, decision: &Decision, clock: &dyn Clock) -> bool {
+    /// Says why a node waits, if the order in `decision` lacks signatures that its agent requires.
+    pub(super) fn awaited_signatures(
+        &self,
+        decision: &Decision,
+        now_ms: impl FnOnce() -> u64,
+    ) -> Option<String> {
         let (node, purpose) = match decision {
             Decision::Prepare { node } => (node, Purpose::Raise),
             Decision::Grant { node, purpose } => (node, *purpose),
-            Decision::Resume { .. } | Decision::Tidy { .. } => return false,
+            Decision::Resume { .. } | Decision::Tidy { .. } => return None,
         };
-        let Some(why) = self.missing_signatures(node, purpose, clock.unix_ms()) else { return false };
-        self.unsigned.get_or_insert_with(|| format!("{node} must wait. Cause: {why}"));
-        true
+        let why = self.missing_signatures(node, purpose, now_ms())?;
+        Some(format!("{node} must wait. Cause: {why}"))
+    }
+
+    /// Says which node waits for signatures, if one does. `now_ms` is in milliseconds since the Unix epoch.
+    pub(super) fn unsigned(&self, now_ms: u64) -> Option<String> {
+        let rollout = self.rollout()?;
+        let pending = rollout
+            .nodes_that_are(&[Kind::Pending])
+            .map(|(planned, _)| Decision::Prepare { node: planned.name.clone() });
+        let due = rollout
+            .due(now_ms)
+            .into_iter()
+            .flatten()
+            .map(|(planned, purpose)| Decision::Grant { node: planned.name.clone(), purpose });
+        let is_final = rollout.is_final();
+        pending
+            .filter(|_| !is_final)
+            .chain(due)
+            .find_map(|decision| self.awaited_signatures(&decision, || now_ms))
     }
 
     /// Describes the signatures that the plan still lacks, or returns `None` if it lacks none. The
@@ -227,14 +252,14 @@ impl State {
         let key = |node: NodeName| Some((node.to_string(), self.sessions.get(&node)?.invitation_key.clone()));
         Terms {
             proposed_at_ms: now_ms,
-            cluster_ca: self.cluster_ca(),
+            cluster_ca: self.facts.cluster_ca(),
             invitation_keys: joining.filter_map(key).collect(),
             package_digests: Vec::new(),
         }
     }
 
     fn signer_keys(&self) -> Vec<String> {
-        let signers = self.sessions.values().filter_map(|session| session.signers.as_ref());
+        let signers = self.sessions.all().values().filter_map(|session| session.signers.as_ref());
         signers.flat_map(|signers| &signers.keys).collect::<BTreeSet<_>>().into_iter().cloned().collect()
     }
 }

@@ -135,7 +135,7 @@ impl Keeper {
     /// Lists every version that is installed on a node, offered by a package repository or listed
     /// in the catalogue. `silent` names the nodes that did not answer the request for facts.
     pub fn versions(&self, silent: Vec<NodeName>) -> v1::ListVersionsResponse {
-        let report = self.lock().report();
+        let report = self.report();
         let (catalogue, flaw) = match self.catalogue() {
             Ok(catalogue) => (catalogue, String::new()),
             Err(CatalogueUnread { why, .. }) => (OPEN.clone(), why),

@@ -18,7 +18,7 @@ use liftlock_proto::v1;
 use liftlock_store::records::{Change, Enrolled, Issued};
 use liftlock_view::time::{format_timestamp, from_unix_ms};
 
-use super::sessions::ignore_store_error;
+use super::storing::ignore_store_error;
 use super::tokens::{about, node_of};
 use super::{Keeper, KeeperError, Result, State};
 
@@ -209,8 +209,7 @@ impl Keeper {
         let from_s = now_s.max(after_revocation);
         let certificate_pem = self.authority.sign(key, subject, scope, from_s..from_s + life_s)?;
         let signed_by = self.authority.signer().fingerprint().to_owned();
-        let was_member =
-            state.cluster().is_some_and(|cluster| cluster.nodes.iter().any(|node| node.name == subject.name));
+        let was_member = state.facts.nodes().contains_key(subject.name.as_str());
         Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by, was_member }))
     }
 

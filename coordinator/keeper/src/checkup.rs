@@ -89,7 +89,7 @@ impl Keeper {
         let state = self.lock();
         let unsigned = state.accept_unsigned_plans();
         if unsigned.is_empty() {
-            return (!state.sessions.is_empty())
+            return (!state.sessions.all().is_empty())
                 .then(|| Check::passed(NAME, "every connected agent requires signed plans"));
         }
         Some(Check::warning(

@@ -8,7 +8,7 @@ use liftlock_core::rollout::{NodeState, Rollout};
 use liftlock_proto::name::NodeName;
 use liftlock_store::records::Change;
 
-use super::facts::agent_report;
+use super::findings::agent_report;
 use super::{Keeper, Result, State};
 
 impl Keeper {
@@ -17,14 +17,14 @@ impl Keeper {
     /// node.
     pub(super) fn record_file_warning(&self, state: &mut State, node: &NodeName) -> Result<()> {
         let Some(hold) = state.predicted_file_hold(node) else {
-            state.ahead.remove(node);
+            state.holding.ahead.remove(node);
             return Ok(());
         };
-        if state.ahead.get(node) == Some(&hold) {
+        if state.holding.ahead.get(node) == Some(&hold) {
             return Ok(());
         }
         let text = hold.warning().unwrap_or_default();
-        state.ahead.insert(node.clone(), hold);
+        state.holding.ahead.insert(node.clone(), hold);
         let plan = state.rollout().map(|rollout| rollout.plan.id.clone());
         let last = state.saved.warnings().rev().find(|record| record.node.as_ref() == Some(node));
         if last.is_some_and(|last| last.text == text && last.plan == plan) {
@@ -32,7 +32,7 @@ impl Keeper {
         }
         let record =
             HistoryRecord { plan, node: Some(node.clone()), ..self.record(HistoryKind::Warning, text) };
-        Ok(self.commit(state, Change { history: vec![record], ..Change::default() })?)
+        Ok(self.stage(state, Change { history: vec![record], ..Change::default() })?)
     }
 }
 
@@ -42,7 +42,7 @@ impl State {
     fn predicted_file_hold(&self, node: &NodeName) -> Option<Hold> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final())?;
         let (planned, _) = rollout.node(node).filter(|(_, state)| waits(state))?;
-        let agent = agent_report(&self.facts.get(node)?.facts, true);
+        let agent = agent_report(self.facts.get(node)?, true);
         let nodes = [(node.clone(), NodeReport { agent: Some(agent), object: None })].into();
         Hold::by_files(rollout, planned, &ClusterReport { nodes, ..ClusterReport::default() })
     }
@@ -53,8 +53,8 @@ impl State {
     pub(super) fn warnings(&self, rollout: &Rollout) -> Vec<String> {
         let is_final = rollout.is_final();
         let waiting = rollout.nodes().filter(|(_, state)| !is_final && waits(state));
-        let ahead = waiting.filter_map(|(planned, _)| self.ahead.get(&planned.name));
-        let ahead = ahead.filter(|hold| self.held.as_ref() != Some(*hold)).filter_map(Hold::warning);
+        let ahead = waiting.filter_map(|(planned, _)| self.holding.ahead.get(&planned.name));
+        let ahead = ahead.filter(|hold| self.holding.reason() != Some(*hold)).filter_map(Hold::warning);
         // Show all warnings about this plan's leases, however old. The problems that they describe
         // do not go away by themselves.
         let of_leases = self.saved.warnings().filter(|record| record.token.is_some());

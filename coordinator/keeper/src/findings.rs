@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use liftlock_core::cluster::edits::{Edit, RewrittenFile, RewrittenFiles};
 use liftlock_core::cluster::{
-    Addons, Admission, ApiServer, ClusterFindings, Etcd, EtcdMember, EtcdPin, ExpiringCertificate,
-    ExtraArgument, Fact, Kubelet, LoneWebhook, NodeFindings, Replicas, RequestedApi, Setting, StoredKind,
-    Workload, not_reported,
+    Addons, Admission, AgentReport, ApiServer, ClusterFindings, ControlPlaneReport, DISK_SPACE, Drift, Etcd,
+    EtcdMember, EtcdPin, ExpiringCertificate, ExtraArgument, Fact, KUBELET_STATE, Kubelet, LoneWebhook,
+    NodeFindings, Obstacle, PACKAGE_LISTS, Redeploy, Replicas, RequestedApi, Setting, StoredKind,
+    UNREADABLE_FILE, Workload, not_reported,
 };
 use liftlock_proto::frozen;
 use liftlock_proto::v1;
@@ -23,11 +24,11 @@ macro_rules! fact {
 
 /// Converts the result of an agent's check to a [`Fact`]. `unread` says why the agent could not
 /// make the check. Returns `Ok(found)` if `unread` is empty, and `Err(unread)` otherwise.
-pub(super) fn fact_unless_unread<T>(unread: &str, found: T) -> Fact<T> {
+fn fact_unless_unread<T>(unread: &str, found: T) -> Fact<T> {
     if unread.is_empty() { Ok(found) } else { Err(unread.to_owned()) }
 }
 
-pub(super) fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
+fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
     NodeFindings {
         kubelet: fact!(facts.kubelet, found => kubelet(found)),
         cgroup_v2: fact!(facts.cgroup, found => found.v2),
@@ -92,10 +93,25 @@ fn addons(message: &v1::AddonFacts) -> BTreeMap<String, Addons> {
     message.sets.iter().map(read).collect()
 }
 
+/// Converts the facts about a cluster, apart from its Nodes. The arguments are as for [`of_cluster`].
+pub(super) fn control_plane_report(
+    cluster: &v1::ClusterFacts,
+    etcd: &v1::ClusterFacts,
+    certificates: &str,
+) -> Option<ControlPlaneReport> {
+    Some(ControlPlaneReport {
+        kubeadm_config_version: cluster.kubeadm_config_version.parse().ok()?,
+        etcd_members: etcd.etcd_members,
+        etcd_healthy_members: etcd.etcd_healthy_members,
+        dns: fact_unless_unread(&cluster.dns_unread, cluster.dns.map(replicas)),
+        findings: of_cluster(cluster, etcd, certificates),
+    })
+}
+
 /// Builds [`ClusterFindings`] from a control plane's `facts`. The etcd facts come from
 /// `seeing_etcd`, the report of a control plane that can reach etcd. `certificates` is the
 /// certificate folder on the control planes.
-pub(super) fn of_cluster(
+fn of_cluster(
     facts: &v1::ClusterFacts,
     seeing_etcd: &v1::ClusterFacts,
     certificates: &str,
@@ -131,7 +147,7 @@ fn etcd_pin(message: &v1::EtcdPinFacts) -> EtcdPin {
     EtcdPin { image_tag: message.image_tag.clone(), replaced_by: message.replaced_by.parse().ok() }
 }
 
-pub(super) fn replicas(v1::Replicas { wanted, ready }: v1::Replicas) -> Replicas {
+fn replicas(v1::Replicas { wanted, ready }: v1::Replicas) -> Replicas {
     Replicas { wanted, ready }
 }
 
@@ -188,4 +204,57 @@ fn argument(message: &v1::ExtraArgument) -> ExtraArgument {
 
 fn stored(message: &v1::StoredKind) -> StoredKind {
     StoredKind { kind: message.kind.clone(), objects: message.objects }
+}
+
+/// Converts the facts that an agent has reported to an [`AgentReport`].
+pub(super) fn agent_report(facts: &v1::NodeFacts, connected: bool) -> AgentReport {
+    AgentReport {
+        connected,
+        not_joined: facts.not_joined,
+        control_plane: facts.control_plane,
+        control_plane_version: facts.control_plane_version.parse().ok(),
+        offered: facts.offered_versions.iter().filter_map(|text| text.parse().ok()).collect(),
+        packages: facts.packages.clone().map(Into::into).unwrap_or_default(),
+        errors: facts.errors.clone(),
+        obstacles: fact_unless_unread(
+            &facts.obstacles_unread,
+            facts
+                .obstacles
+                .iter()
+                .map(|one| Obstacle { rule: rule_of(one.kind()), message: one.message.clone() })
+                .collect(),
+        ),
+        drift: fact_unless_unread(
+            &facts.drift_unread,
+            facts
+                .drift
+                .iter()
+                .map(|drift| Drift { path: drift.path.clone(), lines: drift.lines.clone() })
+                .collect(),
+        ),
+        findings: of_node(facts),
+        hooks: facts.hooks.iter().map(|hook| (hook.name.clone(), non_empty(&hook.refusal))).collect(),
+        redeploy: facts.redeploy.as_ref().map(|redeploy| Redeploy {
+            command: redeploy.command.clone(),
+            refusal: non_empty(&redeploy.refusal),
+        }),
+    }
+}
+
+/// Converts a string field of a gRPC message to an `Option`. An empty string becomes `None`.
+pub(super) fn non_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+/// The name of the gate that this kind of obstacle closes.
+fn rule_of(kind: v1::ObstacleKind) -> &'static str {
+    match kind {
+        v1::ObstacleKind::StrayManifest => "stray-manifest",
+        v1::ObstacleKind::CertificateExpired => "certificate-expired",
+        v1::ObstacleKind::UnreadableFile => UNREADABLE_FILE,
+        v1::ObstacleKind::DiskSpace => DISK_SPACE,
+        v1::ObstacleKind::PackageLists => PACKAGE_LISTS,
+        v1::ObstacleKind::KubeletState => KUBELET_STATE,
+        v1::ObstacleKind::Unspecified => "obstacle",
+    }
 }

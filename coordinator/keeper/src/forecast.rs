@@ -92,8 +92,7 @@ impl State {
     /// The API servers that the agents will not stop early on this path, with the reasons.
     fn graceful_api_servers(&self, path: &Path) -> Vec<v1::GracefulApiServer> {
         let of = |node: &NodeName| {
-            let reasons =
-                self.facts.get(node).into_iter().flat_map(|reported| &reported.facts.graceful_shutdown);
+            let reasons = self.facts.get(node).into_iter().flat_map(|facts| &facts.graceful_shutdown);
             let entry = |shutdown| v1::GracefulApiServer { node: node.to_string(), shutdown: Some(shutdown) };
             reasons.cloned().map(entry).collect::<Vec<_>>()
         };
@@ -102,12 +101,9 @@ impl State {
 
     /// The connected control planes. Those that can reach their API server come first.
     pub(super) fn connected_control_planes(&self) -> Vec<NodeName> {
-        let connected = self
-            .facts
-            .iter()
-            .filter(|(name, reported)| reported.facts.control_plane && self.sessions.contains_key(*name));
+        let connected = self.facts.control_planes().filter(|(name, _)| self.sessions.has(name));
         let mut names: Vec<(bool, &NodeName)> =
-            connected.map(|(name, reported)| (reported.facts.cluster.is_none(), name)).collect();
+            connected.map(|(name, facts)| (facts.cluster.is_none(), name)).collect();
         names.sort();
         names.into_iter().map(|(_, name)| name.clone()).collect()
     }
@@ -115,8 +111,7 @@ impl State {
     /// The CPUs and the memory of each machine. Machines whose agents did not report them are left
     /// out.
     pub(super) fn machines(&self) -> BTreeMap<NodeName, Machine> {
-        let reports =
-            self.facts.iter().filter_map(|(name, reported)| Some((name, reported.facts.room.as_ref()?)));
+        let reports = self.facts.iter().filter_map(|(name, facts)| Some((name, facts.room.as_ref()?)));
         let known = reports.filter(|(_, room)| room.unread.is_empty());
         let machine = |room: &v1::RoomFacts| Machine {
             cpus: room.cpus,

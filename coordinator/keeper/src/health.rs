@@ -12,6 +12,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::ObjectQuery;
 use liftlock_proto::workload::WorkloadHealth;
 
+use super::facts::Cluster;
 use super::{Keeper, Result, State};
 
 impl Keeper {
@@ -21,13 +22,13 @@ impl Keeper {
         if state.rollout().is_none_or(Rollout::has_started_a_node) {
             return Ok(());
         }
-        match state.workload_health() {
+        match state.workload_health(|_| true) {
             Ok(now) if now.is_empty() => Ok(()),
-            Ok(now) => self.apply_event(state, &Event::HealthRecorded { now }, Vec::new()),
+            Ok(now) => self.stage_event(state, &Event::HealthRecorded { now }, Vec::new()),
             Err(why) => {
                 let text = format!("the rollout may not notice if it harms workloads. Cause: {why}");
                 let record = self.record(HistoryKind::Warning, text);
-                self.apply_event(state, &Event::HealthRecorded { now: Vec::new() }, vec![record])
+                self.stage_event(state, &Event::HealthRecorded { now: Vec::new() }, vec![record])
             }
         }
     }
@@ -35,28 +36,19 @@ impl Keeper {
 
 impl State {
     /// Why the node `next` must not go down now. `settled_at_ms` is when a lease last started or
-    /// ended, in milliseconds since the Unix epoch.
+    /// ended, in milliseconds since the Unix epoch; `None` if that was after the request for facts.
     pub(super) fn held_by_health(
         &self,
         rollout: &Rollout,
         next: &NodeName,
-        settled_at_ms: u64,
+        settled_at_ms: Option<u64>,
     ) -> Option<Hold> {
-        let reports = self.facts.iter().filter(|(node, _)| self.sessions.contains_key(*node));
-        let reports =
-            reports.filter_map(|(_, reported)| Some((reported.at_ms, reported.facts.cluster.as_ref()?)));
-        let newest = reports.max_by_key(|(at_ms, cluster)| (cluster.storage.is_some(), *at_ms));
+        let newest = self.health_report();
         let by_kured = || {
-            let (_, cluster) = newest.filter(|_| rollout.wants_kured_lock())?;
-            Hold::by_kured(cluster.kured.as_ref()?, |name| cluster.nodes.iter().any(|node| node.name == name))
+            let cluster = newest.filter(|_| rollout.wants_kured_lock())?;
+            Hold::by_kured(cluster.facts.kured.as_ref()?, |name| cluster.inventory.nodes.contains_key(name))
         };
-        let by_storage = || {
-            let is_accepted =
-                rollout.plan.policy.accepts(storage::DEGRADED.name) || rollout.despite_storage.contains(next);
-            let (at_ms, cluster) = newest.filter(|_| !is_accepted)?;
-            Hold::by_storage(next, cluster.storage.as_ref()?, at_ms.abs_diff(settled_at_ms))
-        };
-        let objects = newest.map(|(_, cluster)| cluster.objects.as_slice()).unwrap_or_default();
+        let objects = newest.map(|cluster| cluster.facts.objects.as_slice()).unwrap_or_default();
         let by_checks = || {
             Some(Hold::Gate {
                 name: HEALTH_CHECKS.name,
@@ -64,9 +56,28 @@ impl State {
             })
         };
         by_kured()
-            .or_else(by_storage)
+            .or_else(|| self.held_by_storage(rollout, next, settled_at_ms))
             .or_else(|| Hold::by_workloads(next, self.worse_workloads(rollout)))
             .or_else(by_checks)
+    }
+
+    /// The part of [`Self::held_by_health`] that is about storage.
+    pub(super) fn held_by_storage(
+        &self,
+        rollout: &Rollout,
+        next: &NodeName,
+        settled_at_ms: Option<u64>,
+    ) -> Option<Hold> {
+        let is_accepted =
+            rollout.plan.policy.accepts(storage::DEGRADED.name) || rollout.despite_storage.contains(next);
+        let cluster = self.health_report().filter(|_| !is_accepted)?;
+        let settled_ms = settled_at_ms.map_or(0, |at_ms| cluster.at_ms.abs_diff(at_ms));
+        Hold::by_storage(next, cluster.facts.storage.as_ref()?, settled_ms)
+    }
+
+    fn health_report(&self) -> Option<Cluster<'_>> {
+        let reports = self.facts.clusters().filter(|cluster| cluster.connected);
+        reports.max_by_key(|cluster| (cluster.facts.storage.is_some(), cluster.at_ms))
     }
 
     /// The objects that the health checks of the active rollout need.
@@ -92,16 +103,14 @@ impl State {
         Some(Refusal::of(&HEALTH_CHECKS, why))
     }
 
-    /// The newest report about the workloads from a connected control plane, or why there is none.
+    /// The `wanted` workloads in the newest report from a connected control plane, or why there is none.
     /// The list is empty if these agents are too old to send one.
-    pub(super) fn workload_health(&self) -> Result<Vec<WorkloadHealth>, String> {
-        let reports = self.facts.iter().filter(|(node, _)| self.sessions.contains_key(*node));
-        let reports = reports.filter_map(|(_, reported)| {
-            Some((reported.at_ms, reported.facts.cluster.as_ref()?.health.as_ref()?))
-        });
-        match reports.max_by_key(|(at_ms, health)| (health.unread.is_empty(), *at_ms)) {
-            Some((_, health)) if !health.unread.is_empty() => Err(health.unread.clone()),
-            Some((_, health)) => Ok(health.workloads.iter().cloned().map(Into::into).collect()),
+    fn workload_health(&self, wanted: fn(&&WorkloadHealth) -> bool) -> Result<Vec<WorkloadHealth>, String> {
+        let reports = self.facts.clusters().filter(|cluster| cluster.connected);
+        let reports = reports.filter_map(|cluster| Some((cluster, &cluster.facts.health.as_ref()?.unread)));
+        match reports.max_by_key(|(cluster, unread)| (unread.is_empty(), cluster.at_ms)) {
+            Some((_, unread)) if !unread.is_empty() => Err(unread.clone()),
+            Some((cluster, _)) => Ok(cluster.inventory.workloads.values().filter(wanted).cloned().collect()),
             None => Ok(Vec::new()),
         }
     }
@@ -111,6 +120,7 @@ impl State {
         if !rollout.watches_workloads() {
             return Ok(Vec::new());
         }
-        Ok(rollout.worse_workloads(self.workload_health()?, |workload| self.is_moving(workload)))
+        let incomplete = self.workload_health(|workload| workload.missing() > 0)?;
+        Ok(rollout.worse_workloads(incomplete, |workload| self.drains.are_moving(workload)))
     }
 }

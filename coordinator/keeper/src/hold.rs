@@ -1,20 +1,61 @@
 //! Decides whether the next node may get its lease now. The possible reasons to wait are checked
 //! one after the other.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use liftlock_core::plan::gates;
 use liftlock_core::plan::path::Path;
 use liftlock_core::plan::refusal::Refusal;
+use liftlock_core::rollout::cause::Cause;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::duration::Expected;
 use liftlock_core::rollout::hold::{self, Hold};
 use liftlock_core::rollout::{NodeState, Rollout};
 use liftlock_identity::clock::Clock;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::Policy;
+use liftlock_proto::plan::{PlannedNode, Policy, Purpose};
 use liftlock_proto::version::KubernetesVersion;
 
 use super::gate_recheck::Clearance;
 use super::{Keeper, State};
+
+/// Why nodes wait.
+#[derive(Default)]
+pub(super) struct Holding {
+    reason: Option<Hold>,
+    since_ms: Option<(Cause, u64)>,
+    /// The problems with the files of nodes whose turn has not come yet.
+    pub(super) ahead: BTreeMap<NodeName, Hold>,
+}
+
+impl Holding {
+    /// Why the next node's upgrade cannot start yet.
+    pub(super) fn reason(&self) -> Option<&Hold> {
+        self.reason.as_ref()
+    }
+
+    /// Since when the rollout has been held for this cause, in milliseconds since the Unix epoch.
+    pub(super) fn since_ms(&self, cause: Cause) -> Option<u64> {
+        self.since_ms.filter(|(held, _)| *held == cause).map(|(_, at_ms)| at_ms)
+    }
+
+    pub(super) fn hold(&mut self, reason: Hold) {
+        if self.reason.as_ref() != Some(&reason) {
+            tracing::info!("{reason}");
+        }
+        self.reason = Some(reason);
+    }
+
+    pub(super) fn release(&mut self) {
+        self.reason = None;
+    }
+
+    /// Call this after a decision. A hold that was released and set again in it keeps its time.
+    pub(super) fn note_time(&mut self, clock: &dyn Clock) {
+        let cause = self.reason.as_ref().map(Cause::from);
+        self.since_ms = cause.map(|cause| (cause, self.since_ms(cause).unwrap_or_else(|| clock.unix_ms())));
+    }
+}
 
 impl Keeper {
     /// Plans an upgrade from the current facts, but does not start it. Also checks that the upgrade
@@ -59,63 +100,81 @@ impl State {
         refusals
     }
 
-    /// Checks whether the next node may get its lease. If the node must wait, remembers the reason.
+    /// Returns those of the `due` nodes that may get their leases now. If nodes must wait, remembers why.
     ///
     /// A node normally waits only before its first lease. Later leases are granted at once, because
     /// an earlier lease may have left the node unhealthy, and only a new lease can repair it. The
     /// one exception is a node that is being replaced by a new machine. If the drain of such a node
     /// is retried, the retry waits until the new machine accepts pods.
-    pub(super) fn may_begin(&mut self, rollout: &Rollout, node: &NodeName, clock: &dyn Clock) -> bool {
-        let Some((planned, state)) = rollout.node(node) else { return true };
-        if rollout.is_retrying_drain(node) {
-            return match self.clearance_from_control_planes(rollout, planned, clock) {
-                Clearance::Awaited => false,
-                Clearance::Closed(hold) => self.held_by(hold),
-                Clearance::Open => {
-                    self.held = None;
-                    true
-                }
-            };
-        }
-        if !matches!(state, NodeState::Prepared) {
-            return true;
-        }
-        if !rollout.conduct.windows.is_empty() {
-            let expected = Expected::of(&rollout.plan.policy, self.saved.rollouts.values());
-            let lease_ms = expected.lease_ms(planned.role);
-            if let Some(hold) = Hold::by_windows(&rollout.conduct, clock.now(), lease_ms) {
-                // Discard the facts from the control planes, because they will be outdated by the
-                // time the maintenance window opens.
-                self.reset_gate_recheck();
-                return self.held_by(hold);
+    pub(super) fn cleared(
+        &mut self,
+        rollout: &Rollout,
+        mut due: Vec<(NodeName, Purpose)>,
+        clock: &dyn Clock,
+    ) -> Vec<(NodeName, Purpose)> {
+        due.retain(|(node, _)| !self.awaits_new_agent(node));
+        let is_untouched = |node: &NodeName| matches!(rollout.node(node), Some((_, NodeState::Prepared)));
+        let those = |are: &dyn Fn(&NodeName) -> bool| -> Vec<&PlannedNode> {
+            due.iter()
+                .filter(|(node, _)| are(node))
+                .filter_map(|(node, _)| Some(rollout.node(node)?.0))
+                .collect()
+        };
+        let drained_again = those(&|node| rollout.is_retrying_drain(node));
+        let clearance = if drained_again.is_empty() {
+            self.clearance_for_first_leases(rollout, those(&is_untouched), clock)
+        } else {
+            self.clearance_from_control_planes(rollout, drained_again, clock)
+        };
+        let mut passed = BTreeSet::new();
+        match clearance {
+            Clearance::Awaited => {}
+            Clearance::Closed(hold) => self.holding.hold(hold),
+            Clearance::Open(nodes) => {
+                self.holding.release();
+                passed.extend(nodes.into_iter().map(|planned| &planned.name));
             }
         }
-        match self.clearance_from_alerts(rollout, clock) {
-            Clearance::Awaited => return false,
-            Clearance::Closed(hold) => {
-                self.reset_gate_recheck();
-                return self.held_by(hold);
-            }
-            Clearance::Open => {}
-        }
-        match self.clearance_from_control_planes(rollout, planned, clock) {
-            Clearance::Awaited => false,
-            Clearance::Closed(hold) => self.held_by(hold),
-            Clearance::Open => {
-                if let Some(hold) = self.held_by_hook(rollout.hook_in_the_way(node)) {
-                    return self.held_by(hold);
-                }
-                self.held = None;
-                true
-            }
-        }
+        due.retain(|(node, _)| {
+            passed.contains(node) || !(is_untouched(node) || rollout.is_retrying_drain(node))
+        });
+        due
     }
 
-    fn held_by(&mut self, hold: Hold) -> bool {
-        if self.held.as_ref() != Some(&hold) {
-            tracing::info!("{hold}");
+    fn clearance_for_first_leases<'a>(
+        &mut self,
+        rollout: &Rollout,
+        nodes: Vec<&'a PlannedNode>,
+        clock: &dyn Clock,
+    ) -> Clearance<Vec<&'a PlannedNode>> {
+        let Some(first) = nodes.first() else { return Clearance::Awaited };
+        let by_windows = self.held_by_windows(rollout, first, clock);
+        match by_windows.map_or_else(|| self.clearance_from_alerts(rollout, clock), Clearance::Closed) {
+            Clearance::Awaited => return Clearance::Awaited,
+            Clearance::Closed(hold) => {
+                // The facts from the control planes will be outdated when this wait ends.
+                self.recheck.discard();
+                return Clearance::Closed(hold);
+            }
+            Clearance::Open(()) => {}
         }
-        self.held = Some(hold);
-        false
+        let mut nodes = match self.clearance_from_control_planes(rollout, nodes, clock) {
+            Clearance::Open(nodes) => nodes,
+            waiting => return waiting,
+        };
+        let call = |planned: &&PlannedNode| rollout.hook_in_the_way(&planned.name);
+        if let Some(hold) = self.hooks.wait_for(nodes.first().and_then(call)) {
+            return Clearance::Closed(hold);
+        }
+        nodes.retain(|planned| !self.awaits_taint_update() && call(planned).is_none());
+        Clearance::Open(nodes)
+    }
+
+    fn held_by_windows(&self, rollout: &Rollout, next: &PlannedNode, clock: &dyn Clock) -> Option<Hold> {
+        if rollout.conduct.windows.is_empty() {
+            return None;
+        }
+        let expected = Expected::of(&rollout.plan.policy, self.saved.rollouts.values());
+        Hold::by_windows(&rollout.conduct, clock.now(), expected.lease_ms(next.role))
     }
 }

@@ -2,6 +2,7 @@
 //! are made by the `serve` module.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use liftlock_core::history::{HistoryKind, HistoryRecord};
@@ -9,11 +10,11 @@ use liftlock_core::plan::gates;
 use liftlock_core::plan::path::Path;
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::rollout::Event;
+use liftlock_core::rollout::IndexedPlan;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::hold::Hold;
 use liftlock_core::rollout::hook_urls::HookUrls;
 use liftlock_core::rollout::hooks::{Call, Moment, Target};
-use liftlock_proto::plan::Plan;
 
 use super::sessions::clipped;
 use super::{Keeper, Result, State};
@@ -33,7 +34,7 @@ pub struct HookOrder {
     /// upgraded).
     pub call: Call,
     /// The plan of the rollout.
-    pub plan: Plan,
+    pub plan: Arc<IndexedPlan>,
     /// The result of the rollout. It is set only for hooks that run after the whole plan.
     pub outcome: Option<&'static str>,
 }
@@ -45,27 +46,61 @@ impl HookOrder {
     }
 }
 
+/// The hooks that the coordinator may call, and the one that it must call now.
+#[derive(Default)]
+pub(super) struct Hooks {
+    /// The names of the hooks in the coordinator's configuration.
+    names: BTreeSet<String>,
+    /// The URLs that an `UpgradePlan` document is allowed to use as hooks.
+    urls: HookUrls,
+    due: Option<Call>,
+}
+
+impl Hooks {
+    /// The next hook to call. The rollout waits until this hook has succeeded.
+    pub(super) fn due(&self) -> Option<&Call> {
+        self.due.as_ref()
+    }
+
+    pub(super) fn set_due(&mut self, call: Option<Call>) {
+        self.due = call;
+    }
+
+    /// Makes `call` the pending hook call, unless another call is already pending. Returns a
+    /// [`Hold`] that makes the next node wait for the pending call, or `None` if no hook is
+    /// pending.
+    pub(super) fn wait_for(&mut self, call: Option<Call>) -> Option<Hold> {
+        if self.due.is_none() {
+            self.due = call;
+        }
+        self.due.as_ref().map(|call| Hold::Hook(call.waiting()))
+    }
+}
+
 impl Keeper {
     /// Enables hooks. `names` lists the hooks that the coordinator's configuration defines. After
     /// this call, the caller must run each hook that [`Keeper::wanted_hook`] returns.
     #[must_use]
     pub fn with_hooks(self, names: BTreeSet<String>) -> Self {
-        self.lock().hooks = Some(names);
+        self.lock().hooks.names = names;
         self
     }
 
     /// Sets the URLs that `UpgradePlan` documents may use as hooks.
     #[must_use]
     pub fn with_hook_urls(self, urls: HookUrls) -> Self {
-        self.lock().hook_urls = urls;
+        self.lock().hooks.urls = urls;
         self
     }
 
     /// Returns the hook call that is due now, if there is one.
     pub fn wanted_hook(&self) -> Option<HookOrder> {
+        if !self.published().wants_hook {
+            return None;
+        }
         let state = self.lock();
         let (rollout, present) = state.saved.newest().filter(|_| state.failure.is_none())?;
-        let call = state.hook.clone()?;
+        let call = state.hooks.due.clone()?;
         // Wait before calling a failed hook again. If the system time was set back, the time of the
         // last call can be in the future. In that case, do not wait.
         let pause = call.last.as_ref().filter(|last| last.failure.is_some());
@@ -79,14 +114,14 @@ impl Keeper {
             String::from(call.moment.clone()),
             call.hook.target
         );
-        (!pauses).then(|| HookOrder { rollout, id, call, plan: Plan::clone(&present.plan), outcome })
+        (!pauses).then(|| HookOrder { rollout, id, call, plan: Arc::clone(&present.plan), outcome })
     }
 
     /// Records in the store that a hook is about to run. Call this before you run the hook. Returns
     /// false if the hook must no longer run.
     pub fn hook_begins(&self, order: &HookOrder) -> Result<bool> {
         let mut state = self.lock();
-        let wanted = state.hook.as_ref() == Some(&order.call);
+        let wanted = state.hooks.due.as_ref() == Some(&order.call);
         if !wanted || state.saved.newest().is_none_or(|(number, _)| number != order.rollout) {
             return Ok(false);
         }
@@ -98,7 +133,7 @@ impl Keeper {
         let record = self.record(HistoryKind::HookBegan, format!("calling {}", order.call));
         let history = if news { vec![about(&order.call, record)] } else { Vec::new() };
         self.apply_event(&mut state, &event, history)?;
-        self.advance(&mut state);
+        self.advance_for(&mut state, [].into());
         Ok(true)
     }
 
@@ -122,7 +157,7 @@ impl Keeper {
         // outdated.
         state.reset_gate_recheck();
         state.forget_alerts();
-        self.advance(&mut state);
+        self.advance_for(&mut state, [].into());
         Ok(())
     }
 }
@@ -132,16 +167,6 @@ fn about(call: &Call, record: HistoryRecord) -> HistoryRecord {
 }
 
 impl State {
-    /// Makes `call` the pending hook call, unless another call is already pending. Returns a
-    /// [`Hold`] that makes the next node wait for the pending call, or `None` if no hook is
-    /// pending.
-    pub(super) fn held_by_hook(&mut self, call: Option<Call>) -> Option<Hold> {
-        if self.hook.is_none() {
-            self.hook = call;
-        }
-        self.hook.as_ref().map(|call| Hold::Hook(call.waiting()))
-    }
-
     /// Checks the hooks in `conduct`, and returns a refusal for each of these problems:
     /// - A hook's name is not in the coordinator's configuration.
     /// - A hook's URL is not allowed.
@@ -172,11 +197,11 @@ impl State {
                                 ),
                             )
                         };
-                        refusals.extend(self.hook_urls.check(url).err().map(refused));
+                        refusals.extend(self.hooks.urls.check(url).err().map(refused));
                         continue;
                     }
                 };
-                let known = self.hooks.iter().flatten();
+                let known = self.hooks.names.iter();
                 if !known.clone().any(|known| known == name) {
                     let known: Vec<&str> = known.map(String::as_str).collect();
                     let allowed = if known.is_empty() {

@@ -6,7 +6,6 @@
 //! coordinator restarts before it has forwarded the credentials, they are lost. The machine then
 //! asks again.
 
-use liftlock_core::plan::membership::Membership;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
@@ -82,16 +81,11 @@ impl State {
     /// plane qualifies if it is connected and will stay in the cluster. If several qualify, chooses
     /// the one with the newest facts.
     fn choose_credential_issuer(&self, joining: &NodeName) -> Option<NodeName> {
-        let membership = Membership::of(&self.rollout()?.plan)?;
-        let leaves = |node: &NodeName| membership.is_departing(node);
-        let hosts = self.facts.iter().filter(|(name, reported)| {
-            *name != joining
-                && !leaves(name)
-                && self.sessions.contains_key(*name)
-                && reported.facts.control_plane
-                && reported.facts.cluster.is_some()
+        let membership = self.rollout()?.plan.membership()?;
+        let newest = self.facts.newest(|cluster| {
+            cluster.connected && cluster.by != joining && !membership.is_departing(cluster.by)
         });
-        hosts.max_by_key(|(_, reported)| reported.at_ms).map(|(name, _)| name.clone())
+        Some(newest?.by.clone())
     }
 
     /// Forwards a control plane's answer to the machine that requested join credentials. Drops the

@@ -1,47 +1,39 @@
-//! Applies the decisions of the core, which does no I/O. The [`Keeper`] owns the current state and
-//! the lock that protects it.
+//! Applies the decisions of the core, which does no I/O.
 //!
-//! The keeper handles every event in the same order:
+//! The [`Keeper`] handles an operator's request, or a [`Turn`] of messages from agents, in this order:
 //!
-//! 1. The core computes the new state ([`Rollout::after`]).
-//! 2. The keeper stores this state in one batch with the history and, for a lease, the fencing
-//!    token.
-//! 3. The keeper puts the new state into memory and notifies watchers.
-//! 4. The core decides which messages each connected agent needs ([`decide`]). The keeper sends
-//!    each message once per session.
+//! 1. The core computes the new state after each event ([`Rollout::after`]).
+//! 2. The keeper stores this state in one batch with the history and, for leases, the fencing token
+//!    (`storing.rs`). Then it publishes the state, and notifies watchers.
+//! 3. The core decides which messages the agents need. The keeper sends each message once per
+//!    session (`advance.rs`).
 //!
-//! Invariants: the keeper handles one event at a time, and holds the lock during the commit. It
-//! sends no message before the change is on disk. For example, it sends a lease only after it has
-//! committed the lease. If a commit fails, the state in memory stays unchanged. From then on, the
-//! keeper stores no changes and grants no leases.
+//! Invariants: one request or turn has the state at a time, also during its commit. No message
+//! leaves before the change on which it depends is stored. If a commit fails, the state in memory is
+//! as before, and this keeper grants no more leases.
 //!
-//! All methods that change something wait for the disk. Call them from threads that may block.
+//! Methods may wait for the disk, so call them from threads that may block. Those that say "never
+//! waits" read only what is published.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
-use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::plan::refusal::Refusal;
-use liftlock_core::rollout::cause::Cause;
-use liftlock_core::rollout::decide::{Decision, decide};
-use liftlock_core::rollout::hold::Hold;
-use liftlock_core::rollout::hook_urls::HookUrls;
-use liftlock_core::rollout::hooks::Call;
-use liftlock_core::rollout::sparing::Released;
-use liftlock_core::rollout::{Event, Lease, NodeState, Phase, Rollout, TransitionError};
+use liftlock_core::rollout::{Rollout, TransitionError};
 use liftlock_identity::authority::{Authority, IdentityError};
 use liftlock_identity::clock::Clock;
 use liftlock_identity::revocation::Revocation;
 use liftlock_identity::subject::Subject;
 use liftlock_identity::token::TokenRefused;
-use liftlock_proto::name::{FencingToken, NodeName};
-use liftlock_proto::plan::{PlannedNode, Purpose};
-use liftlock_proto::{message, v1};
-use liftlock_store::records::{Change, Saved};
+use liftlock_proto::message;
+use liftlock_store::records::Saved;
 use liftlock_store::{Store, StoreError};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
+use tokio::task::block_in_place;
 
 pub mod addons;
+mod advance;
 mod advice;
 mod agent_upgrade;
 mod alerts;
@@ -51,14 +43,18 @@ mod certificates;
 mod checkup;
 mod early_warnings;
 mod edit;
+mod fact_requests;
 mod facts;
 mod findings;
 mod forecast;
 mod gate_recheck;
 mod health;
+mod heartbeats;
 mod hold;
 mod hook_orders;
+mod inventory;
 mod joining;
+mod lease_reports;
 mod marks;
 mod measurements;
 mod orders;
@@ -73,7 +69,10 @@ mod roles;
 mod sessions;
 mod soak;
 mod ssh_keys;
+mod state;
+mod storing;
 mod tokens;
+mod turn;
 
 #[cfg(test)]
 mod tests;
@@ -83,12 +82,15 @@ pub use certificates::Certified;
 pub use checkup::Installation;
 pub use facts::{CoordinatorHost, cluster_report};
 pub use forecast::workloads;
+pub use heartbeats::LEASE_TTL_MS;
 pub use hook_orders::HookOrder;
 pub use measurements::{Health, Measured};
 pub use orders::{Order, right_for};
 pub use path::RECHECK_INTERVAL;
 pub use plans::Followed;
-pub use sessions::{LEASE_TTL_MS, Outbox, SessionId};
+pub use sessions::{Outbox, SessionId};
+use state::State;
+pub use turn::Turn;
 
 /// The current state of the coordinator, and all functions that change this state.
 pub struct Keeper {
@@ -101,6 +103,8 @@ pub struct Keeper {
     /// The URL at which agents reach this coordinator.
     url: String,
     state: Mutex<State>,
+    published: RwLock<Published>,
+    heartbeats: Arc<heartbeats::Heartbeats>,
     /// A copy of [`Saved::revocations`] with a lock of its own. The copy lets the coordinator check
     /// certificates while a commit holds the lock on `state` and waits for the disk.
     revoked: RwLock<BTreeMap<Subject, Revocation>>,
@@ -108,75 +112,26 @@ pub struct Keeper {
     measured: Measured,
 }
 
-/// The keeper's state. It consists of the data in the store and of data that is kept only in
-/// memory.
-#[derive(Default)]
-struct State {
-    saved: Saved,
-    sessions: BTreeMap<NodeName, sessions::Session>,
-    last_session: u64,
-    /// The sequence number of the coordinator's most recent question to an agent.
-    last_question: u64,
-    facts: BTreeMap<NodeName, facts::Reported>,
-    /// The unfiltered facts of each node that claims to be a control plane. They stay in this map
-    /// until a known control plane confirms the claim. Until then, the coordinator uses a filtered
-    /// copy without the claim (see [`State::within_role`]).
-    unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
-    /// The request for new facts that the keeper sent when the last lease ended.
-    after_leases: facts::PendingFactsRequest,
-    /// The last request for new facts. The coordinator needs them to check the gates again before
-    /// each node's upgrade. `None` if the gates are checked only before the rollout.
-    between: Option<gate_recheck::GateRecheck>,
-    /// The machine that the coordinator runs on, if it is known.
-    machine: Option<CoordinatorHost>,
-    /// The last answer from Prometheus about firing alerts. `None` if no Prometheus is configured.
-    alerts: Option<alerts::Alerts>,
-    /// Why the next node's upgrade cannot start yet.
-    held: Option<Hold>,
-    /// Since when a hold of this kind has lasted, in milliseconds since the Unix epoch.
-    held_since: Option<(Cause, u64)>,
-    /// The pods that the drain under each lease was allowed to evict.
-    released: BTreeMap<(NodeName, FencingToken), Released>,
-    /// The nodes that cannot be upgraded yet because of a problem with their files. Each value
-    /// describes the problem. For example, the upgrade would overwrite a manually changed setting.
-    ahead: BTreeMap<NodeName, Hold>,
-    /// The names of the hooks in the coordinator's configuration. `None` if hooks are not called.
-    hooks: Option<BTreeSet<String>>,
-    /// The URLs that an `UpgradePlan` document is allowed to use as hooks.
-    hook_urls: HookUrls,
-    /// A message that says which node is waiting for signatures. A node waits if its agent requires
-    /// more signatures than the plan has. The keeper sends no order to that agent in the meantime.
-    unsigned: Option<String>,
-    /// The next hook to call. The rollout waits until this hook has succeeded.
-    hook: Option<Call>,
-    /// The state of Liftlock's taint, which marks the nodes that are not upgraded yet. `None` if
-    /// the coordinator does not manage this taint.
-    marks: Option<marks::TaintState>,
-    /// The last time that the coordinator asked a control plane whether the disconnected nodes have
-    /// left the cluster. The time is in milliseconds on the monotonic clock.
-    asked_for_absent_ms: Option<u64>,
-    last_seen_ms: BTreeMap<NodeName, u64>,
-    /// The time at which a node's last session ended, in milliseconds since the Unix epoch.
-    disconnected_at_ms: BTreeMap<NodeName, u64>,
-    /// The time at which the coordinator started, in milliseconds since the Unix epoch.
-    started_at_ms: u64,
-    last_output: BTreeMap<NodeName, (v1::OutputKind, String)>,
-    /// Nodes whose agents have reported their lease since this coordinator started.
-    heard: BTreeSet<NodeName>,
-    /// Leases that agents hold but the store does not contain. This happens if the store was
-    /// restored from an older copy.
-    unknown_leases: BTreeMap<NodeName, FencingToken>,
-    soak: Option<soak::Soak>,
-    /// The most recent check of the cluster. The keeper makes such checks between two stops of an
-    /// upgrade path.
-    look: Option<path::StopCheck>,
-    /// Messages for operators about the `UpgradePlan` documents that the coordinator watches.
-    plans: Vec<String>,
-    /// The time for which a lease lasts without renewal, in milliseconds.
-    lease_ttl_ms: u32,
-    /// The error of the first commit that failed.
+/// A copy of those parts of the state that must be readable during a commit.
+struct Published {
+    /// The newest rollout, as it is in the store.
+    rollout: Option<Rollout>,
     failure: Option<String>,
     stopping: bool,
+    wants_alerts: bool,
+    wants_hook: bool,
+}
+
+impl Published {
+    fn of(state: &State) -> Self {
+        Self {
+            rollout: state.rollout().cloned(),
+            failure: state.failure.clone(),
+            stopping: state.sessions.are_stopped(),
+            wants_alerts: state.wants_alerts(),
+            wants_hook: state.hooks.due().is_some(),
+        }
+    }
 }
 
 type Result<T, E = KeeperError> = std::result::Result<T, E>;
@@ -230,9 +185,7 @@ impl Keeper {
     ) -> Result<Self, StoreError> {
         let saved = Saved::load(store.as_ref())?;
         let revoked = RwLock::new(saved.revocations.clone());
-        let started_at_ms = clock.unix_ms();
-        let state = State { saved, started_at_ms, lease_ttl_ms: LEASE_TTL_MS, ..State::default() };
-        let state = Mutex::new(state);
+        let state = State::new(saved, clock.unix_ms());
         Ok(Self {
             store,
             authority: authority.into(),
@@ -240,7 +193,9 @@ impl Keeper {
             catalogue: None,
             installation: None,
             url: String::new(),
-            state,
+            published: RwLock::new(Published::of(&state)),
+            heartbeats: Arc::clone(&state.heartbeats),
+            state: Mutex::new(state),
             revoked,
             revision: watch::Sender::new(0),
             measured: Measured::default(),
@@ -258,13 +213,6 @@ impl Keeper {
         &self.url
     }
 
-    /// Sets how long a lease lasts without renewal, in milliseconds.
-    #[must_use]
-    pub fn with_lease_ttl(self, ttl_ms: u32) -> Self {
-        self.lock().lease_ttl_ms = ttl_ms;
-        self
-    }
-
     /// Restricts upgrades to the versions in this catalogue. The coordinator reads the catalogue
     /// again each time it makes a plan.
     #[must_use]
@@ -276,14 +224,14 @@ impl Keeper {
     /// after all other nodes with the same role (control plane or worker).
     #[must_use]
     pub fn with_host(self, machine: Option<CoordinatorHost>) -> Self {
-        self.lock().machine = machine;
+        self.lock().facts.set_host(machine);
         self
     }
 
     /// Makes the keeper check the gates again before the upgrade of each node.
     #[must_use]
     pub fn with_gate_recheck(self) -> Self {
-        self.lock().between = Some(gate_recheck::GateRecheck::default());
+        self.lock().recheck.enable();
         self
     }
 
@@ -302,242 +250,46 @@ impl Keeper {
     }
 
     /// Returns why the coordinator can no longer store changes, or `None` if it still can.
+    /// Never waits.
     pub fn failure(&self) -> Option<String> {
-        self.lock().failure.clone()
+        self.published().failure.clone()
+    }
+
+    /// Ends all sessions and refuses new ones, because the coordinator is stopping.
+    pub fn stop(&self) {
+        let mut state = self.lock();
+        state.sessions.stop();
+        self.publish(&state);
+    }
+
+    /// Returns whether [`Keeper::stop`] was called. Never waits.
+    pub fn stopping(&self) -> bool {
+        self.published().stopping
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.try_lock().ok().unwrap_or_else(|| {
+            let wait = || self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            // The holder may wait for the disk. If this thread also serves connections, another
+            // thread must take them over, or their heartbeats would wait too.
+            let has_other_threads = Handle::try_current()
+                .is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+            if has_other_threads { block_in_place(wait) } else { wait() }
+        })
     }
 
-    /// Stores a change and then applies it to the state. No other function changes stored data.
-    fn commit(&self, state: &mut State, change: Change) -> Result<(), StoreError> {
-        let (revocations, unenrolled) = (change.revocations.clone(), change.unenrolled.clone());
-        let result = state.saved.commit(self.store.as_ref(), change);
-        if let Err(error) = &result
-            && state.failure.is_none()
-        {
-            tracing::error!(%error, "the coordinator cannot write to its database, so it upgrades no node \
-                                     until you fix the cause and restart the coordinator");
-            state.failure = Some(error.to_string());
-        }
-        if result.is_ok() {
-            self.revoke(revocations);
-            for node in &unenrolled {
-                state.disconnect(node, "this machine has left the cluster, so its certificate was revoked");
-                state.facts.remove(node);
-            }
-        }
+    fn published(&self) -> RwLockReadGuard<'_, Published> {
+        self.published.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// `state` must have no staged changes.
+    fn publish(&self, state: &State) {
+        *self.published.write().unwrap_or_else(PoisonError::into_inner) = Published::of(state);
         self.announce();
-        result
     }
 
     fn announce(&self) {
         self.revision.send_modify(|revision| *revision += 1);
-    }
-
-    /// Applies an event to the current rollout. Stores the changed rollout together with the
-    /// records in `history`.
-    fn apply_event(&self, state: &mut State, event: &Event, history: Vec<HistoryRecord>) -> Result<()> {
-        self.apply_event_with(state, event, Change { history, ..Change::default() })
-    }
-
-    /// Applies an event to the current rollout. Stores the updated rollout and `change` in the same
-    /// batch.
-    fn apply_event_with(&self, state: &mut State, event: &Event, mut change: Change) -> Result<()> {
-        let (number, before) = state.require_rollout()?;
-        let after = before.after(event)?;
-        if let Event::LeaseGranted { lease, .. } = event {
-            change.fence = Some(lease.token);
-        }
-        if after.answered != before.answered
-            && let Some(failure) = &after.answered
-        {
-            let text = format!(
-                "a failure has triggered an automatic rollback (the setting `onFailure` is {}). \
-                 Cause: {failure}",
-                after.plan.policy.on_failure
-            );
-            change.history.push(self.record(HistoryKind::RollbackOrdered, text));
-        }
-        if after.paused_after != before.paused_after
-            && let Some(pool) = &after.paused_after
-        {
-            let text = format!("the rollout is paused as planned after the pool `{pool}`");
-            change.history.push(self.record(HistoryKind::Paused, text));
-        }
-        for node in after.quarantined.keys().filter(|node| !before.quarantined.contains_key(*node)) {
-            let text = format!(
-                "{node} could not be drained, so it is rolled back. The rollout continues without this \
-                 node. Hint: When nothing blocks the drain any more, run `liftlock retry {node}`"
-            );
-            let record = self.record(HistoryKind::NodeQuarantined, text);
-            change.history.push(HistoryRecord { node: Some(node.clone()), ..record });
-        }
-        if after.is_final() && !before.is_final() {
-            self.revoke_removed_nodes(state, number, &after, &mut change);
-            change.history.push(self.ended(&after));
-        }
-        change.enrolled = change.enrolled.or_else(|| state.role_after(event));
-        for record in &mut change.history {
-            record.plan = Some(after.plan.id.clone());
-        }
-        if after != *before {
-            change.rollouts.insert(number, after);
-        }
-        Ok(self.commit(state, change)?)
-    }
-
-    /// Sends each pending message, at most once per session. Grants the leases that the rollout's
-    /// rules allow, one after the other. If the cluster has reached a stop of its upgrade path,
-    /// starts the rollout for the next stop.
-    fn advance(&self, state: &mut State) {
-        let seen = |state: &State| {
-            (state.held.clone(), state.wants_alerts(), state.hook.clone(), state.unsigned.clone())
-        };
-        let before = seen(state);
-        self.carry_on(state);
-        let cause = state.held.as_ref().map(Cause::from);
-        if state.held_since.map(|(earlier, _)| earlier) != cause {
-            state.held_since = cause.map(|cause| (cause, self.clock.unix_ms()));
-        }
-        if seen(state) != before {
-            self.announce();
-        }
-    }
-
-    fn carry_on(&self, state: &mut State) {
-        loop {
-            self.request_taint_update(state);
-            while let Some((node, purpose)) = state.send_due_messages(self.clock.as_ref()) {
-                if let Err(error) = self.grant(state, &node, purpose) {
-                    tracing::error!(%error, "could not grant a lease to {node}");
-                    return;
-                }
-            }
-            match self.try_start_next_stop(state) {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => {
-                    tracing::error!(%error, "could not start the next plan of an upgrade over several \
-                        versions");
-                    return;
-                }
-            }
-        }
-    }
-
-    fn grant(&self, state: &mut State, node: &NodeName, purpose: Purpose) -> Result<()> {
-        let token = FencingToken(state.saved.fence.0.saturating_add(1));
-        if token == state.saved.fence {
-            return Err(KeeperError::NotNow(
-                "internal error in Liftlock: no node can be changed, because the coordinator has run out of \
-                 lease numbers. Hint: Report this error"
-                    .to_owned(),
-            ));
-        }
-        self.record_baseline(state)?;
-        let soak_time_ms = state.soak_time_ms(self.clock.as_ref());
-        let lease = Lease { token, granted_at_ms: self.clock.unix_ms() };
-        let text = match purpose {
-            Purpose::Raise => format!("lease {token} was granted to {node}"),
-            Purpose::RollBack => format!("lease {token} was granted to {node}, to roll it back"),
-        };
-        let record = state.about(node, token, self.record(HistoryKind::LeaseGranted, text));
-        let files = state.files_before_lease(node);
-        let event = Event::LeaseGranted { node: node.clone(), lease, purpose, soak_time_ms, files };
-        self.apply_event(state, &event, vec![record])
-    }
-
-    /// The history record for the end of a rollout.
-    fn ended(&self, rollout: &Rollout) -> HistoryRecord {
-        let end = match rollout.phase() {
-            Phase::Aborted => "aborted",
-            Phase::RolledBack => "rolled back",
-            _ => "upgraded",
-        };
-        let text = format!("the rollout has ended: {end}");
-        HistoryRecord { plan: Some(rollout.plan.id.clone()), ..self.record(HistoryKind::RolloutEnded, text) }
-    }
-
-    fn record(&self, kind: HistoryKind, text: String) -> HistoryRecord {
-        HistoryRecord {
-            at_ms: self.clock.unix_ms(),
-            kind,
-            plan: None,
-            node: None,
-            token: None,
-            operator: None,
-            text,
-        }
-    }
-}
-
-impl State {
-    /// The newest rollout.
-    fn rollout(&self) -> Option<&Rollout> {
-        self.saved.newest().map(|(_, rollout)| rollout)
-    }
-
-    /// A node's entry in the plan of the newest rollout, and the node's state in that rollout.
-    fn planned(&self, node: &NodeName) -> Option<(&PlannedNode, &NodeState)> {
-        self.rollout()?.node(node)
-    }
-
-    /// Returns the newest rollout and its number. Returns an error if no rollout exists.
-    fn require_rollout(&self) -> Result<(u64, &Rollout)> {
-        self.saved.newest().ok_or_else(|| {
-            let none = "there is no rollout yet. Hint: Start one with `liftlock apply VERSION`";
-            let parts = std::iter::once(none).chain(self.plans.iter().map(String::as_str));
-            KeeperError::NotFound(message::joined(&parts.collect::<Vec<_>>()))
-        })
-    }
-
-    fn connected(&self) -> BTreeSet<NodeName> {
-        self.sessions.keys().cloned().collect()
-    }
-
-    /// Uses the stored state to decide which messages the agents need now, and sends them. Returns
-    /// the node that should get a lease next.
-    fn send_due_messages(&mut self, clock: &dyn Clock) -> Option<(NodeName, Purpose)> {
-        let (number, rollout) = self.saved.newest()?;
-        let rollout = rollout.clone();
-        // Select only the `after-…` hooks here. They run when a node, a pool or the plan is
-        // finished. The `before-…` hooks are selected in the function `may_begin`, once nothing
-        // else blocks the next node.
-        self.hook = rollout.hook_after();
-        let (stranger, silent) = (self.holder_of_unknown_lease(), self.node_not_yet_connected());
-        self.follow_soak(&rollout, clock);
-        let mut due = None;
-        self.unsigned = None;
-        for decision in decide(&rollout, &self.connected(), self.soak_time_ms(clock)) {
-            if self.awaits_signatures(&decision, clock) {
-                continue;
-            }
-            match decision {
-                Decision::Prepare { node } => self.send_prepare(number, &rollout, &node),
-                Decision::Tidy { node } => self.send_tidy(number, &rollout, &node),
-                Decision::Resume { node, lease, purpose } => {
-                    self.send_lease(&rollout, &node, lease, purpose);
-                }
-                // If the store was restored from an old copy, it may lack the newest lease. The
-                // coordinator cannot detect this alone, so it grants no lease until every agent has
-                // reported its current lease. If a reported lease is missing from the store, all
-                // other nodes wait until the agent reports that this lease has ended.
-                Decision::Grant { node, purpose } => {
-                    if due.is_none()
-                        && silent.is_none()
-                        && stranger.as_ref().is_none_or(|holder| *holder == node)
-                        && !self.awaits_new_agent(&node)
-                        && self.may_begin(&rollout, &node, clock)
-                        && !self.awaits_taint_update(&rollout, &node)
-                    {
-                        due = Some((node, purpose));
-                    }
-                }
-            }
-        }
-        due.filter(|_| self.failure.is_none())
     }
 }
 

@@ -10,6 +10,7 @@
 //! The same orders carry the rollout's other [`Marks`].
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use liftlock_core::rollout::marks::Marks;
 use liftlock_core::rollout::{NodeState, Rollout};
@@ -42,9 +43,11 @@ pub(super) struct TaintState {
     /// for an answer.
     pending: Option<Order>,
     last_id: u64,
+    /// The marks that were last computed, and the state of the rollout at that time.
+    computed: Option<(Rollout, Arc<Marks>)>,
     /// The nodes that have Liftlock's taint, according to the last taint update. `None` if that
     /// update failed, or if no update has run since the coordinator started.
-    confirmed: Option<Marks>,
+    confirmed: Option<Arc<Marks>>,
     /// Agents that may still be carrying out an earlier order to update the taint. An agent enters
     /// this set when it connects or gets such an order. It leaves the set when it answers.
     unsettled: BTreeSet<NodeName>,
@@ -57,7 +60,7 @@ pub(super) struct TaintState {
 struct Order {
     id: u64,
     node: NodeName,
-    wanted: Marks,
+    wanted: Arc<Marks>,
     /// When the order was sent, in milliseconds on the monotonic clock.
     at_ms: u64,
     /// True while the keeper waits for the agent's answer to this taint update. The wait lasts at
@@ -69,15 +72,23 @@ impl TaintState {
     pub(super) fn new(wished: bool) -> Self {
         Self { wished, ..Self::default() }
     }
+
+    /// The marks that the cluster should have now.
+    fn wanted(&mut self, rollout: &Rollout) -> Arc<Marks> {
+        let known = self.computed.take().filter(|(earlier, _)| Marks::are_same(rollout, earlier));
+        let marks = known.map_or_else(|| Arc::new(Marks::of(rollout, self.wished)), |(_, marks)| marks);
+        self.computed = Some((rollout.clone(), Arc::clone(&marks)));
+        marks
+    }
 }
 
 impl Keeper {
-    /// Stops waiting for an agent if its taint update takes too long. Returns true in that case.
-    /// The update then no longer delays the next node's upgrade.
-    pub(super) fn time_out_taint_update(&self, state: &mut State) -> bool {
-        let Some(order) = state.marks.as_mut().and_then(|marks| marks.pending.as_mut()) else { return false };
+    /// Stops waiting for an agent if its taint update takes too long. The update then no longer
+    /// delays the next node's upgrade.
+    pub(super) fn time_out_taint_update(&self, state: &mut State) {
+        let Some(order) = state.marks.as_mut().and_then(|marks| marks.pending.as_mut()) else { return };
         if !order.awaited || self.clock.steady_ms().saturating_sub(order.at_ms) < TAINT_UPDATE_TIMEOUT_MS {
-            return false;
+            return;
         }
         tracing::warn!(
             "the agent on {} did not update the taint {} in time. Note: This taint marks the nodes that are \
@@ -86,19 +97,19 @@ impl Keeper {
             not_raised::KEY
         );
         order.awaited = false;
-        true
     }
 
     /// Tells a control plane's agent to update Liftlock's taint, which marks the nodes that are not
     /// upgraded yet. Does nothing if the same request is still pending or has already succeeded.
     pub(super) fn request_taint_update(&self, state: &mut State) {
         state.forget_taint_update_if_disconnected();
-        let Some(marks) = &state.marks else { return };
-        let wanted = state.rollout().map(|rollout| Marks::of(rollout, marks.wished)).unwrap_or_default();
+        let wanted =
+            state.marks.as_mut().zip(state.saved.newest()).map(|(marks, (_, rollout))| marks.wanted(rollout));
+        let (Some(marks), wanted) = (&state.marks, wanted.unwrap_or_default()) else { return };
         if marks.pending.as_ref().is_some_and(|order| order.wanted == wanted) {
             return;
         }
-        let due_ms = state.soak_time_ms(self.clock.as_ref());
+        let due_ms = state.soak.time_ms(self.clock.as_ref());
         let is_done =
             |node: &NodeName| marks.confirmed.as_ref() == Some(&wanted) && !marks.unsettled.contains(node);
         let node = match &marks.pending {
@@ -108,8 +119,8 @@ impl Keeper {
         let Some(node) = node else { return };
         let (id, at_ms) = (self.clock.unix_ms().max(marks.last_id.saturating_add(1)), self.clock.steady_ms());
         let pause_ms = marks.pause_ms;
-        let [nodes, stopped] =
-            [&wanted.tainted, &wanted.stopped].map(|nodes| nodes.iter().map(ToString::to_string).collect());
+        let [nodes, stopped] = [&wanted.tainted, &wanted.stopped]
+            .map(|nodes| nodes.iter().map(|node| node.as_str().to_owned()).collect());
         let order = v1::MarkNodes { id, nodes, pause_ms, hold_kured_lock: wanted.kured_lock, stopped };
         if let Some(marks) = &mut state.marks {
             marks.last_id = id;
@@ -121,12 +132,9 @@ impl Keeper {
 }
 
 impl State {
-    /// Returns whether this node must wait for a pending taint update. The taint marks the nodes
-    /// that are not upgraded yet. A node waits only before its first lease.
-    pub(super) fn awaits_taint_update(&self, rollout: &Rollout, node: &NodeName) -> bool {
-        let pending = self.marks.as_ref().and_then(|marks| marks.pending.as_ref());
-        matches!(rollout.node(node), Some((_, NodeState::Prepared)))
-            && pending.is_some_and(|order| order.awaited)
+    /// Returns whether the first lease of a node must wait for a pending taint update.
+    pub(super) fn awaits_taint_update(&self) -> bool {
+        self.marks.as_ref().and_then(|marks| marks.pending.as_ref()).is_some_and(|order| order.awaited)
     }
 
     /// Makes the coordinator send its last order again, because the cluster no longer matches it.
@@ -150,7 +158,7 @@ impl State {
     fn forget_taint_update_if_disconnected(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {
-            marks.pending.take_if(|order| !sessions.contains_key(&order.node));
+            marks.pending.take_if(|order| !sessions.has(&order.node));
         }
     }
 
@@ -234,28 +242,24 @@ impl State {
         let rollout = self.rollout();
         // A plan from `liftlock replace` may give nodes roles that they do not have now. So ignore
         // the roles in such a plan, and use only the roles that the agents report.
-        let planned: BTreeSet<&NodeName> = rollout
-            .into_iter()
-            .filter(|rollout| rollout.plan.policy.replacement.is_none())
-            .flat_map(Rollout::nodes)
-            .filter(|(planned, _)| planned.role.is_control_plane())
-            .map(|(planned, _)| &planned.name)
-            .collect();
-        let reported =
-            |node: &NodeName| self.facts.get(node).is_some_and(|reported| reported.facts.control_plane);
-        let leased = rollout.into_iter().flat_map(Rollout::leased).map(|(planned, _)| planned);
+        let planned = rollout.filter(|rollout| rollout.plan.policy.replacement.is_none());
+        let planned = planned.into_iter().flat_map(|rollout| rollout.plan.control_planes());
+        let control_planes: BTreeSet<&NodeName> =
+            planned.chain(self.facts.control_planes().map(|(node, _)| node)).collect();
         let due = rollout.and_then(|rollout| rollout.due(now_ms).ok()).unwrap_or_default();
-        let busy: BTreeSet<&NodeName> =
-            leased.chain(due.into_iter().map(|(planned, _)| planned)).map(|planned| &planned.name).collect();
+        let is_busy = |node: &NodeName| {
+            self.lease_of(node).is_some() || due.iter().any(|(planned, _)| planned.name == *node)
+        };
         let failed = marks.trouble.as_ref().map(|(node, _)| node);
-        let control_planes = self.sessions.keys().filter(|node| planned.contains(node) || reported(node));
         control_planes
+            .into_iter()
+            .filter(|node| self.sessions.has(node))
             .min_by_key(|node| {
                 (
                     Some(*node) == failed,
                     !marks.unsettled.contains(*node),
                     !self.has_sparing_agent(node),
-                    busy.contains(*node),
+                    is_busy(node),
                 )
             })
             .cloned()

@@ -51,13 +51,13 @@ impl Keeper {
     pub fn health(&self) -> Health {
         let (state, now_ms) = (self.lock(), self.clock.unix_ms());
         let has_left = state.has_left();
-        let absent = state.saved.enrolled.keys().filter(|node| !state.sessions.contains_key(*node));
+        let absent = state.saved.enrolled.keys().filter(|node| !state.sessions.has(node));
         let absent = absent.filter(|node| !has_left(node) && !state.dismissed(node));
         Health {
             can_store: state.failure.is_none(),
-            connected: state.sessions.len(),
+            connected: state.sessions.all().len(),
             disconnected_ms: absent
-                .map(|node| (node.clone(), now_ms.saturating_sub(state.absent_since_ms(node))))
+                .map(|node| (node.clone(), now_ms.saturating_sub(state.sessions.absent_since_ms(node))))
                 .collect(),
             last_end_ms: state.saved.rollouts.values().filter_map(|rollout| rollout.ended_at_ms).max(),
         }

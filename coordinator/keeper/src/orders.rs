@@ -98,7 +98,7 @@ impl Keeper {
             return Err(vec![Refusal::of(&ROLLOUT_ACTIVE, message)]);
         }
         let catalogue = self.catalogue().map_err(|unread| vec![unread.into()])?;
-        make_path(&self.lock().report(), target, policy, &catalogue)
+        make_path(&self.report(), target, policy, &catalogue)
     }
 
     /// Starts the rollout of the first plan in `path`. First recomputes the plans from the current
@@ -207,7 +207,7 @@ impl Keeper {
                 reasons(&refusals)
             ))
         };
-        let now = make_path(&state.report(), target, &plan.policy, &catalogue).map_err(refused)?;
+        let now = make_path(state.facts.report(), target, &plan.policy, &catalogue).map_err(refused)?;
         let refusals = state.conduct_refusals(path, conduct, self.clock.as_ref());
         if !refusals.is_empty() {
             return Err(refused(refusals));
@@ -238,11 +238,10 @@ impl Keeper {
         change.approved = state.propose(number, &now, at_ms);
         let path = PathProgress::first(&now.onward);
         let rollout = Rollout::start(now.first, operator.to_owned(), at_ms);
-        let rollout = rollout.with_file_baseline(&state.report(), None);
+        let rollout = rollout.with_file_baseline(state.facts.report(), None);
         let rollout = rollout.with_document(name.map(ToString::to_string));
         change.rollouts.insert(number, rollout.with_path(path).with_conduct(conduct.clone()));
-        state.last_output.clear();
-        state.ahead.clear();
+        state.holding.ahead.clear();
         state.reset_gate_recheck();
         state.forget_alerts();
         self.commit(&mut state, change)?;
@@ -256,7 +255,7 @@ impl Keeper {
         let Some(rollout) = state.rollout() else { return BTreeSet::new() };
         let later = rollout.path.onward.iter().map(Stop::membership);
         later
-            .chain([Membership::of(&rollout.plan)])
+            .chain([rollout.plan.membership().cloned()])
             .map(|membership| right_for(membership.as_ref()))
             .collect()
     }
@@ -280,7 +279,7 @@ impl Keeper {
         } else {
             Vec::new()
         };
-        let message = state.rollout_message(number, &after, state.soak_time_ms(self.clock.as_ref()));
+        let message = state.rollout_message(number, &after, state.soak.time_ms(self.clock.as_ref()));
         Ok(v1::Rollout { warnings, ..message })
     }
 
@@ -304,8 +303,8 @@ impl Keeper {
         let record = HistoryRecord { node: node.clone(), operator, ..self.record(kind, text) };
         self.apply_event(&mut state, &event, vec![record])?;
         if let Some(node) = node {
-            state.forget_prepared(&node);
-            state.ahead.remove(&node);
+            state.sessions.forget_prepared(&node);
+            state.holding.ahead.remove(&node);
         }
         state.reset_gate_recheck();
         self.advance(&mut state);
@@ -345,7 +344,7 @@ impl State {
     /// or the storage as they are.
     fn harm_to_accept(&self, node: &NodeName) -> Option<(Event, String)> {
         let (Some(Hold::Gate { name, .. }), Some((_, NodeState::Prepared))) =
-            (&self.held, self.planned(node))
+            (self.holding.reason(), self.planned(node))
         else {
             return None;
         };
@@ -391,8 +390,8 @@ impl State {
     /// `now_ms` is in milliseconds since the Unix epoch.
     pub(super) fn rollback_is_stuck(&self, now_ms: u64) -> bool {
         let is_lost = |node: &NodeName| {
-            let absent_ms = now_ms.saturating_sub(self.absent_since_ms(node));
-            !self.sessions.contains_key(node) && (self.dismissed(node) || absent_ms > MAX_RECONNECT_S * 1000)
+            let absent_ms = now_ms.saturating_sub(self.sessions.absent_since_ms(node));
+            !self.sessions.has(node) && (self.dismissed(node) || absent_ms > MAX_RECONNECT_S * 1000)
         };
         let is_stuck = |node: &NodeName| {
             is_lost(node) || self.missing_signatures(node, Purpose::RollBack, now_ms).is_some()
@@ -404,6 +403,6 @@ impl State {
     /// would overwrite. The list is empty once the node's upgrade has started.
     fn late_edits(&self, node: &NodeName) -> Vec<String> {
         let Some((planned, NodeState::Prepared)) = self.planned(node) else { return Vec::new() };
-        self.rollout().map_or_else(Vec::new, |rollout| rollout.late_edits(planned, &self.report()))
+        self.rollout().map_or_else(Vec::new, |rollout| rollout.late_edits(planned, self.facts.report()))
     }
 }

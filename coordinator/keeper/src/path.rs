@@ -54,27 +54,22 @@ impl Keeper {
     /// [`RECHECK_INTERVAL`].
     pub fn recheck_rollout(&self) {
         let mut state = self.lock();
-        let given_up = self.time_out_taint_update(&mut state);
-        let moved_on = self.sync_departed_workers(&mut state);
-        let soaks = state.rollout().is_some_and(Rollout::may_soak);
-        let against = state.look.as_ref().is_some_and(|look| look.against.is_some());
-        if against {
+        self.time_out_taint_update(&mut state);
+        self.sync_departed_workers(&mut state);
+        if state.look.as_ref().is_some_and(|look| look.against.is_some()) {
             state.ask_everybody();
         }
-        let silent = state.silent_control_planes().is_some() || state.awaits_workers();
-        let waits = state.held.is_some() || state.hook.is_some() || silent;
-        if given_up || moved_on || against || soaks || waits {
-            self.advance(&mut state);
-        }
+        self.advance(&mut state);
         // The rollout's status can change just because time passes. Notify the watching clients in
-        // these two cases:
+        // these cases:
         //
         // - A soak time is counting down.
         // - The coordinator has restarted, and an agent is late to reconnect.
-        let now_ms = state.soak_time_ms(self.clock.as_ref());
+        // - A signature has expired.
+        let now_ms = state.soak.time_ms(self.clock.as_ref());
         let waits = state.rollout().and_then(|rollout| rollout.due(now_ms).err());
         let soaks = matches!(waits, Some(Wait::Soaking { .. } | Wait::LookingAtNewNodes { .. }));
-        if soaks || state.node_not_yet_connected().is_some() {
+        if soaks || state.not_yet_connected().next().is_some() || state.unsigned(now_ms).is_some() {
             self.announce();
         }
     }
@@ -90,7 +85,7 @@ impl Keeper {
             state.look = None;
             return Ok(false);
         };
-        if reached.new_nodes_soaking(state.soak_time_ms(self.clock.as_ref())).is_some() {
+        if reached.new_nodes_soaking(state.soak.time_ms(self.clock.as_ref())).is_some() {
             return Ok(false);
         }
         if state.look.as_ref().is_none_or(|look| look.rollout != number) {
@@ -98,23 +93,23 @@ impl Keeper {
             state.look = Some(StopCheck { rollout: number, asked, against: None });
             return Ok(false);
         }
-        let doubtful = state.failure.is_some() || state.holder_of_unknown_lease().is_some();
+        let doubtful = state.failure.is_some() || state.sessions.holder_of_unknown_lease().is_some();
         let doubtful = doubtful || reached.hook_after().is_some();
         if doubtful || state.node_without_fresh_facts(&reached.path).is_some() {
             return Ok(false);
         }
         let (after, policy) = (reached.path.after_next(), &reached.plan.policy);
         let now = match next.membership() {
-            Some(turn) => surge::plan(&state.report(), next.to_version, &turn, policy),
+            Some(turn) => surge::plan(state.facts.report(), next.to_version, &turn, policy),
             None => self.catalogue().map_err(|unread| vec![unread.into()]).and_then(|catalogue| match after
                 .filter(|_| next.upgrades_etcd())
             {
-                Some(after) => make_etcd_stop(&state.report(), after, policy, &catalogue),
-                None => make_stop(&state.report(), next.to_version, after, policy, &catalogue),
+                Some(after) => make_etcd_stop(state.facts.report(), after, policy, &catalogue),
+                None => make_stop(state.facts.report(), next.to_version, after, policy, &catalogue),
             }),
         };
         let joined = Membership::of(&reached.plan).unwrap_or_default().joins;
-        let lost = joined.iter().find_map(|with| replacement::lost(&state.report(), with));
+        let lost = joined.iter().find_map(|with| replacement::lost(state.facts.report(), with));
         let against = lost.or_else(|| match &now {
             Ok(plan) => next.difference(plan, &state.gone(&next)).map(|difference| {
                 format!("the plan for the next stop has changed since you applied it ({difference})")
@@ -127,7 +122,7 @@ impl Keeper {
                 let rollout =
                     rollout.with_path(reached.path.following()).with_conduct(reached.conduct.clone());
                 let rollout = rollout.with_document(reached.document.clone());
-                let rollout = rollout.with_file_baseline(&state.report(), Some(&reached));
+                let rollout = rollout.with_file_baseline(state.facts.report(), Some(&reached));
                 let rollout = rollout.with_baseline(reached.baseline.clone());
                 self.begin(state, number, &reached, rollout)?;
                 Ok(true)
@@ -156,7 +151,6 @@ impl Keeper {
             HistoryRecord { plan: Some(plan.id.clone()), ..self.record(HistoryKind::StopReached, text) };
         let history = vec![self.ended(&ended), record];
         let rollouts = [(number, ended), (number + 1, rollout)].into();
-        state.last_output.clear();
         Ok(self.commit(state, Change { rollouts, history, ..Change::default() })?)
     }
 
@@ -207,17 +201,16 @@ impl State {
     /// Asks every connected agent for new facts and returns the number of the request. An agent
     /// that connects later gets its own request, with a higher number.
     pub(super) fn ask_everybody(&mut self) -> u64 {
-        let everybody = self.connected();
-        self.ask(&everybody, false, 0)
+        self.ask(self.sessions.nodes(), false, 0);
+        self.sessions.last_question()
     }
 
     /// Returns a node that has sent no new facts since the current stop was reached. Checks only
     /// the nodes that later stops will change.
     fn node_without_fresh_facts(&self, path: &PathProgress) -> Option<NodeName> {
         let look = self.look.as_ref()?;
-        let fresh =
-            |node: &NodeName| self.sessions.contains_key(node) && self.facts_answer(node) >= look.asked;
-        let passing = path.onward.iter().flat_map(|stop| &stop.nodes);
+        let fresh = |node: &NodeName| self.sessions.has(node) && self.facts.answered(node) >= look.asked;
+        let passing = path.onward.iter().flat_map(|stop| stop.nodes.iter());
         let has_left = self.has_left();
         passing.map(|passing| &passing.name).find(|node| !fresh(node) && !has_left(node)).cloned()
     }

@@ -94,7 +94,7 @@ impl Keeper {
         {
             (number, rollout) = (number + 1, next);
         }
-        Some(state.rollout_message(number, rollout, state.soak_time_ms(self.clock.as_ref())))
+        Some(state.rollout_message(number, rollout, state.soak.time_ms(self.clock.as_ref())))
     }
 
     /// Returns true if the `UpgradePlan` object with this `uid` once started a rollout, but the

@@ -67,6 +67,6 @@ impl Keeper {
             token: (kind == HistoryKind::Warning).then(FencingToken::default),
             ..self.record(kind, clipped(&text))
         };
-        self.apply_event(state, &event, records.into_iter().map(record).collect())
+        self.stage_event(state, &event, records.into_iter().map(record).collect())
     }
 }

@@ -1,6 +1,7 @@
 //! Answers operators' requests for information, such as the rollout, the gates and the history.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use liftlock_core::cluster::edits::Edit;
 use liftlock_core::cluster::{ClusterReport, MAX_RECONNECT_S};
@@ -10,6 +11,7 @@ use liftlock_core::plan::catalogue::Catalogue;
 use liftlock_core::plan::gates::{ROLLOUT_ACTIVE, Verdict, When};
 use liftlock_core::plan::path::{Path, gates_on_the_way};
 use liftlock_core::plan::planning::refuse_unknown_gates;
+use liftlock_core::rollout::IndexedPlan;
 use liftlock_core::rollout::budget::Wait;
 use liftlock_core::rollout::cause::Cause;
 use liftlock_core::rollout::conduct::Conduct;
@@ -33,8 +35,14 @@ const OUTDATED: &str = "this node's details may be outdated, because its agent h
 impl Keeper {
     /// The newest rollout of `plan`. If `plan` is `None`, the newest rollout of any plan.
     pub fn rollout(&self, plan: Option<&PlanId>) -> Result<v1::Rollout> {
+        let (progress, plan) = self.progress(plan)?;
+        Ok(messages::with_plan(progress, &plan))
+    }
+
+    /// Like [`Self::rollout`], but returns the plan apart from the message. That is much quicker.
+    pub fn progress(&self, plan: Option<&PlanId>) -> Result<(v1::Rollout, Arc<IndexedPlan>)> {
         let state = self.lock();
-        let now_ms = state.soak_time_ms(self.clock.as_ref());
+        let now_ms = state.soak.time_ms(self.clock.as_ref());
         let (number, rollout) = match plan {
             None => state.require_rollout()?,
             Some(id) => state.newest_of(id).ok_or_else(|| {
@@ -43,7 +51,7 @@ impl Keeper {
                 ))
             })?,
         };
-        Ok(state.rollout_message(number, rollout, now_ms))
+        Ok((state.progress_message(number, rollout, now_ms), Arc::clone(&rollout.plan)))
     }
 
     /// One of the rollouts of `plan`. `run` counts them from 1, oldest first.
@@ -56,7 +64,7 @@ impl Keeper {
                 "there is no run {run} of plan {plan}. Note: The coordinator knows {runs}"
             ))
         })?;
-        Ok(state.rollout_message(*number, rollout, state.soak_time_ms(self.clock.as_ref())))
+        Ok(state.rollout_message(*number, rollout, state.soak.time_ms(self.clock.as_ref())))
     }
 
     /// When an operator last told a rollout to go on, in milliseconds since the Unix epoch; 0 if
@@ -77,7 +85,7 @@ impl Keeper {
         let (report, under_way, is_node_at_work) = {
             let state = self.lock();
             let leased = state.rollout().and_then(|rollout| rollout.leased().next());
-            (state.report(), state.active_rollout_message(), leased.is_some())
+            (Arc::clone(state.facts.report()), state.active_rollout_message(), leased.is_some())
         };
         let catalogue = self.catalogue()?;
         let target = target
@@ -104,7 +112,7 @@ impl Keeper {
 
     /// The cluster's version, which kubeadm has written into `kubeadm-config`.
     pub fn cluster_version(&self) -> Result<KubernetesVersion> {
-        let report = self.lock().report();
+        let report = self.report();
         let cluster =
             report.cluster.as_ref().ok_or_else(|| KeeperError::NotNow(report.no_report_message()))?;
         Ok(cluster.kubeadm_config_version)
@@ -113,29 +121,27 @@ impl Keeper {
     /// The nodes that Liftlock does not upgrade, because there is no agent for their operating
     /// system.
     pub fn raised_by_hand(&self) -> Vec<String> {
-        self.lock().report().raised_by_hand().map(ToString::to_string).collect()
+        self.report().raised_by_hand().map(ToString::to_string).collect()
     }
 
     /// Returns the manually changed settings that kubeadm would overwrite during this upgrade. The
     /// map lists the affected nodes for each setting.
     pub fn edits_on(&self, path: &Path) -> BTreeMap<Edit, Vec<NodeName>> {
-        path.edits(&self.lock().report())
+        path.edits(&self.report())
     }
 
     /// Lists every node that has an agent or a Node object. If a node has not sent facts since its
     /// last lease ended, its entry has a note that the facts may be outdated.
     pub fn nodes(&self) -> Vec<v1::NodeEntry> {
         let state = self.lock();
-        let objects = state.cluster().map(|cluster| cluster.nodes.as_slice()).unwrap_or_default();
-        let objects: BTreeMap<&str, &v1::ClusterNode> =
-            objects.iter().map(|node| (node.name.as_str(), node)).collect();
+        let objects = state.facts.nodes();
         let mut names: BTreeSet<NodeName> = state.saved.enrolled.keys().cloned().collect();
-        names.extend(state.sessions.keys().cloned());
-        names.extend(objects.keys().filter_map(|name| name.parse().ok()));
-        let outdated = state.unanswered(&state.after_leases);
+        names.extend(state.sessions.all().keys().cloned());
+        names.extend(objects.keys().cloned());
+        let outdated = state.unanswered(state.recheck.after_leases());
         let facts = |name: &NodeName| {
-            let mut facts = state.facts.get(name)?.facts.clone();
-            if outdated.contains(name) {
+            let mut facts = state.facts.whole(name)?;
+            if outdated.contains_key(name) {
                 facts.errors.push(OUTDATED.to_owned());
             }
             Some(facts)
@@ -143,16 +149,15 @@ impl Keeper {
         // Use the time of the agent's last message or of its disconnection, whichever is later. An
         // idle agent may send nothing for hours before it disconnects.
         let last_seen_ms = |name: &NodeName| {
-            let moments = [&state.last_seen_ms, &state.disconnected_at_ms];
-            moments.into_iter().filter_map(|moments| moments.get(name)).max().copied()
+            state.heartbeats.last_seen_ms(name).max(state.sessions.disconnected_at_ms(name))
         };
         let entry = |name: NodeName| v1::NodeEntry {
             enrolled: state.saved.enrolled.contains_key(&name),
-            connected: state.sessions.contains_key(&name),
+            connected: state.sessions.has(&name),
             revoked: state.is_revoked(&name),
             last_seen_ms: last_seen_ms(&name).unwrap_or(0),
             facts: facts(&name),
-            cluster_node: objects.get(name.as_str()).copied().cloned(),
+            cluster_node: objects.get(&name).map(|node| node.message()),
             name: name.into(),
         };
         names.into_iter().map(entry).collect()
@@ -182,12 +187,28 @@ impl Keeper {
         newest_first.map(|(sequence, record)| (*sequence, record.clone())).collect()
     }
 
+    /// Up to `most` of the newest `wanted` history records, oldest first, with sequence numbers.
+    pub fn newest_history(
+        &self,
+        most: usize,
+        wanted: impl Fn(&HistoryRecord) -> bool,
+    ) -> Vec<(u64, HistoryRecord)> {
+        let state = self.lock();
+        let newest_first = state.saved.history.iter().rev().filter(|(_, record)| wanted(record)).take(most);
+        let mut records: Vec<_> =
+            newest_first.map(|(sequence, record)| (*sequence, record.clone())).collect();
+        records.reverse();
+        records
+    }
+
+    /// The current facts. Work on them does not keep the agents waiting.
+    pub(super) fn report(&self) -> Arc<ClusterReport> {
+        Arc::clone(self.lock().facts.report())
+    }
+
     /// The history, oldest first, with sequence numbers.
     pub fn history(&self, plan: Option<&PlanId>) -> Vec<(u64, HistoryRecord)> {
-        let state = self.lock();
-        let wanted = |record: &HistoryRecord| plan.is_none() || record.plan.as_ref() == plan;
-        let all = state.saved.history.iter().filter(|(_, record)| wanted(record));
-        all.map(|(sequence, record)| (*sequence, record.clone())).collect()
+        self.newest_history(usize::MAX, |record| plan.is_none() || record.plan.as_ref() == plan)
     }
 }
 
@@ -242,8 +263,12 @@ impl State {
     }
 
     /// Converts a rollout to the gRPC message that operators receive. `now_ms` must come from
-    /// [`State::soak_time_ms`].
+    /// the clock for soak times.
     pub(super) fn rollout_message(&self, number: u64, rollout: &Rollout, now_ms: u64) -> v1::Rollout {
+        messages::with_plan(self.progress_message(number, rollout, now_ms), &rollout.plan)
+    }
+
+    fn progress_message(&self, number: u64, rollout: &Rollout, now_ms: u64) -> v1::Rollout {
         let newest = self.saved.newest().is_some_and(|(newest, _)| newest == number);
         let plans = if newest { message::joined(&self.plans) } else { String::new() };
         let (cause, obstacle) = self.obstacle(newest, now_ms).unzip();
@@ -277,7 +302,7 @@ impl State {
         } else {
             0
         };
-        let left_behind = rollout.left_behind(self.certificates());
+        let left_behind = rollout.left_behind(self.facts.certificates());
         let mut accepted = rollout.accepted_orders();
         accepted.abort |= newest && self.rollback_is_stuck(now_ms);
         let accepted_orders = Some(messages::accepted_orders(accepted));
@@ -290,10 +315,7 @@ impl State {
             plans,
             taint,
             held_until_ms,
-            held_since_ms: self
-                .held_since
-                .filter(|(held, _)| Some(*held) == cause)
-                .map_or(0, |(_, at_ms)| at_ms),
+            held_since_ms: cause.and_then(|cause| self.holding.since_ms(cause)).unwrap_or(0),
             progressed_at_ms,
             halted_at_ms,
             left_behind,
@@ -313,27 +335,14 @@ impl State {
         rollout.expected_end_ms(&expected, progressed_at_ms).unwrap_or(0)
     }
 
-    /// Whether this node's agent is disconnected and its certificate was revoked by an operator.
-    /// Such an agent needs a new certificate.
-    pub(super) fn is_revoked(&self, node: &NodeName) -> bool {
-        !self.sessions.contains_key(node) && self.dismissed(node)
-    }
-
-    /// The time at which the agent of a disconnected node was last connected, in milliseconds since
-    /// the Unix epoch. If the agent has not connected since the coordinator started, returns the
-    /// time at which the coordinator started.
-    pub(super) fn absent_since_ms(&self, node: &NodeName) -> u64 {
-        self.disconnected_at_ms.get(node).copied().unwrap_or(self.started_at_ms)
-    }
-
     fn live(&self, node: &NodeName, lease: Option<Lease>, newest: bool) -> Live {
-        let connected = self.sessions.contains_key(node);
+        let connected = self.sessions.has(node);
         let (last_output_kind, last_output) =
-            self.last_output.get(node).filter(|_| newest).cloned().unwrap_or_default();
+            self.heartbeats.last_output(node).filter(|_| newest).unwrap_or_default();
         Live {
             connected,
             revoked: self.is_revoked(node),
-            absent_since_ms: if connected { 0 } else { self.absent_since_ms(node) },
+            absent_since_ms: if connected { 0 } else { self.sessions.absent_since_ms(node) },
             last_output,
             last_output_kind,
             progressed_at_ms: lease.map_or(0, |lease| last_progress_ms(self.saved.history_of(lease.token))),
@@ -347,7 +356,7 @@ impl State {
         // Whether the rollout is ready to grant its next lease now. Outside obstacles (`Hold`),
         // such as a closed gate, are ignored here.
         let is_due = newest && self.rollout().is_some_and(|rollout| rollout.due(now_ms).is_ok());
-        let until = self.held.as_ref().filter(|_| is_due).and_then(Hold::until);
+        let until = self.holding.reason().filter(|_| is_due).and_then(Hold::until);
         until.and_then(|until| u64::try_from(until.as_millisecond()).ok()).unwrap_or(0)
     }
 
@@ -361,9 +370,11 @@ impl State {
             return None;
         }
         let unknown_lease = || {
-            self.holder_of_unknown_lease().map(|node| {
-                let left =
-                    self.last_output.get(&node).filter(|(kind, _)| *kind == v1::OutputKind::CommandRuns);
+            self.sessions.holder_of_unknown_lease().map(|node| {
+                let left = self
+                    .heartbeats
+                    .last_output(node)
+                    .filter(|(kind, _)| *kind == v1::OutputKind::CommandRuns);
                 let left = left.map(|(_, line)| format!(". Also: on {node}, {line}")).unwrap_or_default();
                 format!(
                     "the agent on {node} may be changing that node, but the coordinator has no record of \
@@ -374,8 +385,9 @@ impl State {
                 )
             })
         };
+        let unheard = self.not_yet_connected().min_by_key(|node| self.rollout()?.plan.position(node));
         let expected = || {
-            self.node_not_yet_connected().filter(|_| self.awaits_agents(now_ms)).map(|node| {
+            unheard.filter(|_| self.sessions.awaits_agents(now_ms)).map(|node| {
                 format!(
                     "the coordinator has just started and is waiting for {node}'s agent to reconnect. \
                      Note: This should take less than {MAX_RECONNECT_S} s"
@@ -383,7 +395,7 @@ impl State {
             })
         };
         let away = || {
-            self.node_not_yet_connected().map(|node| {
+            unheard.map(|node| {
                 format!(
                     "the coordinator started more than {MAX_RECONNECT_S} s ago, but {node}'s agent has not \
                      reconnected. Note: The agent may still be changing {node}, so no node is upgraded \
@@ -396,12 +408,12 @@ impl State {
         let awaited = || expected().or_else(away);
         let absent = || {
             let is_revoked = |node: &NodeName| self.dismissed(node);
-            let absent = self.rollout()?.waits_for_absent(&self.connected(), is_revoked, now_ms)?;
+            let absent = self.rollout()?.waits_for_absent(&self.sessions.nodes(), is_revoked, now_ms)?;
             Some(expected().unwrap_or(absent))
         };
         let of = |cause: Cause| move |text: String| (cause, text);
         let without_agent = || awaited().or_else(absent).map(of(Cause::AgentAway));
-        let held = || self.held.as_ref().map(|hold| (Cause::from(hold), hold.to_string()));
+        let held = || self.holding.reason().map(|hold| (Cause::from(hold), hold.to_string()));
         let held_up = || match self.rollout()?.due(now_ms) {
             Ok(_) => without_agent().or_else(held),
             Err(soaking @ (Wait::Soaking { .. } | Wait::LookingAtNewNodes { .. })) => {
@@ -415,13 +427,13 @@ impl State {
         // Report only the most important reason for the wait. The reasons below are in order of
         // importance.
         let hook = |counts: fn(&Call) -> bool| {
-            let call = self.hook.as_ref().filter(|call| counts(call));
+            let call = self.hooks.due().filter(|call| counts(call));
             call.map(|call| (Cause::Hook, call.waiting()))
         };
         let failure = self.failure.clone().map(of(Cause::Store));
         failure
             .or_else(|| unknown_lease().map(of(Cause::AgentAway)))
-            .or_else(|| self.unsigned.clone().map(of(Cause::Decision)))
+            .or_else(|| self.unsigned(now_ms).map(of(Cause::Decision)))
             .or_else(|| hook(|call| call.failure().is_some()))
             .or_else(held_up)
             .or_else(|| hook(|_| true))

@@ -99,7 +99,7 @@ impl State {
             rollout.nodes().find(|(_, state)| matches!(state, NodeState::Failed { .. }))
         {
             format!("{} failed in the rollout of plan {plan}", failed.name)
-        } else if self.unknown_leases.contains_key(node) {
+        } else if self.sessions.unknown_lease(node).is_some() {
             format!("the agent on {node} may still be changing that node")
         } else {
             return Ok(());
@@ -137,11 +137,10 @@ impl State {
     ) -> Result<()> {
         // An agent may still answer a question from before the coordinator restarted. So the new id
         // must be higher than every id used before the restart.
-        let id = now_ms.max(self.last_question.saturating_add(1));
-        self.last_question = id;
-        let known = self.saved.enrolled.contains_key(node) || self.facts.contains_key(node);
+        let id = self.sessions.next_question(now_ms);
+        let known = self.saved.enrolled.contains_key(node) || self.facts.get(node).is_some();
         let revoked = known && self.is_revoked(node);
-        let Some(unanswered) = self.unanswered_of(node) else {
+        let Some(unanswered) = self.sessions.unanswered_of(node) else {
             return Err(if revoked {
                 KeeperError::NotNow(format!(
                     "the certificate of {node}'s agent was revoked. Hint: To enrol the agent again, {}",
@@ -175,7 +174,7 @@ impl State {
                  the same version of Liftlock on {node} and on the coordinator"
             ))
         })?;
-        match self.unanswered_of(node).and_then(|unanswered| unanswered.remove(&answer.id)) {
+        match self.sessions.unanswered_of(node).and_then(|unanswered| unanswered.remove(&answer.id)) {
             // Ignore a failure to send: it only means that the caller has just stopped waiting.
             Some(Waiting::Caller(waiting) | Waiting::Upgrade(waiting)) => {
                 drop(waiting.send(reply(outcome, kind)));

@@ -15,7 +15,7 @@ use liftlock_proto::step::Step;
 use liftlock_proto::v1;
 use liftlock_store::records::{Change, Enrolled};
 
-use super::{Keeper, Result, State};
+use super::{Keeper, KeeperError, Result, State};
 
 impl Keeper {
     /// Stores a node's role as soon as the role is clear from the node's facts. This is necessary
@@ -24,10 +24,10 @@ impl Keeper {
         let Some(enrolled) = state.saved.enrolled.get(node).filter(|enrolled| enrolled.role.is_none()) else {
             return Ok(());
         };
-        let role = match state.facts.get(node).map(|reported| &reported.facts) {
+        let role = match state.facts.get(node) {
             Some(facts) if facts.control_plane => NodeRole::ControlPlane,
             // Count the node as a worker only if its facts have no errors. If a node claims to be a
-            // control plane and the claim is not confirmed, `within_role` clears `control_plane`
+            // control plane and the claim is not confirmed, `report_facts` clears `control_plane`
             // and adds an error. Such a node must not count as a worker.
             Some(facts) if !facts.not_joined && facts.errors.is_empty() => NodeRole::Worker,
             _ => return Ok(()),
@@ -45,63 +45,48 @@ impl State {
         stored.or_else(|| self.sessions.get(node)?.certificate.as_ref()?.scope.node_role())
     }
 
-    /// Removes the facts that this node is not allowed to report. Only a known control plane may
-    /// claim to be a control plane, or report facts about the cluster. If any other node sends such
-    /// a claim or such facts, this function removes the claim and the cluster facts, and adds an
-    /// error to `facts`.
-    pub(super) fn within_role(&mut self, node: &NodeName, facts: v1::NodeFacts) -> v1::NodeFacts {
-        self.unconfirmed.remove(node);
-        if !(facts.control_plane || facts.cluster.is_some()) || self.is_control_plane(node) {
-            return facts;
+    /// Takes the facts of a node, as far as its role allows. Only a known control plane may claim to
+    /// be a control plane, or report facts about the cluster.
+    pub(super) fn report_facts(
+        &mut self,
+        node: &NodeName,
+        mut facts: v1::NodeFacts,
+        at_ms: u64,
+    ) -> Result<()> {
+        // Ignore the number of a request that this coordinator process has not sent.
+        let answers = if facts.answers <= self.sessions.last_question() { facts.answers } else { 0 };
+        let is_doubtful = (facts.control_plane || facts.cluster.is_some()) && !self.is_control_plane(node);
+        let has_role = self.role(node).is_some();
+        if is_doubtful && has_role {
+            facts = without_claim(node, facts, "it was enrolled as a worker");
         }
-        let why = if self.role(node).is_some() {
-            "it was enrolled as a worker"
-        } else {
-            self.unconfirmed.insert(node.clone(), facts.clone());
-            "no other control plane has confirmed its role"
-        };
-        let mut errors = vec![format!(
-            "this node reports that it is a control plane, but {why}. Note: The coordinator ignores what \
-             {node} reports about the cluster. Hint: If {node} really is a control plane, enrol it again \
-             with `liftlock token create --nodes {node} --role control-plane`"
-        )];
-        errors.extend(facts.errors);
-        v1::NodeFacts {
-            control_plane: false,
-            cluster: None,
-            control_plane_version: String::new(),
-            errors,
-            ..facts
+        if !self.facts.take_inventory(node, &mut facts) {
+            return Err(KeeperError::NotNow(format!(
+                "the agent on {node} sent changes to a report that the coordinator does not have. Note: The \
+                 agent sends the whole report when it has connected again"
+            )));
         }
-    }
-
-    /// Restores the unfiltered facts of each node that is now confirmed as a control plane.
-    ///
-    /// A node counts as a control plane only after a known control plane has confirmed this role.
-    /// Until then, [`Self::within_role`] removes the claimed role and the cluster facts from the
-    /// node's report.
-    pub(super) fn confirm_control_planes(&mut self) {
+        let unconfirmed = (is_doubtful && !has_role).then(|| facts.clone());
+        if unconfirmed.is_some() {
+            facts = without_claim(node, facts, "no other control plane has confirmed its role");
+        }
+        self.facts.insert(node, facts, unconfirmed, answers, at_ms);
         let confirmed: Vec<NodeName> =
-            self.unconfirmed.keys().filter(|node| self.is_control_plane(node)).cloned().collect();
+            self.facts.unconfirmed().filter(|node| self.is_control_plane(node)).cloned().collect();
         for node in confirmed {
-            if let Some((facts, reported)) = self.unconfirmed.remove(&node).zip(self.facts.get_mut(&node)) {
-                reported.facts = facts;
-            }
+            self.facts.confirm(&node);
         }
+        Ok(())
     }
 
     fn is_control_plane(&self, node: &NodeName) -> bool {
         if let Some(role) = self.role(node) {
             return role == NodeRole::ControlPlane;
         }
-        let listed = self
-            .cluster()
-            .into_iter()
-            .flat_map(|cluster| &cluster.nodes)
-            .find(|one| one.name == node.as_str());
+        let listed = self.facts.report().object(node);
         let planned = self.planned(node).map(|(planned, _)| planned.role.is_control_plane());
         let is_known = |other: &NodeName| self.role(other) == Some(NodeRole::ControlPlane);
-        let is_first = || !self.saved.enrolled.keys().chain(self.sessions.keys()).any(is_known);
+        let is_first = || !self.saved.enrolled.keys().chain(self.sessions.all().keys()).any(is_known);
         listed.map(|listed| listed.control_plane).or(planned).unwrap_or_else(is_first)
     }
 
@@ -126,5 +111,22 @@ impl State {
             _ => return None,
         };
         Some((node.clone(), Enrolled { role: Some(role), ..self.saved.enrolled.get(node)?.clone() }))
+    }
+}
+
+/// Replaces a node's claim to be a control plane, and its facts about the cluster, with an error.
+fn without_claim(node: &NodeName, facts: v1::NodeFacts, why: &str) -> v1::NodeFacts {
+    let mut errors = vec![format!(
+        "this node reports that it is a control plane, but {why}. Note: The coordinator ignores what \
+         {node} reports about the cluster. Hint: If {node} really is a control plane, enrol it again \
+         with `liftlock token create --nodes {node} --role control-plane`"
+    )];
+    errors.extend(facts.errors);
+    v1::NodeFacts {
+        control_plane: false,
+        cluster: None,
+        control_plane_version: String::new(),
+        errors,
+        ..facts
     }
 }

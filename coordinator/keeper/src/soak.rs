@@ -8,10 +8,14 @@
 use liftlock_core::rollout::Rollout;
 use liftlock_identity::clock::Clock;
 
-use super::State;
+/// The clock for soak times.
+#[derive(Debug, Default)]
+pub(super) struct SoakClock {
+    soak: Option<Soak>,
+}
 
 #[derive(Debug)]
-pub(super) struct Soak {
+struct Soak {
     /// The start of the soak period, in milliseconds since the Unix epoch. This value also
     /// distinguishes one soak period from the next.
     ended_at_ms: u64,
@@ -20,9 +24,9 @@ pub(super) struct Soak {
     seen: (u64, u64),
 }
 
-impl State {
+impl SoakClock {
     /// Starts measuring the rollout's soak time if a new soak has started.
-    pub(super) fn follow_soak(&mut self, rollout: &Rollout, clock: &dyn Clock) {
+    pub(super) fn follow(&mut self, rollout: &Rollout, clock: &dyn Clock) {
         let ended_at_ms = rollout.soak_started_at_ms();
         if self.soak.as_ref().map(|soak| soak.ended_at_ms) == ended_at_ms {
             return;
@@ -37,7 +41,7 @@ impl State {
 
     /// The current time on the clock that measures soak times, in milliseconds since the Unix
     /// epoch. If no soak time is being measured, this is the system time.
-    pub(super) fn soak_time_ms(&self, clock: &dyn Clock) -> u64 {
+    pub(super) fn time_ms(&self, clock: &dyn Clock) -> u64 {
         match &self.soak {
             None => clock.unix_ms(),
             Some(Soak { seen: (unix_ms, steady_ms), .. }) => {

@@ -3,13 +3,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
+use liftlock_core::history::HistoryKind;
 use liftlock_core::plan::path::Path;
 use liftlock_core::plan::sequence::{drain_worker, end_memberships, join, leave};
 use liftlock_core::rollout::Timings;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::path_progress::{Next, PathProgress};
+use liftlock_core::rollout::{Lease, NodeState, Phase};
 use liftlock_identity::scope::Scope;
 use liftlock_identity::subject::Peer;
+use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::{OnFailure, Plan, PlannedNode, Policy, Role};
 use liftlock_proto::step::STEP_LIST_VERSION;
 use liftlock_proto::v1;
@@ -18,6 +21,7 @@ use liftlock_proto::v1::answer::Outcome;
 use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_store::memory::MemoryStore;
+use liftlock_store::records::Change;
 use liftlock_testing::facts::{NODES, facts};
 use liftlock_testing::{assert_fails, assert_has, plan, planned};
 use liftlock_trust::enrollment::CertificateRequest;
@@ -44,6 +48,8 @@ mod marks;
 mod path;
 mod plans;
 mod preparation;
+mod size;
+mod turns;
 
 /// The Kubernetes version to which the tests upgrade the cluster.
 const TARGET: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
@@ -245,13 +251,13 @@ fn enrolment(id: &str, secret: &str, subject: &str, csr_der: &[u8]) -> v1::Enrol
 struct Agent {
     node: NodeName,
     session: SessionId,
-    inbox: mpsc::Receiver<Result<ToAgent, Status>>,
+    inbox: mpsc::Receiver<Result<Box<ToAgent>, Status>>,
 }
 
 impl Agent {
     /// Returns the messages that the agent has received since the test last read them.
     fn received(&mut self) -> Vec<ToAgent> {
-        std::iter::from_fn(|| self.inbox.try_recv().ok()).map(Result::unwrap).collect()
+        std::iter::from_fn(|| self.inbox.try_recv().ok()).map(|message| *message.unwrap()).collect()
     }
 
     fn grants(&mut self) -> Vec<v1::Grant> {
@@ -267,7 +273,7 @@ impl Agent {
         if let FromAgent::Facts(facts) = &mut message
             && facts.answers == 0
         {
-            facts.answers = coordinator.keeper.lock().last_question;
+            facts.answers = coordinator.keeper.lock().sessions.last_question();
         }
         coordinator.keeper.handle_message(&self.node, self.session, message)
     }
@@ -1539,7 +1545,7 @@ fn coordinator_grants_the_next_lease_only_after_it_receives_fresh_facts() {
     let (coordinator, mut agents) = gated();
     report_ready(&coordinator, &agents, None);
     assert_eq!(agents[0].grants().len(), 1);
-    let before = coordinator.keeper.lock().last_question;
+    let before = coordinator.keeper.lock().sessions.last_question();
     agents[0].ends(&coordinator, 1, "");
     // The agents answer with two wrong request numbers: the number of an earlier request, and a
     // number that the coordinator has never used.
@@ -1592,7 +1598,7 @@ fn old_worker_stays_until_its_replacement_has_a_node_object() {
         let states = vec![state; nodes.len()];
         let plan = Plan { to_version: version, ..plan(nodes) };
         let path = PathProgress { next, ..PathProgress::default() };
-        Rollout { nodes: states, path, ..Rollout::start(plan, "alice".to_owned(), 0) }
+        Rollout { nodes: states.into(), path, ..Rollout::start(plan, "alice".to_owned(), 0) }
     };
     let joined = vec![
         planned("n1", Role::Worker, join(Role::Worker, version, &policy)),

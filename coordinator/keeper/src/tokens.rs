@@ -268,26 +268,27 @@ impl State {
     /// the next node's upgrade start while commands still run on this node.
     fn refuse_revoking_lease_holder(&self, node: &NodeName, id: &str, now_ms: u64) -> Result<()> {
         let goes_on = self.rollout().is_some_and(|rollout| !rollout.is_final());
+        let is_unheard = self.not_yet_connected().any(|unheard| unheard == node);
         let holds = if let Some(lease) = self.lease_of(node) {
             format!("is changing that node (lease {})", lease.token)
-        } else if let Some(token) = self.unknown_leases.get(node) {
+        } else if let Some(token) = self.sessions.unknown_lease(node) {
             format!("is changing that node (lease {token})")
-        } else if goes_on && self.awaits_first_connection(node) {
+        } else if goes_on && is_unheard {
             "may be changing that node".to_owned()
         } else {
             return Ok(());
         };
-        if self.awaits_first_connection(node) && self.awaits_agents(now_ms) {
+        if is_unheard && self.sessions.awaits_agents(now_ms) {
             return Err(KeeperError::NotNow(format!(
                 "cannot revoke the join token yet, because the agent on {node} {holds}. Note: Revoking the \
                  token would lock the agent out. Note: The coordinator has just started and is waiting for \
                  the agent to reconnect. Hint: Try again in {MAX_RECONNECT_S} s"
             )));
         }
-        let heard = match self.last_seen_ms.get(node) {
-            _ if self.sessions.contains_key(node) => "The agent is connected".to_owned(),
+        let heard = match self.heartbeats.last_seen_ms(node) {
+            _ if self.sessions.has(node) => "The agent is connected".to_owned(),
             Some(seen_ms) => {
-                format!("The agent sent its last message {} s ago", now_ms.saturating_sub(*seen_ms) / 1000)
+                format!("The agent sent its last message {} s ago", now_ms.saturating_sub(seen_ms) / 1000)
             }
             None => "The agent has not connected since this coordinator started".to_owned(),
         };

@@ -137,7 +137,8 @@ impl<'a> Following<'a> {
     }
 
     async fn stream(&mut self, client: &mut Client) -> Result<Ended, CliError> {
-        let request = GetRequest { plan_id: self.plan.clone(), run: 0 };
+        let request = GetRequest { plan_id: self.plan.clone(), run: 0, changes_only: true };
+        let mut whole = liftlock_proto::v1::Rollout::default();
         let mut rollouts = match client.watch(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => return Ok(Ended::Broken(status)),
@@ -151,7 +152,10 @@ impl<'a> Following<'a> {
                 }
             };
             let rollout = match message {
-                Ok(Some(rollout)) => RolloutView::from(rollout),
+                Ok(Some(update)) => {
+                    whole.update(update);
+                    RolloutView::from(whole.clone())
+                }
                 Ok(None) => return Ok(Ended::Broken(Status::unavailable("the coordinator stopped"))),
                 Err(status) => return Ok(Ended::Broken(status)),
             };

@@ -20,7 +20,7 @@ pub struct GetArgs {
 }
 
 pub(crate) async fn run(context: &CliContext, args: GetArgs) -> Result<Exit, CliError> {
-    let request = GetRequest { plan_id: args.plan, run: 0 };
+    let request = GetRequest { plan_id: args.plan, run: 0, changes_only: false };
     let rollout = context.connect_options.connect().await?.get(request).await?.into_inner();
     context.show(&UpgradePlanView::try_from(rollout)?, args.output)
 }

@@ -43,7 +43,7 @@ pub(crate) async fn run(context: &CliContext, args: ReportArgs) -> Result<Exit, 
         output::check_file(&args.file)?;
     }
     let mut client = context.connect_options.connect().await?;
-    let request = GetRequest { plan_id: args.plan, run: args.run.unwrap_or_default() };
+    let request = GetRequest { plan_id: args.plan, run: args.run.unwrap_or_default(), changes_only: false };
     let message = masking::rollout(client.get(request).await?.into_inner());
     match args.run {
         Some(run) if run != message.run => return Err(CliError::OtherVersion),

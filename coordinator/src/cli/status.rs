@@ -71,7 +71,10 @@ pub(crate) async fn run(context: &CliContext, args: StatusArgs) -> Result<Exit, 
         )));
     }
     let mut client = context.connect_options.connect().await?;
-    let rollout = client.get(GetRequest { plan_id: args.about.plan(), run: 0 }).await?.into_inner();
+    let rollout = client
+        .get(GetRequest { plan_id: args.about.plan(), run: 0, changes_only: false })
+        .await?
+        .into_inner();
     let view = RolloutView::from(rollout);
     if let PlanOrNode::Node(node) = &args.about {
         return context.show(&details(&mut client, view, node).await?, output);

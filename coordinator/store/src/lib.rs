@@ -20,6 +20,7 @@ pub mod memory;
 mod pieces;
 mod pruning;
 pub mod records;
+mod staging;
 mod witness;
 
 pub use embedded::SledStore;
@@ -34,6 +35,11 @@ pub trait Store: Send + Sync {
     /// storage. After an error it is unknown whether the batch was written. The store then refuses
     /// every later batch, and the next start reads what is on the disk.
     fn commit(&self, batch: &Batch) -> Result<(), StoreError>;
+
+    /// Whether this process is sure to be the only writer. Never waits.
+    fn is_owned(&self) -> bool {
+        true
+    }
 }
 
 /// A batch of new, changed and removed records. They are committed to the disk together.

@@ -101,7 +101,7 @@ impl Saved {
         let Some((newest, rollout)) = self.newest() else { return 0 };
         let path = newest.saturating_sub(u64::from(rollout.path.stop.saturating_sub(1)));
         let newest_first = self.rollouts.iter().rev().scan(0, |upgraded, (number, rollout)| {
-            *upgraded += rollout.nodes.len();
+            *upgraded += rollout.plan.nodes.len();
             (*upgraded <= nodes).then_some(*number)
         });
         newest_first.last().unwrap_or(newest).min(path)

@@ -37,6 +37,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::pruning::{GRANTED_KEY, Granted, RetentionLimits};
+use super::staging::Stored;
 use super::{Batch, Store, StoreError};
 
 /// The version of the store's format. Increase it whenever older versions of Liftlock would misread
@@ -52,6 +53,7 @@ pub const FORMAT: u32 = 3;
 const NODES_PER_BATCH: usize = 64;
 
 const FORMAT_KEY: &str = "format";
+const HISTORY_PREFIX: &str = "history/";
 const FENCE_KEY: &str = "fence";
 const ACTED_ON_KEY: &str = "acted-on";
 const APPROVED_KEY: &str = "approved";
@@ -93,6 +95,8 @@ pub struct Saved {
     /// The newest proposal and its signatures. A proposal contains the plans and the terms that
     /// operators sign.
     pub approved: Option<Approved>,
+    /// What the store holds, if memory is ahead of it.
+    pub(super) stored: Option<Stored>,
 }
 
 /// An `UpgradePlan` document that the coordinator has handled. The coordinator has either started a
@@ -266,11 +270,14 @@ impl Saved {
         saved.acted_on = entries.take(ACTED_ON_KEY)?;
         saved.approved = entries.take(APPROVED_KEY)?;
         saved.granted = entries.take(GRANTED_KEY)?.unwrap_or_default();
+        // The history is most of the store. Taking it out keeps it from being in memory twice.
+        for (key, value) in entries.0.extract_if(.., |key, _| key.starts_with(HISTORY_PREFIX)) {
+            saved.remember(number(&key, key.trim_start_matches(HISTORY_PREFIX))?, parse(&key, &value)?);
+        }
         for (key, value) in &entries.0 {
             let mut parts = key.split('/');
             let (family, name) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
             match (family, parts.next()) {
-                ("history", None) => saved.remember(number(key, name)?, parse(key, value)?),
                 ("token", None) => saved.tokens.extend([(name.to_owned(), parse(key, value)?)]),
                 ("node", None) => {
                     let name = name.parse().map_err(|e| unreadable(key, &e))?;
@@ -348,8 +355,10 @@ pub struct Change {
 
 impl Saved {
     /// Stores a change durably, and then applies it to `self`. If the change cannot be stored, it
-    /// is not applied. Even then, this call may already have pruned old records.
+    /// is not applied. Even then, this call may already have pruned old records. Staged changes are
+    /// stored first.
     pub fn commit(&mut self, store: &dyn Store, change: Change) -> Result<(), StoreError> {
+        self.flush(store)?;
         let is_new = |number: &u64| !self.rollouts.contains_key(number);
         let new: Vec<_> = change.rollouts.iter().filter(|(number, _)| is_new(number)).collect();
         if !new.is_empty() {
@@ -411,14 +420,14 @@ impl Saved {
         self.history.insert(number, record);
     }
 
-    fn next_sequence(&self) -> u64 {
+    pub(super) fn next_sequence(&self) -> u64 {
         self.history.last_key_value().map_or(1, |(last, _)| last + 1)
     }
 
     fn batch(&self, change: &Change) -> Result<Batch, StoreError> {
         let mut batch = Batch::default();
         if let Some(highest) = change.fence {
-            batch.put(FENCE_KEY.to_owned(), &Fence { highest })?;
+            put_fence(&mut batch, highest)?;
         }
         for (number, rollout) in &change.rollouts {
             put_rollout(&mut batch, *number, self.rollouts.get(number), rollout)?;
@@ -451,7 +460,7 @@ impl Saved {
         Ok(batch)
     }
 
-    fn apply(&mut self, change: Change) {
+    pub(super) fn apply(&mut self, change: Change) {
         let first = self.next_sequence();
         self.fence = change.fence.unwrap_or(self.fence);
         self.rollouts.extend(change.rollouts);
@@ -471,7 +480,7 @@ impl Saved {
 
 /// Adds the changed records of a rollout to `batch`. Leaves out the rollout's plan, which never
 /// changes.
-fn put_rollout(
+pub(super) fn put_rollout(
     batch: &mut Batch,
     number: u64,
     before: Option<&Rollout>,
@@ -481,20 +490,23 @@ fn put_rollout(
     if before.map(Head::of).as_ref() != Some(&head) {
         batch.put(head_key(number), &head)?;
     }
-    // If `before` and `after` share one `Arc` for `known_files`, the files of all nodes are
-    // unchanged. This shortcut avoids comparing the files of thousands of nodes.
-    let before_files = before.map(|before| &before.known_files);
-    let same_files = before_files.is_some_and(|files| Arc::ptr_eq(files, &after.known_files));
-    for (index, planned) in after.plan.nodes.iter().enumerate() {
-        let same_files = same_files || {
-            let known = before_files.and_then(|files| files.get(&planned.name));
-            known == after.known_files.get(&planned.name)
-        };
-        if !same_files || before.and_then(|before| node(before, index)) != node(after, index) {
-            put_node(batch, number, after, index)?;
+    let changed: Vec<usize> = match before {
+        Some(before)
+            if before.known_files == after.known_files && before.quarantined == after.quarantined =>
+        {
+            after.nodes.changed_since(&before.nodes).collect()
         }
+        _ => (0..after.plan.nodes.len())
+            .filter(|index| before.and_then(|before| node(before, *index)) != node(after, *index))
+            .collect(),
+    };
+    for index in changed {
+        put_node(batch, number, after, index)?;
     }
-    for (moment, progress) in &after.hooks {
+    if before.is_some_and(|before| before.hooks == after.hooks) {
+        return Ok(());
+    }
+    for (moment, progress) in after.hooks.iter() {
         if before.and_then(|before| before.hooks.get(moment)) != Some(progress) {
             let moment = String::from(moment.clone());
             batch.put(format!("{}{moment}", hooks_key(&head_key(number))), progress)?;
@@ -503,16 +515,19 @@ fn put_rollout(
     Ok(())
 }
 
-/// Returns a node's state. If the rollout has skipped the node, also returns why.
-fn node(rollout: &Rollout, index: usize) -> Option<(&NodeState, Option<&String>)> {
+pub(super) fn put_fence(batch: &mut Batch, highest: FencingToken) -> Result<(), StoreError> {
+    batch.put(FENCE_KEY.to_owned(), &Fence { highest })
+}
+
+/// The fields of a node's [`NodeRecord`].
+fn node(rollout: &Rollout, index: usize) -> Option<(&NodeState, Option<&String>, Option<&RewrittenFiles>)> {
     let name = &rollout.plan.nodes.get(index)?.name;
-    Some((rollout.nodes.get(index)?, rollout.quarantined.get(name)))
+    Some((rollout.nodes.get(index)?, rollout.quarantined.get(name), rollout.known_files.get(name)))
 }
 
 fn put_node(batch: &mut Batch, number: u64, rollout: &Rollout, index: usize) -> Result<(), StoreError> {
-    let Some((state, quarantined)) = node(rollout, index) else { return Ok(()) };
-    let name = rollout.plan.nodes.get(index).map(|planned| &planned.name);
-    let files = name.and_then(|name| rollout.known_files.get(name)).cloned().unwrap_or_default();
+    let Some((state, quarantined, files)) = node(rollout, index) else { return Ok(()) };
+    let files = files.cloned().unwrap_or_default();
     let record = NodeRecord { state: state.clone(), quarantined: quarantined.cloned(), files };
     batch.put(format!("{}/node/{index:05}", head_key(number)), &record)
 }
@@ -545,7 +560,7 @@ fn parts<T: Serialize>(key: &str, parts: &[T]) -> Result<Vec<Batch>, StoreError>
 
 impl Head {
     fn of(rollout: &Rollout) -> Self {
-        let Plan { id, hash, from_version, to_version, nodes, policy, pools } = rollout.plan.as_ref();
+        let Plan { id, hash, from_version, to_version, nodes, policy, pools } = &**rollout.plan;
         Self {
             plan: PlanHead {
                 id: id.clone(),
@@ -616,9 +631,9 @@ impl Entries {
         }
         let PlanHead { id, hash, from_version, to_version, policy, pools, .. } = head.plan;
         Ok(Rollout {
-            plan: Arc::new(Plan { id, hash, from_version, to_version, nodes: planned, policy, pools }),
+            plan: Arc::new(Plan { id, hash, from_version, to_version, nodes: planned, policy, pools }.into()),
             intent: head.intent,
-            nodes,
+            nodes: nodes.into(),
             started_at_ms: head.started_at_ms,
             started_by: head.started_by,
             ended_at_ms: head.ended_at_ms,
@@ -628,7 +643,7 @@ impl Entries {
             conduct: head.conduct,
             quarantined,
             dismissed: head.dismissed,
-            hooks: self.hooks(key)?,
+            hooks: self.hooks(key)?.into(),
             document: head.document,
             baseline: head.baseline,
             despite_storage: head.despite_storage,
@@ -651,7 +666,7 @@ impl Entries {
         let stop = |(position, stop): (usize, StopHead)| {
             let StopHead { id, hash, from_version, to_version, nodes } = stop;
             let nodes: Vec<NodeSummary> = self.parts(&later_stop_key(key, position), nodes)?;
-            Ok(Stop { id, hash, from_version, to_version, nodes })
+            Ok(Stop { id, hash, from_version, to_version, nodes: nodes.into() })
         };
         let onward = head.onward.into_iter().enumerate().map(stop).collect::<Result<_, StoreError>>()?;
         Ok(PathProgress { stop: head.stop, onward, next: head.next })
@@ -689,7 +704,7 @@ pub(super) fn keys_of(number: u64, rollout: &Rollout) -> Result<Vec<String>, Sto
 }
 
 pub(super) fn history_key(sequence: u64) -> String {
-    format!("history/{sequence:020}")
+    format!("{HISTORY_PREFIX}{sequence:020}")
 }
 
 fn head_key(number: u64) -> String {
@@ -941,7 +956,7 @@ pub(super) mod tests {
         let mut disk = Disk::with(&rollout);
         let lease = Lease { token: FencingToken(7), granted_at_ms: 1_700_000_000_000 };
         let progress = liftlock_core::rollout::Progress { index: 12, attempt: 1 };
-        rollout.nodes.fill(NodeState::ToRollBack { lease, progress });
+        rollout.nodes = rollout.nodes.iter().map(|_| NodeState::ToRollBack { lease, progress }).collect();
         rollout.answered = Some("\"é\"\n".repeat(1000));
         rollout.dismissed = rollout.plan.nodes.iter().map(|planned| planned.name.clone()).take(500).collect();
         disk.commit(&rollout);
@@ -954,7 +969,10 @@ pub(super) mod tests {
         let mut disk = Disk::with(&rollout);
         for first in (0..500).step_by(50) {
             let failure = "é\n\"".repeat(500);
-            rollout.nodes[first..first + 50].fill(NodeState::Unprepared { failure });
+            for position in first..first + 50 {
+                *rollout.nodes.get_mut(position).unwrap() =
+                    NodeState::Unprepared { failure: failure.clone() };
+            }
             disk.commit(&rollout);
         }
         assert_eq!(disk.loaded(), rollout);

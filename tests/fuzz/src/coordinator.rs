@@ -150,7 +150,7 @@ impl Coordinator {
         tokio::spawn(async move {
             while let Some(Ok(order)) = orders.recv().await {
                 let Last { facts, answer } = last.borrow().clone();
-                let reply = match order {
+                let reply = match *order {
                     // Answer a request for facts only if its `pause_ms` is 0. The coordinator sets
                     // a pause when it asks again after invalid facts. Answering that request with
                     // the same facts would cause an endless loop.

@@ -86,7 +86,7 @@ struct Connection {
 /// The coordinator's side of a stream.
 struct Session {
     id: SessionId,
-    inbox: mpsc::Receiver<Result<ToAgent, Status>>,
+    inbox: mpsc::Receiver<Result<Box<ToAgent>, Status>>,
 }
 
 /// A message in transit between an agent and the coordinator.
@@ -345,7 +345,7 @@ impl Network {
         &self,
         connection: u64,
         id: SessionId,
-        inbox: mpsc::Receiver<Result<ToAgent, Status>>,
+        inbox: mpsc::Receiver<Result<Box<ToAgent>, Status>>,
     ) {
         if let Some(connection) = lock(&self.state).connections.get_mut(&connection) {
             connection.session = Some(Session { id, inbox });
@@ -453,7 +453,7 @@ impl Connection {
     fn take_to_agent(&mut self) -> Option<Result<ToAgent, Status>> {
         let session = self.session.as_mut()?;
         match session.inbox.try_recv() {
-            Ok(message) => Some(message),
+            Ok(message) => Some(message.map(|message| *message)),
             Err(mpsc::error::TryRecvError::Empty) => None,
             Err(mpsc::error::TryRecvError::Disconnected) => {
                 self.session = None;

@@ -22,6 +22,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_proto::etcd_release::EtcdRelease;
+use liftlock_proto::limits::MAX_NODES;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};
 use liftlock_proto::step::Step;
@@ -120,6 +121,14 @@ pub fn make_path(
     policy: &Policy,
     catalogue: &Catalogue,
 ) -> Result<Path, Vec<Refusal>> {
+    let nodes = report.nodes.values().filter(|node| node.object.is_some()).count();
+    if nodes > MAX_NODES {
+        let why = format!(
+            "the cluster has {nodes} Nodes, but Liftlock upgrades clusters of at most {MAX_NODES}. \
+             Hint: Remove workers from the cluster for the time of the upgrade"
+        );
+        return Err(vec![Refusal::of(&gates::request::CLUSTER_SIZE, why)]);
+    }
     if let Some(replacement) = &policy.replacement {
         let plan = replacement::plan(report, target, replacement, policy);
         return plan.map(|first| Path { first, onward: Vec::new() });

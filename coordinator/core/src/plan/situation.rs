@@ -56,8 +56,10 @@ impl<'a> Situation<'a> {
     /// them unavailable.
     #[must_use]
     pub fn excusing(mut self, away: &BTreeSet<NodeName>) -> Self {
-        for node in &mut self.nodes {
-            node.excused = away.contains(node.name);
+        for name in away {
+            if let Some(node) = self.position(name).and_then(|position| self.nodes.get_mut(position)) {
+                node.excused = true;
+            }
         }
         self
     }
@@ -100,6 +102,15 @@ impl<'a> Situation<'a> {
     /// All nodes, ordered by name.
     pub fn nodes(&self) -> impl Iterator<Item = &Candidate<'a>> {
         self.nodes.iter()
+    }
+
+    /// The node with this name.
+    pub fn node(&self, name: &NodeName) -> Option<&Candidate<'a>> {
+        self.nodes.get(self.position(name)?)
+    }
+
+    fn position(&self, name: &NodeName) -> Option<usize> {
+        self.nodes.binary_search_by(|node| node.name.cmp(name)).ok()
     }
 
     /// The nodes to upgrade. A node is excluded if it already runs the target version, or if the

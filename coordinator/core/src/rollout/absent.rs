@@ -7,7 +7,6 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Role};
 
 use crate::lists::listed_if_any;
-use crate::plan::membership::Membership;
 use crate::rollout::{NodeState, Phase, Rollout, TransitionError};
 
 /// The maximum number of node names in a message.
@@ -120,7 +119,7 @@ impl Rollout {
         let Some((planned, state)) = self.node(node) else { return false };
         let nothing_to_wait_for = state.lease().is_some() || state.is_raised() || *state == NodeState::Gone;
         !planned.role.is_control_plane()
-            && Membership::of(&self.plan).is_none()
+            && self.plan.membership().is_none()
             && !nothing_to_wait_for
             && !self.is_final()
     }

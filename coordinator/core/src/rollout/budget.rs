@@ -20,8 +20,8 @@ use liftlock_proto::plan::{PlannedNode, Purpose};
 use liftlock_proto::strategy::Part;
 use liftlock_proto::workers::{Canary, PlannedPool, SOAK_SECONDS};
 
+use super::Kind;
 use crate::lists::listed;
-use crate::plan::membership::moves_pods_first;
 use crate::plan::pools::{Selectors, pool_of};
 use crate::plan::situation::Situation;
 use crate::rollout::{NodeState, Phase, Rollout};
@@ -71,15 +71,6 @@ fn span(ms: u64) -> String {
 }
 
 impl NodeState {
-    /// Whether the node might be unavailable because of this rollout.
-    fn may_be_unavailable(&self) -> bool {
-        matches!(self, Self::Leased { .. } | Self::Failed { .. } | Self::ToRetry { .. })
-    }
-
-    fn waits_to_be_raised(&self) -> bool {
-        matches!(self, Self::Prepared | Self::ToRetry { .. })
-    }
-
     fn holds_rollback_lease(&self) -> bool {
         matches!(self, Self::Leased { purpose: Purpose::RollBack, .. })
     }
@@ -125,10 +116,12 @@ impl Rollout {
         }
         // Finish all rollbacks before another node is upgraded. A node that must be rolled back
         // counts against its pool's budget, because its pods have moved to other nodes.
-        if self.has_pending_rollbacks() || self.nodes.iter().any(NodeState::holds_rollback_lease) {
+        if self.has_pending_rollbacks()
+            || self.nodes_that_are(&[Kind::Leased]).any(|(_, state)| state.holds_rollback_lease())
+        {
             return Ok(vec![(self.next_to_roll_back()?, Purpose::RollBack)]);
         }
-        if self.nodes.contains(&NodeState::Pending) {
+        if self.nodes.any(&[Kind::Pending]) {
             return Err("not every node is prepared".to_owned().into());
         }
         let mut due = self.within_budget()?;
@@ -143,7 +136,7 @@ impl Rollout {
     }
 
     fn has_pending_rollbacks(&self) -> bool {
-        self.nodes.iter().any(|state| matches!(state, NodeState::ToRollBack { .. }))
+        self.nodes.any(&[Kind::ToRollBack])
     }
 
     fn quarantined_pending_rollbacks(&self) -> impl Iterator<Item = &PlannedNode> {
@@ -151,8 +144,7 @@ impl Rollout {
     }
 
     fn pending_rollbacks(&self) -> impl Iterator<Item = &PlannedNode> {
-        let waiting = self.nodes().filter(|(_, state)| matches!(state, NodeState::ToRollBack { .. }));
-        waiting.map(|(planned, _)| planned)
+        self.nodes_that_are(&[Kind::ToRollBack]).map(|(planned, _)| planned)
     }
 
     fn next_to_roll_back(&self) -> Result<&PlannedNode, Wait> {
@@ -175,26 +167,33 @@ impl Rollout {
     /// The nodes that can get a lease now without exceeding the budget of their pool. Nodes that
     /// already hold a lease are not included. This function ignores soak times.
     fn within_budget(&self) -> Result<Vec<&PlannedNode>, String> {
-        let waiting = || self.nodes().filter(|(_, state)| state.waits_to_be_raised());
+        let waiting = || self.nodes_that_are(Kind::WAITING);
         let (first, _) = waiting().next().ok_or("no more nodes need a lease")?;
         if let Some(why) = self.too_early(first) {
             return Err(why);
         }
         let limit = self.pool(first).and_then(|pool| pool.max_unavailable);
         let alone = limit.is_none() || self.is_canary(first);
-        let bars = |holder: &PlannedNode| alone || holder.place != first.place || self.is_canary(holder);
+        let canaries = self.pool(first).into_iter().flat_map(|pool| self.canaries(pool));
+        let canaries: BTreeSet<&NodeName> = canaries.map(|(canary, _)| &canary.name).collect();
+        let bars =
+            |holder: &PlannedNode| alone || holder.place != first.place || canaries.contains(&holder.name);
         if let Some((holder, lease)) = self.leased().find(|(holder, _)| bars(holder)) {
             return Err(format!("node {} holds lease {}", holder.name, lease.token));
         }
         let Some(limit) = limit.filter(|_| !alone) else { return Ok(vec![first]) };
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let mut away: BTreeSet<&NodeName> = self.unavailable_in_pool(first);
-        let mut due = Vec::new();
-        for (planned, _) in waiting().filter(|(planned, _)| planned.place == first.place) {
-            if away.contains(&planned.name) || away.len() < limit {
-                away.insert(&planned.name);
-                due.push(planned);
-            }
+        let room = limit.saturating_sub(self.unavailable_in_pool(first).count());
+        let beside_first = |kind| {
+            self.nodes_that_are(&[kind])
+                .map(|(planned, _)| planned)
+                .filter(|planned| planned.place == first.place)
+        };
+        let mut due: Vec<&PlannedNode> = beside_first(Kind::Prepared).take(room).collect();
+        // A node that waits for a retry needs no room, because it counts as unavailable already.
+        if self.nodes.any(&[Kind::ToRetry]) {
+            due.extend(beside_first(Kind::ToRetry));
+            due.sort_by_cached_key(|planned| self.plan.position(&planned.name));
         }
         let left = limit.saturating_sub(self.leased().count());
         if due.is_empty() && left > 0 {
@@ -202,7 +201,7 @@ impl Rollout {
         }
         due.truncate(left);
         if due.is_empty() {
-            Err(max_unavailable_message(&self.unavailable_in_pool(first), limit))
+            Err(max_unavailable_message(&self.unavailable_in_pool(first).collect(), limit))
         } else {
             Ok(due)
         }
@@ -216,20 +215,18 @@ impl Rollout {
     ///
     /// While leases are active, only a node in the zone of these leases is returned.
     fn node_to_retry_first(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
-        let waits = |(other, state): &(&PlannedNode, &NodeState)| {
-            matches!(state, NodeState::ToRetry { .. })
-                && pool_of(other) == pool_of(planned)
-                && self.leased().all(|(holder, _)| holder.place == other.place)
+        let waits = |(other, _): &(&PlannedNode, &NodeState)| {
+            pool_of(other) == pool_of(planned) && self.leased().all(|(holder, _)| holder.place == other.place)
         };
-        self.nodes().find(waits).map(|(other, _)| other)
+        self.nodes_that_are(&[Kind::ToRetry]).find(waits).map(|(other, _)| other)
     }
 
     /// The nodes that may be unavailable because of this rollout. Only nodes in the same pool as
     /// `planned` are included.
-    fn unavailable_in_pool(&self, planned: &PlannedNode) -> BTreeSet<&NodeName> {
-        let is_of_it = |other: &PlannedNode| pool_of(other) == pool_of(planned);
-        let away = self.nodes().filter(|(other, state)| state.may_be_unavailable() && is_of_it(other));
-        away.map(|(other, _)| &other.name).collect()
+    fn unavailable_in_pool(&self, planned: &PlannedNode) -> impl Iterator<Item = &NodeName> {
+        let away =
+            self.nodes_that_are(Kind::UNAVAILABLE).filter(|(other, _)| pool_of(other) == pool_of(planned));
+        away.map(|(other, _)| &other.name)
     }
 
     fn pool(&self, planned: &PlannedNode) -> Option<&PlannedPool> {
@@ -242,8 +239,8 @@ impl Rollout {
     /// upgrade.
     fn canaries(&self, pool: &PlannedPool) -> impl Iterator<Item = (&PlannedNode, &NodeState)> {
         let count = pool.canary.map_or(0, |canary| canary.nodes);
-        let of_the_pool = self.nodes().filter(move |(node, _)| pool_of(node) == Some(&pool.name));
-        let tried = of_the_pool
+        let tried = self
+            .nodes_of_pool(&pool.name)
             .filter(|(node, state)| !self.quarantined.contains_key(&node.name) && **state != NodeState::Gone);
         tried.take(usize::try_from(count).unwrap_or(usize::MAX))
     }
@@ -278,17 +275,9 @@ impl Rollout {
     /// when the last canary has been upgraded, or when the last pod has moved to the new nodes.
     /// `None` if no node is waiting for a soak time to end.
     pub fn soak_started_at_ms(&self) -> Option<u64> {
-        let mut waiting = self.nodes().filter(|(_, state)| state.waits_to_be_raised());
+        let mut waiting = self.nodes_that_are(Kind::WAITING);
         let canaries = waiting.next().and_then(|(first, _)| self.canary_soak(first));
         canaries.map(|(_, _, ended_at_ms)| ended_at_ms).or_else(|| self.new_nodes_since_ms())
-    }
-
-    /// Whether the rollout may have to wait for a soak time. If so, the caller must also watch the
-    /// clock. A node can get the next lease as soon as the soak time ends, and no event reports
-    /// that moment.
-    pub fn may_soak(&self) -> bool {
-        !self.is_final()
-            && (moves_pods_first(&self.plan) || self.plan.pools.iter().any(|pool| pool.canary.is_some()))
     }
 
     /// Returns the remaining soak time of the new nodes. The soak time starts when all pods have
@@ -302,7 +291,7 @@ impl Rollout {
     /// The time at which the last pod moved to the new nodes, in milliseconds since the Unix epoch.
     /// The soak time of the new nodes starts then.
     fn new_nodes_since_ms(&self) -> Option<u64> {
-        if !moves_pods_first(&self.plan) {
+        if !self.plan.moves_pods_first() {
             return None;
         }
         self.nodes.iter().filter_map(NodeState::raised_at_ms).max()
@@ -315,14 +304,18 @@ impl Rollout {
     pub(super) fn beyond_the_failure_budget(&self) -> Option<(&PlannedNode, &str)> {
         let budget = usize::try_from(self.plan.policy.workers.failure_budget).unwrap_or(usize::MAX);
         let covered = budget > 0 && self.budgeted_failures().count() <= budget;
-        let failures = self.nodes().filter_map(|(planned, state)| Some((planned, state, state.failure()?)));
+        let failures = self
+            .nodes_that_are(&[Kind::Unprepared, Kind::Failed])
+            .filter_map(|(planned, state)| Some((planned, state, state.failure()?)));
         let mut beyond =
             failures.filter(|(planned, state, _)| !(covered && self.is_budgeted_failure(planned, state)));
         beyond.next().map(|(planned, _, failure)| (planned, failure))
     }
 
     fn budgeted_failures(&self) -> impl Iterator<Item = (&PlannedNode, &str)> {
-        let bearable = self.nodes().filter(|(planned, state)| self.is_budgeted_failure(planned, state));
+        let bearable = self
+            .nodes_that_are(&[Kind::Failed])
+            .filter(|(planned, state)| self.is_budgeted_failure(planned, state));
         bearable.filter_map(|(planned, state)| Some((planned, state.failure()?)))
     }
 
@@ -343,11 +336,11 @@ impl Rollout {
             .map(|(planned, failure)| format!("{} failed: {failure}", planned.name))
             .collect();
         let goes_on = self.leased().next().is_some() || self.has_pending_rollbacks();
-        if failures.is_empty() || goes_on || self.nodes.contains(&NodeState::Pending) {
+        if failures.is_empty() || goes_on || self.nodes.any(&[Kind::Pending]) {
             return None;
         }
         failures.extend(self.passed_over());
-        let waits = self.nodes.iter().any(NodeState::waits_to_be_raised);
+        let waits = self.nodes.any(Kind::WAITING);
         let why = self.within_budget().err()?;
         failures.extend(waits.then_some(why));
         Some(message::joined(&failures))
@@ -371,9 +364,8 @@ impl Rollout {
         let ended = |(other, state): (&PlannedNode, &NodeState)| {
             state.is_raised() || self.is_budgeted_failure(other, state) || self.is_passed_over(other, state)
         };
-        let done = self.nodes().filter(|(other, _)| of_the_pool(other)).all(ended);
-        let others_wait =
-            self.nodes().any(|(other, state)| !of_the_pool(other) && state.waits_to_be_raised());
+        let done = self.nodes_of_pool(&pool.name).all(ended);
+        let others_wait = self.nodes_that_are(Kind::WAITING).any(|(other, _)| !of_the_pool(other));
         let goes_on = others_wait || self.path.ahead().is_some();
         (done && goes_on).then(|| pool.name.clone())
     }
@@ -381,37 +373,42 @@ impl Rollout {
     /// The workers that may be unavailable because of this rollout. The gates ignore the state of
     /// these workers.
     pub fn unavailable_workers(&self) -> BTreeSet<NodeName> {
-        let away =
-            self.nodes().filter(|(planned, state)| planned.place.is_some() && state.may_be_unavailable());
+        let away = self.nodes_that_are(Kind::UNAVAILABLE).filter(|(planned, _)| planned.place.is_some());
         away.map(|(planned, _)| planned.name.clone()).collect()
     }
 
-    /// Checks whether the upgrade of this worker would exceed the pool's `maxUnavailable`. If so,
-    /// returns a message that explains why the worker must wait. Every cordoned or unready worker
-    /// of the pool counts as unavailable, even if the rollout has not touched it.
-    pub fn exceeds_max_unavailable(
-        &self,
-        planned: &PlannedNode,
-        situation: &Situation<'_>,
-    ) -> Option<String> {
+    /// How much of its `maxUnavailable` the pool of this worker uses. Every cordoned or unready worker
+    /// of the pool counts, even if the rollout has not touched it. `None` if there is no such limit.
+    pub fn budget_of(&self, planned: &PlannedNode, situation: &Situation<'_>) -> Option<PoolBudget> {
         let pool = self.pool(planned)?;
         let limit = usize::try_from(pool.max_unavailable?).unwrap_or(usize::MAX);
         let selectors = Selectors::of(&self.plan.policy.workers);
-        let mut away: BTreeSet<&NodeName> = self.unavailable_in_pool(planned);
         let lost = situation.nodes().filter(|node| {
             let away = node.object().is_some_and(|object| !object.ready || object.unschedulable);
             away && !node.control_plane() && selectors.pool_named(node) == pool.name
         });
-        away.extend(lost.map(|node| node.name));
-        let with_it = away.len() + usize::from(!away.contains(&planned.name));
-        (with_it > limit).then(|| {
-            away.remove(&planned.name);
-            format!(
-                "{} must wait for its upgrade. Cause: {}",
-                planned.name,
-                max_unavailable_message(&away, limit)
-            )
-        })
+        let away = self.unavailable_in_pool(planned).chain(lost.map(|node| node.name)).cloned().collect();
+        Some(PoolBudget { limit, away })
+    }
+}
+
+/// The unavailable workers of a pool, and how many there may be.
+#[derive(Debug, Clone)]
+pub struct PoolBudget {
+    limit: usize,
+    away: BTreeSet<NodeName>,
+}
+
+impl PoolBudget {
+    /// Counts this worker as unavailable. If that would exceed the budget, says why the worker must wait.
+    pub fn take(&mut self, worker: &NodeName) -> Result<(), String> {
+        if self.away.len() + usize::from(!self.away.contains(worker)) > self.limit {
+            let others = self.away.iter().filter(|other| *other != worker).collect();
+            let why = max_unavailable_message(&others, self.limit);
+            return Err(format!("{worker} must wait for its upgrade. Cause: {why}"));
+        }
+        self.away.insert(worker.clone());
+        Ok(())
     }
 }
 

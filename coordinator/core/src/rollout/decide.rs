@@ -40,23 +40,20 @@ pub enum Decision {
     },
 }
 
-/// Returns what the connected agents must do now. `now_ms` is in milliseconds since the Unix epoch.
+/// Returns what these connected agents must do now. `now_ms` is in milliseconds since the Unix epoch.
 /// The result has as many [`Decision::Grant`]s as the pool's budget allows. Call `decide` again
 /// after you have stored a grant, because each grant changes which other nodes may get a lease.
 pub fn decide(rollout: &Rollout, connected: &BTreeSet<NodeName>, now_ms: u64) -> Vec<Decision> {
+    let nodes = connected.iter().filter_map(|node| rollout.node(node));
     if rollout.is_final() {
         // Agents may remove backups only after a successful upgrade. After an abort or a rollback,
         // the backups may still be needed to restore a node.
         if rollout.phase() != Phase::Raised {
             return Vec::new();
         }
-        let tidied = rollout.nodes().map(|(planned, _)| planned.name.clone());
-        let tidied = tidied.filter(|node| connected.contains(node));
-        return tidied.map(|node| Decision::Tidy { node }).collect();
+        return nodes.map(|(planned, _)| Decision::Tidy { node: planned.name.clone() }).collect();
     }
-    let mut decisions: Vec<Decision> = rollout
-        .nodes()
-        .filter(|(planned, _)| connected.contains(&planned.name))
+    let mut decisions: Vec<Decision> = nodes
         .filter_map(|(planned, state)| match state {
             NodeState::Pending => Some(Decision::Prepare { node: planned.name.clone() }),
             NodeState::Leased { lease, purpose, .. } => {

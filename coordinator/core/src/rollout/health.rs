@@ -9,6 +9,7 @@ use liftlock_proto::strategy::Part;
 use liftlock_proto::workload::{WorkloadHealth, WorkloadName};
 use serde::{Deserialize, Serialize};
 
+use super::Kind;
 use super::Rollout;
 use super::hold::Hold;
 use crate::lists::listed;
@@ -86,7 +87,7 @@ impl Rollout {
 
     /// Whether a node has had a lease.
     pub fn has_started_a_node(&self) -> bool {
-        self.nodes.iter().any(super::NodeState::is_started)
+        self.nodes.any(Kind::STARTED)
     }
 
     /// Whether the workloads are compared before the next node.
@@ -102,8 +103,8 @@ impl Rollout {
         is_moving: impl Fn(&WorkloadName) -> bool,
     ) -> Vec<WorkloadHealth> {
         // A machine that has left keeps its Node until the end of the plan.
-        let left =
-            self.nodes().filter(|(planned, state)| planned.part() == Part::Leave && state.is_started());
+        let left = self.plan.membership().into_iter().flat_map(|_| self.nodes_that_are(Kind::STARTED));
+        let left = left.filter(|(planned, _)| planned.part() == Part::Leave);
         let mut away = self.unavailable_workers();
         away.extend(left.map(|(planned, _)| planned.name.clone()));
         let away = away.len().try_into().unwrap_or(u32::MAX);

@@ -97,8 +97,8 @@ impl Hold {
     /// Checks whether the Node object still exists. If the object was deleted after the plan was
     /// made, the drain of the node would fail.
     pub fn by_node(planned: &PlannedNode, situation: &Situation<'_>) -> Option<Self> {
-        let is_there = |node: &Candidate<'_>| *node.name == planned.name && node.object().is_some();
-        let gone = situation.cluster().is_some() && !situation.nodes().any(is_there);
+        let gone = situation.cluster().is_some()
+            && situation.node(&planned.name).and_then(Candidate::object).is_none();
         gone.then(|| Self::NodeGone(planned.name.clone()))
     }
 

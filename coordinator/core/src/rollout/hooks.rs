@@ -14,6 +14,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::PlannedNode;
@@ -305,7 +306,11 @@ impl Rollout {
     /// The next `after-node`, `after-pool` or `after-plan` hook to call. `None` if no such hook is
     /// due.
     pub fn hook_after(&self) -> Option<Call> {
-        if self.conduct.hooks.is_default() {
+        let Hooks { after_node, after_pool, after_plan, .. } = &self.conduct.hooks;
+        if after_node.is_empty()
+            && after_pool.is_empty()
+            && (after_plan.is_empty() || self.outcome().is_none())
+        {
             return None;
         }
         self.ended_moments().into_iter().find_map(|moment| self.next_of(moment))
@@ -368,15 +373,14 @@ impl Rollout {
 
     /// Whether the pool has at least one upgraded node, and no node that still needs an upgrade.
     fn pool_has_ended(&self, pool: &str) -> bool {
-        let of_pool = || self.nodes().filter(|(planned, _)| pool_of(planned) == Some(pool));
+        let of_pool = || self.nodes_of_pool(pool);
         of_pool().any(|(_, state)| state.is_raised())
             && of_pool().all(|(planned, state)| state.is_raised() || self.is_passed_over(planned, state))
     }
 
     /// Whether the rollout has done anything yet: granted a lease or called a hook.
     fn has_started(&self) -> bool {
-        self.nodes.iter().any(NodeState::is_started)
-            || self.hooks.values().any(|progress| *progress != Progress::default())
+        self.has_started_a_node() || self.hooks.values().any(|progress| *progress != Progress::default())
     }
 
     /// Records the start of a hook call.
@@ -394,7 +398,7 @@ impl Rollout {
         let before =
             call.last.unwrap_or(Run { target: target.clone(), number: 0, at_ms, failure: None, failures: 0 });
         let number = before.number.saturating_add(1);
-        let progress = self.hooks.entry(moment.clone()).or_default();
+        let progress = Arc::make_mut(&mut self.hooks).entry(moment.clone()).or_default();
         progress.last = Some(Run { number, at_ms, ..before });
         Ok(())
     }
@@ -403,7 +407,7 @@ impl Rollout {
     /// the call started.
     pub(super) fn end_hook(&mut self, moment: &Moment, target: &Target, failure: Option<&str>, at_ms: u64) {
         let is_final = self.is_final();
-        let Some(progress) = self.hooks.get_mut(moment) else { return };
+        let Some(progress) = Arc::make_mut(&mut self.hooks).get_mut(moment) else { return };
         let Some(run) = progress.last.as_mut().filter(|run| run.target == *target) else { return };
         (run.at_ms, run.failure) = (at_ms, failure.map(str::to_owned));
         run.failures = run.failures.saturating_add(1);
@@ -424,7 +428,7 @@ impl Rollout {
         passed.retain(|moment| before.next_of(moment.clone()).is_none());
         for moment in passed {
             for hook in self.conduct.hooks.of(&moment) {
-                let progress = self.hooks.entry(moment.clone()).or_default();
+                let progress = Arc::make_mut(&mut self.hooks).entry(moment.clone()).or_default();
                 if !progress.settled.contains(&hook.target) {
                     progress.settled.push(hook.target.clone());
                 }
@@ -436,7 +440,7 @@ impl Rollout {
     /// hooks are called again.
     pub(super) fn forget_hooks_of(&mut self, node: &NodeName) {
         for moment in [Moment::BeforeNode(node.clone()), Moment::AfterNode(node.clone())] {
-            if let Some(progress) = self.hooks.get_mut(&moment) {
+            if let Some(progress) = Arc::make_mut(&mut self.hooks).get_mut(&moment) {
                 *progress = Progress::default();
             }
         }

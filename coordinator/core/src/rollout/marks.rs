@@ -11,10 +11,11 @@
 //! cordons from those of an operator.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use liftlock_proto::name::NodeName;
 
-use crate::plan::etcd_minors;
+use super::Kind;
 use crate::plan::membership::Membership;
 use crate::rollout::path_progress::Stop;
 use crate::rollout::{NodeState, Phase, Rollout};
@@ -32,12 +33,26 @@ pub struct Marks {
 }
 
 impl Marks {
+    /// Whether two states of rollouts certainly have the same marks. It is much quicker than [`Self::of`].
+    pub fn are_same(now: &Rollout, earlier: &Rollout) -> bool {
+        let is_under_way = |rollout: &Rollout, position| {
+            matches!(
+                rollout.nodes.get(position),
+                Some(NodeState::Pending | NodeState::Prepared | NodeState::Leased { .. })
+            )
+        };
+        Arc::ptr_eq(&now.plan, &earlier.plan)
+            && now
+                .nodes
+                .changed_since(&earlier.nodes)
+                .all(|at| is_under_way(now, at) && is_under_way(earlier, at))
+            && now.phase() == earlier.phase()
+    }
+
     /// The marks that the cluster should have now. `taints` is whether the taint is turned on.
     pub fn of(rollout: &Rollout, taints: bool) -> Self {
-        let has_stopped = |state: &NodeState| {
-            state.is_started() && !state.is_raised() && !matches!(state, NodeState::Leased { .. })
-        };
-        let stopped = rollout.nodes().filter(|(_, state)| has_stopped(state));
+        let stopped =
+            rollout.nodes_that_are(&[Kind::Failed, Kind::ToRetry, Kind::ToRollBack, Kind::RolledBack]);
         Self {
             tainted: if taints { to_mark(rollout) } else { BTreeSet::new() },
             kured_lock: rollout.wants_kured_lock(),
@@ -52,21 +67,21 @@ impl Marks {
 /// rollback. Control planes are included, because some pods, such as those of `CoreDNS`, run there
 /// too.
 pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
-    if let Some(membership) = Membership::of(&rollout.plan) {
-        return still_to_go(rollout, &membership);
+    if let Some(membership) = rollout.plan.membership() {
+        return still_to_go(rollout, membership);
     }
     // An upgrade of etcd alone moves no pods, so no node needs the taint.
-    if etcd_minors::upgraded_by(&rollout.plan).is_some() {
+    if rollout.plan.upgrades_etcd() {
         return BTreeSet::new();
     }
     let has_ended = matches!(
         rollout.phase(),
         Phase::BetweenStops | Phase::Raised | Phase::Aborted | Phase::RollingBack | Phase::RolledBack
     );
-    if has_ended || !rollout.nodes.iter().any(NodeState::is_raised) {
+    if has_ended || !rollout.nodes.any(&[Kind::Raised]) {
         return BTreeSet::new();
     }
-    let waiting = rollout.nodes().filter(|(_, state)| !state.is_raised() && **state != NodeState::Gone);
+    let waiting = rollout.nodes_that_are(Kind::NOT_DONE);
     waiting.map(|(planned, _)| planned.name.clone()).collect()
 }
 

@@ -15,10 +15,11 @@ use liftlock_proto::plan::{Plan, PlannedNode, Purpose, Role};
 use liftlock_proto::step::Step;
 use liftlock_proto::strategy::Part;
 
+use super::Kind;
 use super::rollback::not_to_roll_back;
 use super::{NodeState, Phase, Rollout, TransitionError};
 use crate::lists::listed_if_any;
-use crate::plan::membership::{Membership, is_final};
+use crate::plan::membership::is_final;
 use crate::plan::sequence::{end_memberships, roll_back_join};
 
 /// The first irreversible step that was started on this node, if any.
@@ -59,7 +60,10 @@ impl Rollout {
     /// joined machines. A control plane must then delete their Nodes and their etcd members.
     pub(super) fn needs_membership_cleanup(&self) -> bool {
         let parts = || self.nodes().map(|(planned, state)| (planned.part(), state.is_rolled_back()));
-        parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
+        self.plan.membership().is_some()
+            && self.nodes.any(&[Kind::RolledBack])
+            && parts().any(|part| part == (Part::Join, true))
+            && parts().any(|part| part == (Part::End, false))
     }
 
     /// Returns true if all of these conditions hold:
@@ -79,7 +83,7 @@ impl Rollout {
     /// in the cluster and remain cordoned.
     pub fn nodes_that_wait_emptied(&self) -> Option<String> {
         let waits = matches!(self.phase(), Phase::BetweenStops | Phase::Paused) && self.is_raised();
-        let emptied = Membership::of(&self.plan).filter(|_| waits)?.empties;
+        let emptied = &self.plan.membership().filter(|_| waits)?.empties;
         listed_if_any(emptied)
     }
 

@@ -17,12 +17,14 @@ pub mod health_checks;
 pub mod hold;
 pub mod hook_urls;
 pub mod hooks;
+mod indexed_plan;
 mod kured;
 mod late_edits;
 pub mod left_behind;
 pub mod load_balancers;
 pub mod marks;
 pub mod membership;
+mod node_states;
 pub mod path_progress;
 mod phase;
 pub mod point_of_no_return;
@@ -38,6 +40,8 @@ mod waiting_nodes;
 pub mod window;
 
 pub use event::{Event, TransitionError};
+pub use indexed_plan::IndexedPlan;
+pub use node_states::{Kind, NodeStates};
 pub use phase::Phase;
 pub use state::{Intent, Lease, NodeState, Progress, Rollout, Timings};
 

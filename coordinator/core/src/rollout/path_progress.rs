@@ -7,6 +7,7 @@
 //! release does not change the path.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use liftlock_proto::name::{NodeName, PlanId};
 use liftlock_proto::plan::{Plan, PlannedNode, Role};
@@ -50,7 +51,7 @@ pub struct Stop {
     /// The version that the cluster runs after the plan.
     pub to_version: KubernetesVersion,
     /// The plan's nodes, in the order in which they get their leases.
-    pub nodes: Vec<NodeSummary>,
+    pub nodes: Arc<Vec<NodeSummary>>,
 }
 
 /// Summarises what a later stop's plan will do to one node.
@@ -138,7 +139,7 @@ impl Stop {
             hash: plan.hash.clone(),
             from_version: plan.from_version,
             to_version: plan.to_version,
-            nodes: plan.nodes.iter().map(NodeSummary::of).collect(),
+            nodes: Arc::new(plan.nodes.iter().map(NodeSummary::of).collect()),
         }
     }
 

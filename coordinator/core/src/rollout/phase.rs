@@ -2,9 +2,9 @@
 //! phase cannot contradict the states.
 
 use liftlock_proto::message;
-use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::PlannedNode;
 
+use super::Kind;
 use super::path_progress::Next;
 use super::{Intent, NodeState, Rollout};
 
@@ -47,15 +47,11 @@ impl Rollout {
             let (planned, failure) = self.beyond_the_failure_budget()?;
             Some(Phase::Halted { reason: format!("{} failed: {failure}", planned.name) })
         };
-        let all = |wanted: fn(&NodeState) -> bool| self.nodes.iter().all(wanted);
         if self.is_raised() {
             return self.phase_at_the_stop();
         }
-        let rolled_back = self.not_quarantined().any(NodeState::is_rolled_back);
-        if rolled_back
-            && !self.needs_membership_cleanup()
-            && !self.nodes.iter().any(NodeState::may_be_changed)
-        {
+        let rolled_back = self.not_quarantined(&[Kind::RolledBack]).next().is_some();
+        if rolled_back && !self.nodes.any(Kind::CHANGED) && !self.needs_membership_cleanup() {
             return Phase::RolledBack;
         }
         if self.is_rolling_back() {
@@ -68,34 +64,29 @@ impl Rollout {
             (Intent::Abort, None) => Phase::Aborted,
             (Intent::Pause, _) => halted().unwrap_or(Phase::Paused),
             (Intent::Run, _) => halted().unwrap_or_else(|| {
-                let untouched =
-                    all(|state| matches!(state, NodeState::Pending | NodeState::Prepared | NodeState::Gone));
-                if untouched && self.nodes.contains(&NodeState::Pending) {
-                    Phase::Preparing
-                } else {
-                    Phase::Running
-                }
+                let untouched = self.nodes.all(&[Kind::Pending, Kind::Prepared, Kind::Gone]);
+                if untouched && self.nodes.any(&[Kind::Pending]) { Phase::Preparing } else { Phase::Running }
             }),
         }
     }
 
-    /// The states of all nodes, except for workers that could not be drained. Such a worker is
+    /// The nodes of these kinds, except for workers that could not be drained. Such a worker is
     /// rolled back while the rollout continues, so its state does not affect the rollout's phase.
-    fn not_quarantined(&self) -> impl Iterator<Item = &NodeState> {
-        let nodes = self.nodes().filter(|(planned, _)| !self.quarantined.contains_key(&planned.name));
-        nodes.map(|(_, state)| state)
+    fn not_quarantined(&self, kinds: &[Kind]) -> impl Iterator<Item = (&PlannedNode, &NodeState)> {
+        self.nodes_that_are(kinds).filter(|(planned, _)| !self.quarantined.contains_key(&planned.name))
     }
 
     /// Whether a rollback has started and not ended yet. This includes a failed rollback that waits
     /// for an operator's decision.
     pub(super) fn is_rolling_back(&self) -> bool {
+        let mut nodes = self.not_quarantined(&[Kind::ToRollBack, Kind::Leased, Kind::Failed]);
         self.intent != Intent::Abort
-            && (self.needs_membership_cleanup() || self.not_quarantined().any(NodeState::is_rolling_back))
+            && (self.needs_membership_cleanup() || nodes.any(|(_, state)| state.is_rolling_back()))
     }
 
     /// Whether all remaining nodes of the cluster run the plan's target version.
     pub fn is_raised(&self) -> bool {
-        self.nodes.iter().all(|state| state.is_raised() || *state == NodeState::Gone)
+        self.nodes.all(&[Kind::Raised, Kind::Gone])
     }
 
     /// The rollout's phase once every node has been upgraded.
@@ -117,9 +108,7 @@ impl Rollout {
     ///
     /// An operator must then decide how to continue.
     fn halt_for_mixed_versions(&self) -> Option<Phase> {
-        let is_not_quarantined = |name: &NodeName| !self.quarantined.contains_key(name);
-        let back =
-            self.nodes().find(|(node, state)| state.is_rolled_back() && is_not_quarantined(&node.name));
+        let back = self.not_quarantined(&[Kind::RolledBack]).next();
         let Some((back, _)) = back else { return self.raised_but_for_some() };
         let because = self.answered.as_ref().map(|failure| format!(". Cause: {failure}")).unwrap_or_default();
         let reason =
@@ -155,6 +144,7 @@ impl Rollout {
 
     /// Whether the rollout has ended and can no longer change.
     pub fn is_final(&self) -> bool {
-        matches!(self.phase(), Phase::Raised | Phase::Aborted | Phase::RolledBack)
+        !self.nodes.any(&[Kind::Leased])
+            && matches!(self.phase(), Phase::Raised | Phase::Aborted | Phase::RolledBack)
     }
 }

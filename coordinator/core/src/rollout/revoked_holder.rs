@@ -67,7 +67,6 @@ impl Rollout {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use liftlock_proto::plan::OnFailure;
 
@@ -109,7 +108,7 @@ mod tests {
     fn revoking_the_certificate_of_a_lease_holder_prevents_automatic_rollbacks() {
         let start = pooled(&["w1@gpu", "w2@gpu", "w3@gpu"], vec![pool("gpu", 2)], 0);
         let mut both = after(&start, &[granted("w1", 1), granted("w2", 2)]);
-        Arc::make_mut(&mut both.plan).policy.on_failure = OnFailure::RollBackNode;
+        both.change_plan(|plan| plan.policy.on_failure = OnFailure::RollBackNode);
         let halted = after(&both, &[dismissed("w1", 1), failed("w2", 2)]);
         assert!(matches!(halted.phase(), Phase::Halted { .. }));
         assert_eq!((due(&halted), halted.answered.as_deref()), (vec![], None));

@@ -5,6 +5,7 @@ use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{OnFailure, PlannedNode, Purpose};
 
+use super::Kind;
 use super::point_of_no_return::{etcd_may_have_new_minor, is_replaced};
 use super::{Intent, NodeState, Phase, Progress, Rollout, TransitionError};
 use crate::lists::counted;
@@ -139,8 +140,9 @@ impl Rollout {
     /// marks all changed nodes.
     pub(super) fn mark_to_roll_back(&mut self, node: Option<&NodeName>) -> Result<(), TransitionError> {
         let mut any = false;
-        let nodes = self.plan.nodes.iter().zip(&mut self.nodes);
-        for (_, state) in nodes.filter(|(planned, _)| node.is_none_or(|node| planned.name == *node)) {
+        let nodes = self.plan.nodes.iter().enumerate();
+        for (position, _) in nodes.filter(|(_, planned)| node.is_none_or(|node| planned.name == *node)) {
+            let Some(state) = self.nodes.get_mut(position) else { continue };
             let (lease, progress) = match state {
                 NodeState::Raised { lease, .. } => (*lease, Progress::default()),
                 NodeState::Failed { lease, progress, earlier, .. } => (*lease, *progress.max(earlier)),
@@ -182,7 +184,7 @@ impl Rollout {
             return;
         }
         let failed: Vec<(NodeName, String)> = self
-            .nodes()
+            .nodes_that_are(&[Kind::Failed])
             .filter_map(|(planned, state)| match state {
                 NodeState::Failed { failure, purpose: Purpose::Raise, .. } => {
                     Some((planned.name.clone(), failure.clone()))

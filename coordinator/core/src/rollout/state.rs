@@ -13,6 +13,7 @@ use super::conduct::Conduct;
 use super::health::Baseline;
 use super::hooks::{Moment, Progress as HookProgress};
 use super::path_progress::PathProgress;
+use super::{IndexedPlan, Kind, NodeStates};
 use crate::cluster::edits::RewrittenFiles;
 
 /// A plan that was applied, with its progress. Its `Phase` is computed from these fields and
@@ -22,11 +23,11 @@ use crate::cluster::edits::RewrittenFiles;
 pub struct Rollout {
     /// The applied plan. It never changes. The rollout is cloned for each event, and the [`Arc`]
     /// keeps cloning cheap even if the plan has thousands of nodes.
-    pub plan: Arc<Plan>,
+    pub plan: Arc<IndexedPlan>,
     /// What the operator wants the rollout to do: run, pause or abort.
     pub intent: Intent,
     /// The state of each node, in the order of `plan.nodes`.
-    pub nodes: Vec<NodeState>,
+    pub nodes: NodeStates,
     /// The time at which the rollout started, in milliseconds since the Unix epoch.
     pub started_at_ms: u64,
     /// The operator who applied the plan.
@@ -57,7 +58,7 @@ pub struct Rollout {
     pub dismissed: BTreeSet<NodeName>,
     /// The progress of the hooks, for each point in the rollout at which hooks are due.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub hooks: BTreeMap<Moment, HookProgress>,
+    pub hooks: Arc<BTreeMap<Moment, HookProgress>>,
     /// `metadata.name` of the `UpgradePlan` document that started the rollout, if the document has
     /// a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -275,19 +276,12 @@ impl NodeState {
 
     /// Whether the node ever had a lease.
     pub(super) fn is_started(&self) -> bool {
-        !matches!(self, Self::Pending | Self::Prepared | Self::Unprepared { .. } | Self::Gone)
+        Kind::STARTED.contains(&Kind::of(self))
     }
 
     /// Whether the rollout may have made changes to the node that are not rolled back.
     pub(super) fn may_be_changed(&self) -> bool {
-        matches!(
-            self,
-            Self::Leased { .. }
-                | Self::Raised { .. }
-                | Self::Failed { .. }
-                | Self::ToRetry { .. }
-                | Self::ToRollBack { .. }
-        )
+        Kind::CHANGED.contains(&Kind::of(self))
     }
 
     /// Returns the index of the furthest step that the node has started, or `None` if this is
@@ -328,7 +322,7 @@ impl Rollout {
     pub fn start(plan: Plan, started_by: String, at_ms: u64) -> Self {
         let nodes = plan.nodes.iter().map(|_| NodeState::Pending).collect();
         Self {
-            plan: Arc::new(plan),
+            plan: Arc::new(plan.into()),
             intent: Intent::Run,
             nodes,
             started_at_ms: at_ms,
@@ -340,7 +334,7 @@ impl Rollout {
             conduct: Conduct::default(),
             quarantined: BTreeMap::new(),
             dismissed: BTreeSet::new(),
-            hooks: BTreeMap::new(),
+            hooks: Arc::default(),
             document: None,
             known_files: Arc::default(),
             baseline: Baseline::default(),
@@ -369,12 +363,34 @@ impl Rollout {
 
     /// Each node of the plan with its state, in the order in which nodes get their leases.
     pub fn nodes(&self) -> impl Iterator<Item = (&PlannedNode, &NodeState)> {
-        self.plan.nodes.iter().zip(&self.nodes)
+        self.plan.nodes.iter().zip(self.nodes.iter())
+    }
+
+    /// Like [`Self::nodes`], but only the nodes whose states are of these kinds. It is quick if there
+    /// are few.
+    pub fn nodes_that_are(
+        &self,
+        kinds: &[Kind],
+    ) -> impl Iterator<Item = (&PlannedNode, &NodeState)> + use<'_> {
+        self.nodes
+            .of_kinds(kinds)
+            .filter_map(|(position, state)| Some((self.plan.nodes.get(position)?, state)))
+    }
+
+    pub(super) fn nodes_of_pool(
+        &self,
+        pool: &str,
+    ) -> impl Iterator<Item = (&PlannedNode, &NodeState)> + use<'_> {
+        self.plan.of_pool(pool).iter().filter_map(|position| self.node_at(*position))
+    }
+
+    fn node_at(&self, position: usize) -> Option<(&PlannedNode, &NodeState)> {
+        self.plan.nodes.get(position).zip(self.nodes.get(position))
     }
 
     /// One node with its state.
     pub fn node(&self, name: &NodeName) -> Option<(&PlannedNode, &NodeState)> {
-        self.nodes().find(|(planned, _)| planned.name == *name)
+        self.node_at(self.plan.position(name)?)
     }
 
     /// The options that operators have added to the drain of this node.
@@ -384,6 +400,6 @@ impl Rollout {
 
     /// The nodes that hold a lease.
     pub fn leased(&self) -> impl Iterator<Item = (&PlannedNode, Lease)> {
-        self.nodes().filter_map(|(planned, state)| Some((planned, state.lease()?)))
+        self.nodes_that_are(&[Kind::Leased]).filter_map(|(planned, state)| Some((planned, state.lease()?)))
     }
 }

@@ -192,7 +192,7 @@ fn cluster_is_rolled_back_from_the_last_node_to_the_first() {
 /// node has failed at `step`.
 fn failed_under(policy: OnFailure, step: &str) -> Rollout {
     let mut start = ready(3);
-    Arc::make_mut(&mut start.plan).policy.on_failure = policy;
+    start.change_plan(|plan| plan.policy.on_failure = policy);
     let began = reached(&start, "n1", 2, step);
     let events =
         [granted("n0", 1), ended("n0", 1, None), granted("n1", 2), began, ended("n1", 2, Some("no disk"))];
@@ -230,9 +230,10 @@ fn failed_automatic_rollback_is_not_repeated() {
 #[test]
 fn control_plane_is_not_rolled_back_after_an_etcd_minor_upgrade() {
     let mut start = ready(3);
-    let plan = Arc::make_mut(&mut start.plan);
-    plan.policy.on_failure = OnFailure::RollBackNode;
-    (plan.from_version, plan.to_version) = ("v1.21.1".parse().unwrap(), "v1.22.0".parse().unwrap());
+    start.change_plan(|plan| {
+        plan.policy.on_failure = OnFailure::RollBackNode;
+        (plan.from_version, plan.to_version) = ("v1.21.1".parse().unwrap(), "v1.22.0".parse().unwrap());
+    });
     let began = reached(&start, "n0", 1, "kubeadm-upgrade-apply");
     let failed = after(&start, &[granted("n0", 1), began, ended("n0", 1, Some("no disk"))]);
     assert_eq!(failed.phase(), Phase::Halted { reason: "n0 failed: no disk".to_owned() });

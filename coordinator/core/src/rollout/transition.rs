@@ -269,7 +269,7 @@ impl Rollout {
     }
 
     pub(super) fn state_mut(&mut self, name: &NodeName) -> Result<&mut NodeState, TransitionError> {
-        let position = self.plan.nodes.iter().position(|planned| planned.name == *name);
+        let position = self.plan.position(name);
         let unknown = self.unknown(name);
         position.and_then(|index| self.nodes.get_mut(index)).ok_or(unknown)
     }

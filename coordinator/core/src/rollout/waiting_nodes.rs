@@ -11,7 +11,7 @@ impl Rollout {
     /// Returns a [`Path`] with a single plan. This plan is a copy of the current plan, and has only
     /// the nodes that are still waiting for a lease.
     pub fn not_started(&self) -> Path {
-        let Plan { id, hash, from_version, to_version, nodes: _, policy, pools } = &*self.plan;
+        let Plan { id, hash, from_version, to_version, nodes: _, policy, pools } = &**self.plan;
         let nodes = self.nodes().filter(|(_, state)| waits(state)).map(|(planned, _)| planned.clone());
         // If a pool's upgrade has already started, omit its canaries and their soak time.
         let has_started = |pool: &PlannedPool| {

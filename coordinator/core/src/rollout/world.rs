@@ -93,3 +93,12 @@ impl World {
         })
     }
 }
+
+impl Rollout {
+    /// Changes the plan, which only tests may do.
+    pub(super) fn change_plan(&mut self, change: impl FnOnce(&mut liftlock_proto::plan::Plan)) {
+        let mut plan = (**self.plan).clone();
+        change(&mut plan);
+        self.plan = std::sync::Arc::new(plan.into());
+    }
+}

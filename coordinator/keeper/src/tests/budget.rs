@@ -47,9 +47,9 @@ pub(super) fn two_at_a_time() -> Workers {
 fn already_unavailable_workers_count_towards_the_max_unavailable_limit() {
     let coordinator = Coordinator::new().with(Keeper::with_gate_recheck);
     let mut agents = workers_are_due(&coordinator, two_at_a_time());
-    report(&agents, &coordinator, |_| {});
+    report(&agents, &coordinator, |node| node.unschedulable = node.name == "w3");
     assert_eq!(agents[3].grants().len(), 1);
-    assert!(agents[4].grants().is_empty(), "no control plane has sent new facts");
+    assert!(agents[4].grants().is_empty(), "w1 has taken the last place");
     let cordoned = |node: &mut v1::ClusterNode| {
         node.unschedulable = node.name == "w3";
         node.ready = node.name != "w1";
@@ -71,6 +71,56 @@ fn already_unavailable_workers_count_towards_the_max_unavailable_limit() {
     assert!(agents[5].grants().is_empty(), "no control plane has sent new facts");
     report(&agents, &coordinator, |_| {});
     assert_eq!(agents[5].grants().len(), 1);
+}
+
+// Invariant: SIZE-4
+#[test]
+fn workers_that_are_due_together_share_one_report() {
+    let coordinator = Coordinator::new().with(Keeper::with_gate_recheck);
+    let mut agents = workers_are_due(&coordinator, two_at_a_time());
+    drop(agents[0].received());
+    report(&agents, &coordinator, |_| {});
+    assert_eq!([3, 4, 5].map(|worker| agents[worker].grants().len()), [1, 1, 0]);
+    assert_eq!(agents[0].received(), []);
+}
+
+// Invariant: HOLD-1, SIZE-4
+#[test]
+fn place_of_a_worker_is_given_away_only_after_a_report_that_follows_its_lease() {
+    let coordinator =
+        Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z")).with(Keeper::with_gate_recheck);
+    let mut agents: Vec<Agent> =
+        NODES.iter().chain(&["w2", "w3", "w4"]).map(|node| coordinator.connect(node)).collect();
+    let report = |agents: &[Agent], broken: &str| {
+        report_nodes(&coordinator, agents, |nodes| {
+            let worker = |name: &str| v1::ClusterNode {
+                name: name.to_owned(),
+                ready: name != broken,
+                ..nodes[3].clone()
+            };
+            let more = ["w2", "w3", "w4"].map(worker);
+            nodes.extend(more);
+        });
+    };
+    report(&agents, "");
+    let policy = Policy { workers: two_at_a_time(), ..Policy::default() };
+    coordinator.apply_path(&coordinator.keeper.plan(TARGET, &policy).unwrap()).unwrap();
+    prepare_all(&coordinator, &agents);
+    for (token, agent) in (1..=4).zip(&agents) {
+        report(&agents, "");
+        agent.ends(&coordinator, token, "");
+    }
+    drop(agents[0].received());
+    agents[4].ends(&coordinator, 5, "");
+    assert_eq!(agents[0].received(), [], "the round after w1 is still under way");
+
+    report(&agents, "w2");
+    assert_eq!([5, 6].map(|worker| agents[worker].grants().len()), [1, 0], "w2 was still at work");
+    report(&agents, "w2");
+    assert_has(&coordinator.reason(), &["w2 is not Ready"]);
+    assert_eq!(agents[6].grants(), []);
+    report(&agents, "");
+    assert_eq!(agents[6].grants().len(), 1);
 }
 
 #[test]

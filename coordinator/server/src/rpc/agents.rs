@@ -1,6 +1,7 @@
 //! The service for agents: enrolment, and a stream that stays open while an agent runs.
 
 use std::convert::Infallible;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -8,12 +9,14 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use liftlock_identity::subject::{Peer, Role};
-use liftlock_keeper::{Keeper, Outbox, SessionId};
+use liftlock_keeper::{Keeper, Outbox, SessionId, Turn};
+use liftlock_proto::limits::{MAX_AGENT_MESSAGE, MAX_NODES};
 use liftlock_proto::name::{NameError, NodeName};
 use liftlock_proto::v1;
 use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::agent_service_server::{AgentService, AgentServiceServer};
-use tokio::sync::mpsc;
+use liftlock_proto::v1::coordinator_message::Message as ToAgent;
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
@@ -22,15 +25,26 @@ use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::caller;
+use super::inbox::Inbox;
 use super::{status, with_keeper};
 
 /// The maximum number of messages that may be queued for an agent. If there are more, the agent
-/// counts as unresponsive.
-const OUTBOX: usize = 64;
+/// counts as unresponsive. A control plane may get a question for every running drain at once.
+const OUTBOX: usize = MAX_NODES + 64;
+
+/// The maximum number of an agent's messages that may wait for the keeper. All reports of a lease fit,
+/// so that a slow disk does not keep the coordinator from reading the renewals behind them.
+const WAITING: u32 = 256;
+
+/// A message counts as one more for each time that it has this many bytes.
+const USUAL_BYTES: usize = 4096;
+
+/// The most enrolments that are handled at once. Each needs a thread.
+const ENROLMENTS: usize = 4;
 
 /// The maximum size of a message from an agent, in bytes. It is large enough for a control plane's
 /// report on thousands of nodes and their pods.
-pub const MAX_MESSAGE: usize = 4 * 1024 * 1024;
+pub const MAX_MESSAGE: usize = MAX_AGENT_MESSAGE;
 
 /// The maximum size of an enrolment request, in bytes. Anyone who can reach the port can send such
 /// a request.
@@ -48,9 +62,11 @@ pub struct AgentsServer {
 }
 
 impl AgentsServer {
-    /// Creates the service.
+    /// Creates the service. Call this within a runtime.
     pub fn new(keeper: Arc<Keeper>) -> Self {
-        let server = AgentServiceServer::new(Agents { keeper });
+        let inbox = Inbox::open(Arc::clone(&keeper));
+        let server =
+            AgentServiceServer::new(Agents { keeper, inbox, enrolments: Semaphore::new(ENROLMENTS) });
         Self {
             enrolment: server.clone().max_decoding_message_size(MAX_ENROLMENT),
             session: server.max_decoding_message_size(MAX_MESSAGE),
@@ -82,6 +98,8 @@ impl Service<http::Request<Body>> for AgentsServer {
 /// Answers the gRPC calls of agents.
 struct Agents {
     keeper: Arc<Keeper>,
+    inbox: Inbox,
+    enrolments: Semaphore,
 }
 
 #[tonic::async_trait]
@@ -90,7 +108,10 @@ impl AgentService for Agents {
         &self,
         request: Request<v1::EnrollRequest>,
     ) -> Result<Response<v1::EnrollResponse>, Status> {
-        let certified = with_keeper(&self.keeper, move |keeper| keeper.enroll(request.get_ref())).await?;
+        let certified = {
+            let _place = self.enrolments.acquire().await;
+            with_keeper(&self.keeper, move |keeper| keeper.enroll(request.get_ref())).await?
+        };
         // The client uses the certificate at once, and TLS refuses a certificate that is not valid
         // yet. So wait until it is valid, but at most one second. `valid_in` exceeds one second
         // only if the clock was set back.
@@ -113,12 +134,16 @@ impl AgentService for Agents {
             .name
             .parse()
             .map_err(|error: NameError| Status::unauthenticated(error.to_string()))?;
-        let (outbox, answers) = mpsc::channel(OUTBOX);
-        let agent_stream =
-            AgentStream { keeper: Arc::clone(&self.keeper), peer, node, incoming: request.into_inner() };
-        tokio::spawn(agent_stream.run(outbox));
+        let (outbox, answers): (Outbox, _) = mpsc::channel(OUTBOX);
+        let agent_stream = AgentStream {
+            keeper: Arc::clone(&self.keeper),
+            inbox: self.inbox.clone(),
+            node,
+            incoming: request.into_inner(),
+        };
+        tokio::spawn(agent_stream.run(peer, outbox));
         let answers = ReceiverStream::new(answers)
-            .map(|answer| answer.map(|message| v1::CoordinatorMessage { message: Some(message) }));
+            .map(|answer| answer.map(|message| v1::CoordinatorMessage { message: Some(*message) }));
         Ok(Response::new(Box::pin(answers)))
     }
 }
@@ -126,24 +151,31 @@ impl AgentService for Agents {
 /// The gRPC stream of one agent, from the agent's first message (`Hello`) until the stream ends.
 struct AgentStream {
     keeper: Arc<Keeper>,
-    peer: Peer,
+    inbox: Inbox,
     node: NodeName,
     incoming: Streaming<v1::AgentMessage>,
 }
 
 impl AgentStream {
-    async fn run(mut self, outbox: Outbox) {
-        let ended = tokio::select! {
-            ended = self.listen(&outbox) => ended,
-            () = outbox.closed() => Ok(()),
+    async fn run(mut self, peer: Peer, outbox: Outbox) {
+        let session = match self.open(peer, outbox.clone()).await {
+            Ok(session) => session,
+            Err(why) => return end(&self.node, &outbox.downgrade(), why),
         };
-        if let Err(why) = ended {
-            tracing::info!(why = why.message(), "ended the session of the agent on {}", self.node);
-            let _ = outbox.try_send(Err(why));
-        }
+        let answers = outbox.downgrade();
+        drop(outbox);
+        let ended = self.listen(session, &answers).await;
+        let node = self.node;
+        let close = move |turn: &mut Turn<'_>| {
+            if let Err(why) = ended {
+                end(&node, &answers, why);
+            }
+            turn.close_session(&node, session);
+        };
+        self.inbox.put(close).await;
     }
 
-    async fn listen(&mut self, outbox: &Outbox) -> Result<(), Status> {
+    async fn open(&mut self, peer: Peer, outbox: Outbox) -> Result<SessionId, Status> {
         let first = timeout(HELLO_WITHIN, self.next()).await.map_err(|_| {
             Status::deadline_exceeded(format!(
                 "the agent connected, but did not send its opening message (Hello) within {} s",
@@ -156,26 +188,56 @@ impl AgentStream {
                  the same version of Liftlock on the node and on the coordinator",
             ));
         };
-        let (peer, node, answers) = (self.peer.clone(), self.node.clone(), outbox.clone());
-        let session = with_keeper(&self.keeper, move |keeper| {
-            // The certificate may have been revoked while the stream waited for the `Hello`.
-            keeper.check_peer(&peer)?;
-            keeper.open_session(&node, Some(peer), hello, answers)
-        })
-        .await?;
-        let _open = OpenSession { keeper: Arc::clone(&self.keeper), node: self.node.clone(), session };
-        // Check again, because the certificate may have been revoked since the first check. A
-        // revocation ends only open sessions, and this session was not open yet.
-        self.keeper.check_peer(&self.peer).map_err(|error| status(&error))?;
+        let (node, (opened, session)) = (self.node.clone(), oneshot::channel());
+        self.inbox
+            .put(move |turn| drop(opened.send(turn.open_session(&node, Some(peer), hello, outbox))))
+            .await;
+        session.await.map_err(|_| internal_error())?.map_err(|error| status(&error))
+    }
+
+    /// Reads the agent's messages until the stream or the session ends. Answers heartbeats at once,
+    /// and queues all other messages.
+    async fn listen(&mut self, session: SessionId, answers: &Answers) -> Result<(), Status> {
+        let room = Arc::new(Semaphore::new(WAITING as usize));
         while let Some(message) = self.next().await? {
-            let node = self.node.clone();
-            if !with_keeper(&self.keeper, move |keeper| keeper.handle_message(&node, session, message))
-                .await?
-            {
-                break;
+            if !self.needs_turn(&message, answers)? {
+                continue;
             }
+            let size = u32::try_from(1 + message.encoded_len() / USUAL_BYTES).unwrap_or(u32::MAX);
+            let place = Arc::clone(&room).acquire_many_owned(size.min(WAITING / 3)).await;
+            let (node, answers) = (self.node.clone(), answers.clone());
+            let handle = move |turn: &mut Turn<'_>| {
+                // After a panic the session ends too, so that the agent sends its reports again.
+                let handled = catch_unwind(AssertUnwindSafe(|| turn.handle_message(&node, session, message)));
+                if let Err(why) = handled
+                    .map_err(|_| internal_error())
+                    .and_then(|handled| handled.map_err(|error| status(&error)))
+                {
+                    end(&node, &answers, why);
+                    turn.close_session(&node, session);
+                }
+                drop(place);
+            };
+            self.inbox.put(handle).await;
         }
         Ok(())
+    }
+
+    /// Handles a heartbeat or a line of output. Returns true for every other message, and for a
+    /// renewal that the keeper must refuse.
+    fn needs_turn(&self, message: &FromAgent, answers: &Answers) -> Result<bool, Status> {
+        let outbox = answers.upgrade().ok_or_else(|| Status::aborted("the session has ended"))?;
+        match message {
+            FromAgent::OutputLine(line) => {
+                self.keeper.show_output(&self.node, line);
+                Ok(false)
+            }
+            FromAgent::RenewLease(renewal) => {
+                let renewed = self.keeper.renew(&self.node, renewal).map_err(|error| status(&error))?;
+                Ok(renewed.is_none_or(|renewed| outbox.try_send(Ok(Box::new(renewed))).is_err()))
+            }
+            _ => Ok(true),
+        }
     }
 
     /// Receives the agent's next message. Fails if the node in the message is not the node in the
@@ -201,16 +263,20 @@ impl AgentStream {
     }
 }
 
-/// A guard that closes an agent's session when the gRPC stream ends for any reason.
-struct OpenSession {
-    keeper: Arc<Keeper>,
-    node: NodeName,
-    session: SessionId,
+/// The way to an agent, for as long as the keeper keeps its session. Then the stream ends.
+type Answers = mpsc::WeakSender<Result<Box<ToAgent>, Status>>;
+
+/// Tells an agent why its session ends, unless it has ended already.
+fn end(node: &NodeName, answers: &Answers, why: Status) {
+    if let Some(outbox) = answers.upgrade() {
+        tracing::info!(why = why.message(), "ended the session of the agent on {node}");
+        let _ = outbox.try_send(Err(why));
+    }
 }
 
-impl Drop for OpenSession {
-    fn drop(&mut self) {
-        let (keeper, node, session) = (Arc::clone(&self.keeper), self.node.clone(), self.session);
-        tokio::task::spawn_blocking(move || keeper.close_session(&node, session));
-    }
+fn internal_error() -> Status {
+    Status::internal(
+        "the session ended because of an internal error in the coordinator. Hint: Report this error with \
+         the output of `journalctl -u liftlock`",
+    )
 }

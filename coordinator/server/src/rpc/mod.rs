@@ -10,8 +10,10 @@ use tonic::{Code, Status};
 
 pub mod access;
 pub mod agents;
+mod inbox;
 pub mod operators;
 mod store;
+mod watch;
 
 /// Runs the closure `call` on a thread that may block, because the keeper may wait for the disk.
 /// The closure runs to its end even if the client disconnects. If the closure panics, only this

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use liftlock_core::history::HistoryRecord;
 use liftlock_core::messages;
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::path::Path;
@@ -18,7 +19,7 @@ use liftlock_keeper::addons::refused;
 use liftlock_keeper::{Keeper, KeeperError, Order, right_for};
 use liftlock_proto::convert::is_default;
 use liftlock_proto::message;
-use liftlock_proto::name::{NodeName, PlanId};
+use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};
 use liftlock_proto::printable;
 use liftlock_proto::v1;
@@ -28,13 +29,11 @@ use liftlock_proto::v1::operator_service_server::OperatorService;
 use liftlock_proto::v1::preview_request::Order as Previewed;
 use liftlock_trust::join_token::JoinToken;
 use prost::Message;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::access::{caller, operator, recheck};
-use super::{status, store, with_keeper};
+use super::{status, store, watch, with_keeper};
 use crate::notify::Notifier;
 use crate::page::Site;
 
@@ -48,10 +47,6 @@ const ANSWER_LIMIT: Duration = Duration::from_mins(5);
 /// How long an agent may take to download packages and images, and to rehearse an upgrade.
 const REHEARSAL_LIMIT: Duration = Duration::from_hours(1);
 
-/// The minimum time between two updates for a client that watches a rollout. A command can print a
-/// thousand lines a second, which would otherwise flood the client.
-const WATCH_PAUSE: Duration = Duration::from_millis(100);
-
 /// The maximum size of a message from an operator, in bytes. One message must hold all plans of an
 /// upgrade path. Each plan can list the steps of thousands of nodes.
 pub const MAX_MESSAGE: usize = 64 * 1024 * 1024;
@@ -59,6 +54,9 @@ pub const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// The maximum size of the history in one answer, in bytes. Most gRPC clients accept messages of up
 /// to 4 MiB.
 const HISTORY_BYTES: usize = 3 * 1024 * 1024;
+
+/// No event of the history needs fewer bytes.
+const SMALLEST_EVENT: usize = 48;
 
 /// The most characters in the reason for a pause.
 const LONGEST_REASON: usize = 200;
@@ -272,7 +270,7 @@ impl OperatorService for Operators {
 
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Rollout>, Status> {
         caller(&self.keeper, &request, READERS)?;
-        let v1::GetRequest { plan_id, run } = request.into_inner();
+        let v1::GetRequest { plan_id, run, .. } = request.into_inner();
         let id = optional(&plan_id)?;
         let rollout = with_keeper(&self.keeper, move |keeper| match &id {
             Some(id) if run > 0 => keeper.run_of(id, run),
@@ -285,27 +283,12 @@ impl OperatorService for Operators {
 
     async fn watch(&self, request: Request<v1::GetRequest>) -> Result<Response<Self::WatchStream>, Status> {
         caller(&self.keeper, &request, READERS)?;
-        let id = optional(&request.into_inner().plan_id)?;
-        let mut changes = self.keeper.changes();
-        changes.mark_changed();
-        let keeper = Arc::clone(&self.keeper);
-        let (sender, rollouts) = mpsc::channel(1);
-        tokio::spawn(async move {
-            let watch = async {
-                let mut watched = Watched { id, last: None };
-                while changes.changed().await.is_ok() {
-                    if watched.send_changes(&keeper, &sender).await.is_none() {
-                        return;
-                    }
-                    tokio::time::sleep(WATCH_PAUSE).await;
-                }
-            };
-            tokio::select! {
-                () = watch => {}
-                () = sender.closed() => {}
-            }
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(rollouts))))
+        let v1::GetRequest { plan_id, changes_only, .. } = request.into_inner();
+        Ok(Response::new(Box::pin(watch::updates(
+            Arc::clone(&self.keeper),
+            optional(&plan_id)?,
+            changes_only,
+        ))))
     }
 
     async fn pause(&self, request: Request<v1::PauseRequest>) -> Result<Response<v1::Rollout>, Status> {
@@ -489,13 +472,14 @@ impl OperatorService for Operators {
         caller(&self.keeper, &request, READERS)?;
         let v1::HistoryRequest { plan_id, node, newest } = request.into_inner();
         let (id, node) = (optional(&plan_id)?, optional::<NodeName>(&node)?);
-        let mut history = with_keeper(&self.keeper, move |keeper| Ok(keeper.history(id.as_ref()))).await?;
-        history.retain(|(_, record)| node.is_none() || record.node == node);
-        let older = match usize::try_from(newest) {
-            Ok(newest @ 1..) => history.len().saturating_sub(newest),
-            _ => 0,
+        let most = usize::try_from(newest).ok().filter(|newest| *newest > 0).unwrap_or(usize::MAX);
+        let wanted = move |record: &HistoryRecord| {
+            (id.is_none() || record.plan == id) && (node.is_none() || record.node == node)
         };
-        let history = history.into_iter().skip(older);
+        let read = move |keeper: &Keeper| {
+            Ok(keeper.newest_history(most.min(HISTORY_BYTES / SMALLEST_EVENT), wanted))
+        };
+        let history = with_keeper(&self.keeper, read).await?.into_iter();
         let events = history.map(|(sequence, record)| messages::history_event(sequence, record)).collect();
         let events = newest_within(HISTORY_BYTES, events);
         Ok(Response::new(v1::HistoryResponse { events }))
@@ -627,59 +611,6 @@ fn starts_work(asked: &Kind) -> bool {
         | Kind::Invite(_)
         | Kind::UpgradeAgent(_) => true,
     }
-}
-
-/// The state of one client's watch on a rollout. It includes the last update sent to the client.
-struct Watched {
-    /// The id of the plan whose rollout the client watches. `None` until the newest rollout is
-    /// known. In an upgrade over several minor versions, the id changes whenever the next stop
-    /// begins.
-    id: Option<PlanId>,
-    last: Option<v1::Rollout>,
-}
-
-impl Watched {
-    /// Sends the rollout's state to the client if the state has changed. If the rollout is complete
-    /// and the upgrade path has another stop, also sends the state of that stop's rollout. Returns
-    /// `None` if the client will get no more updates.
-    async fn send_changes(
-        &mut self,
-        keeper: &Arc<Keeper>,
-        to: &mpsc::Sender<Result<v1::Rollout, Status>>,
-    ) -> Option<()> {
-        loop {
-            if keeper.stopping() {
-                let _ = to.send(Err(Status::unavailable("the coordinator is stopping"))).await;
-                return None;
-            }
-            let id = self.id.clone();
-            let rollout = match with_keeper(keeper, move |keeper| keeper.rollout(id.as_ref())).await {
-                Ok(rollout) => rollout,
-                Err(status) => {
-                    let _ = to.send(Err(status)).await;
-                    return None;
-                }
-            };
-            if self.last.as_ref() == Some(&rollout) {
-                return Some(());
-            }
-            self.id = rollout.plan.as_ref().and_then(|plan| plan.id.parse().ok());
-            self.last = Some(rollout.clone());
-            let (ended, next) = (rollout.ended_at_ms != 0, next_plan_id(&rollout));
-            to.send(Ok(rollout)).await.ok()?;
-            match next {
-                Some(next) => self.id = Some(next),
-                None => return (!ended).then_some(()),
-            }
-        }
-    }
-}
-
-/// The id of the next plan in the upgrade. `None` if there is no next plan, or if this rollout has
-/// not completed successfully.
-fn next_plan_id(rollout: &v1::Rollout) -> Option<PlanId> {
-    let reached = rollout.phase() == v1::RolloutPhase::Raised;
-    rollout.onward.first().filter(|_| reached)?.plan_id.parse().ok()
 }
 
 /// Asks every connected agent for new facts. Fails if an agent does not answer.

@@ -20,7 +20,8 @@ use liftlock_identity::subject::Peer;
 use liftlock_keeper::Keeper;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Sleep, sleep};
+use tokio::sync::Notify;
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tokio_stream::Stream;
 use tonic::service::Interceptor;
 use tonic::transport::server::{Connected, TcpConnectInfo};
@@ -35,6 +36,10 @@ const AUTHENTICATE_WITHIN: Duration = Duration::from_secs(20);
 /// The maximum number of connections whose client has not authenticated yet. Agents and operators
 /// authenticate as soon as they are connected.
 const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 256;
+
+/// While a client has authenticated within this time, a full table of strangers is taken for agents
+/// that all connect at once. New connections then wait, instead of displacing unfinished handshakes.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The maximum number of gRPC calls that an unauthenticated client may make on one connection. An
 /// enrolment needs one call.
@@ -63,6 +68,10 @@ struct Open {
     last_number: u64,
     /// True if a warning about too many connections was logged.
     crowded: bool,
+    /// When a client last authenticated, or when the first of the present strangers came.
+    progress_at: Option<Instant>,
+    /// Notified when a stranger has authenticated or left.
+    room: Arc<Notify>,
 }
 
 struct Connection {
@@ -87,6 +96,7 @@ impl Connections {
     }
 
     async fn next(&self, listener: &TcpListener) -> ClientStream {
+        self.wait_for_room().await;
         let mut logged = false;
         loop {
             match listener.accept().await {
@@ -107,6 +117,19 @@ impl Connections {
         }
     }
 
+    async fn wait_for_room(&self) {
+        let room = Arc::clone(&self.open().room);
+        let deadline = || {
+            let open = self.open();
+            open.progress_at
+                .filter(|_| open.strangers.len() >= MAX_UNAUTHENTICATED_CONNECTIONS)
+                .map(|at| at + PROGRESS_WITHIN)
+        };
+        while let Some(deadline) = deadline().filter(|deadline| *deadline > Instant::now()) {
+            let _ = timeout_at(deadline, room.notified()).await;
+        }
+    }
+
     fn admit(&self, stream: TcpStream, address: SocketAddr) -> ClientStream {
         let connection = Arc::new(Connection {
             address,
@@ -117,6 +140,9 @@ impl Connections {
         let mut open = self.open();
         open.last_number += 1;
         let number = open.last_number;
+        if open.strangers.is_empty() {
+            open.progress_at = Some(Instant::now());
+        }
         open.strangers.insert(number, Arc::clone(&connection));
         let crowded = open.strangers.len() > MAX_UNAUTHENTICATED_CONNECTIONS;
         if crowded {
@@ -183,6 +209,8 @@ impl Connections {
 impl Open {
     fn take_unauthenticated(&mut self, address: SocketAddr) -> Option<(u64, Arc<Connection>)> {
         let (&number, _) = self.strangers.iter().find(|(_, stranger)| stranger.address == address)?;
+        self.progress_at = Some(Instant::now());
+        self.room.notify_one();
         self.strangers.remove_entry(&number)
     }
 
@@ -266,6 +294,7 @@ impl Drop for ClientStream {
         let mut open = self.connections.open();
         open.strangers.remove(&self.number);
         open.certified.remove(&self.number);
+        open.room.notify_one();
     }
 }
 
@@ -349,6 +378,22 @@ mod tests {
         assert_eq!(oldest.kind(), io::ErrorKind::ConnectionAborted);
         assert!(!guests[1].0.connection.closed.load(Ordering::Acquire));
         assert_eq!(connections.open().strangers.len(), MAX_UNAUTHENTICATED_CONNECTIONS);
+    }
+
+    #[tokio::test]
+    async fn new_connection_waits_while_the_others_authenticate() {
+        let ((listener, address), connections, mut guests) =
+            (listener().await, Connections::default(), Vec::new());
+        for _ in 0..MAX_UNAUTHENTICATED_CONNECTIONS {
+            let _outside = TcpStream::connect(address).await.unwrap();
+            guests.push(connections.next(&listener).await);
+        }
+        tokio::time::pause();
+        connections.open().progress_at = Some(Instant::now());
+        let mut room = std::pin::pin!(connections.wait_for_room());
+        assert!(futures::poll!(&mut room).is_pending());
+        connections.signed_in(guests[7].connection.address);
+        assert!(futures::poll!(&mut room).is_ready());
     }
 
     // Invariant: ACCESS-7

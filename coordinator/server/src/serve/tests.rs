@@ -123,12 +123,12 @@ fn cluster() -> v1::ClusterFacts {
 fn speak(
     keeper: &Keeper,
     agents: &[(NodeName, SessionId)],
-    mut heard: mpsc::Receiver<Result<ToAgent, Status>>,
+    mut heard: mpsc::Receiver<Result<Box<ToAgent>, Status>>,
 ) {
     let cluster = cluster();
     let mut answers = 0;
     while let Some(Ok(message)) = heard.blocking_recv() {
-        match message {
+        match *message {
             ToAgent::FactsRequest(asked) if asked.number > answers => {
                 answers = asked.number;
                 for (number, (node, session)) in agents.iter().enumerate() {
@@ -201,10 +201,6 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     assert_eq!(applied.nodes.len(), NODES);
     let fetched = client.get(v1::GetRequest::default()).await.unwrap().into_inner();
     assert_eq!(fetched.nodes.len(), NODES);
-    // The message size limit is lower for agents than for operators. A control plane's facts must
-    // use less than half of the agents' limit, even with an extra 256 KiB for node labels.
-    let report = facts(0, &cluster()).encoded_len() + 256 * 1024;
-    assert!(report < agents::MAX_MESSAGE / 2);
 
     served.stop.send(()).unwrap();
     served.ended.await.unwrap().unwrap();

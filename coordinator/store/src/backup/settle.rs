@@ -112,7 +112,7 @@ mod tests {
         let store = Arc::new(MemoryStore::default());
         let mut rollout =
             Rollout::start(plan(vec![planned("w1", Role::Worker, Vec::new())]), "alice".to_owned(), 1);
-        rollout.nodes = vec![state];
+        rollout.nodes = vec![state].into();
         let change =
             Change { fence: Some(FencingToken(7)), rollouts: [(1, rollout)].into(), ..Change::default() };
         Saved::load(&store).unwrap().commit(&store, change).unwrap();

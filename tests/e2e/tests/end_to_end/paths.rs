@@ -62,7 +62,12 @@ async fn upgrade_continues_if_the_coordinator_crashes_between_two_stops() {
     // A client that watches the rollout of the first stop also gets the progress of all later
     // stops.
     let mut operator = fleet.operator().await.unwrap();
-    let mut stream = operator.client.watch(GetRequest { plan_id, run: 0 }).await.unwrap().into_inner();
+    let mut stream = operator
+        .client
+        .watch(GetRequest { plan_id, run: 0, changes_only: false })
+        .await
+        .unwrap()
+        .into_inner();
     let mut seen = Vec::new();
     let watched = tokio::time::timeout(LIMIT, async {
         while let Some(rollout) = stream.message().await.unwrap() {

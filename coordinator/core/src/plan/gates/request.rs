@@ -27,6 +27,8 @@ gates! {
         "every connected agent reports the state of its node in time";
     CATALOGUE_UNREAD = "catalogue-unread", Never,
         "the version catalogue can be read, if one is configured";
+    CLUSTER_SIZE = "cluster-size", Never,
+        "the cluster has at most 6,000 Nodes";
     SKIPPED_MINOR = "skipped-minor", Never,
         "no plan skips a minor version";
     UNKNOWN_CONSENT = "unknown-consent", Never,

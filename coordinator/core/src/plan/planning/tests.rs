@@ -113,7 +113,7 @@ fn windows_worker_is_left_out_of_the_plan() {
     let mut report = report(3, 2);
     report.node_mut("w2").agent = None;
     let labels = [("kubernetes.io/os".to_owned(), "windows".to_owned())];
-    report.object_mut("w2").labels = Some(labels.into());
+    report.object_mut("w2").labels = Some(std::sync::Arc::new(labels.into()));
     assert_eq!(refused(&report, TO), [DRAIN_ONLY_NODE], "pods of w1 cannot run on Windows");
     let plan = make_plan(&report, TO, &accepting(&[DRAIN_ONLY_NODE])).unwrap();
     assert_eq!(order(&plan), ["cp1", "cp2", "cp3", "w1"]);
@@ -284,7 +284,7 @@ fn pool_overrides_the_global_setting_for_blocked_drains() {
     let mut report = report(1, 4);
     for worker in ["w1", "w2", "w3"] {
         let labels = BTreeMap::from([("kind".to_owned(), "gpu".to_owned())]);
-        report.object_mut(worker).labels = Some(labels);
+        report.object_mut(worker).labels = Some(labels.into());
     }
     report.object_mut("w1").on_blocked = Some("pause".to_owned());
     let gpu = Pool {

@@ -12,7 +12,8 @@ fn place(report: &mut ClusterReport, node: &str, labels: &[&str], zone: Option<&
     let object = report.object_mut(node);
     object.zone = zone.map(str::to_owned);
     let labels = labels.iter().map(|label| label.split_once('=').unwrap());
-    object.labels = Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
+    object.labels =
+        Some(std::sync::Arc::new(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()));
 }
 
 /// Three control planes and the workers w1 to w4, of which w2 and w4 have GPUs.

@@ -1,5 +1,3 @@
-use std::sync::Arc;
-
 use liftlock_proto::plan::OnFailure;
 use proptest::prelude::*;
 
@@ -247,7 +245,7 @@ fn zone_with_a_recovered_lease_is_upgraded_first() {
 #[test]
 fn automatic_rollback_waits_until_every_lease_has_ended() {
     let mut start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0);
-    Arc::make_mut(&mut start.plan).policy.on_failure = OnFailure::RollBackNode;
+    start.change_plan(|plan| plan.policy.on_failure = OnFailure::RollBackNode);
     let halted = after(&start, &[granted("w1", 1), granted("w2", 2), failed("w1", 1)]);
     assert!(matches!(halted.phase(), Phase::Halted { .. }));
     let answered = after(&halted, &[ended("w2", 2, None)]);
@@ -307,8 +305,8 @@ proptest! {
             });
             let Some(pool) = rollout.pool(planned) else { continue };
             prop_assert!(!control_planes_left, "{planned:?} before a control plane");
-            let away = rollout.unavailable_in_pool(planned).len();
-            let had_been_away = before.unavailable_in_pool(planned).contains(node);
+            let away = rollout.unavailable_in_pool(planned).count();
+            let had_been_away = before.unavailable_in_pool(planned).any(|away| away == node);
             prop_assert!(had_been_away || away <= pool.max_unavailable.unwrap() as usize, "{away} are unavailable");
             let fresh = matches!(before.node(node), Some((_, NodeState::Prepared)));
             if fresh && !rollout.is_canary(planned) {

@@ -41,7 +41,7 @@ impl World {
         for _ in 0..200 {
             let before = self.rollout.clone();
             while self.apply(RandomEvent::Granted).is_some() {}
-            for index in 0..self.rollout.nodes.len() {
+            for index in 0..self.rollout.plan.nodes.len() {
                 self.apply(RandomEvent::Ended(index, false));
                 if self.rollout.nodes[index] == NodeState::Pending {
                     self.apply(RandomEvent::Prepared(index, false));
@@ -93,7 +93,7 @@ proptest! {
         ];
         let failure_budget = if policy == OnFailure::Halt { failure_budget } else { 0 };
         let mut start = pooled(&NODES, pools, failure_budget);
-        Arc::make_mut(&mut start.plan).policy.on_failure = policy;
+        start.change_plan(|plan| plan.policy.on_failure = policy);
         let mut world = World { rollout: start, now_ms: 1 };
         for happens in happened {
             world.apply(happens);

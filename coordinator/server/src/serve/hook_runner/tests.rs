@@ -15,7 +15,7 @@ fn order(target: Target, moment: Moment, timeout_seconds: u32) -> HookOrder {
         rollout: 1,
         id: "test".to_owned(),
         call,
-        plan: liftlock_testing::plan(Vec::new()),
+        plan: Arc::new(liftlock_testing::plan(Vec::new()).into()),
         outcome: None,
     }
 }
@@ -257,7 +257,7 @@ fn environment_variable_tells_a_hook_that_the_node_is_leaving_the_cluster() {
     };
     assert_eq!(of(&order), None);
     let leaves = vec![Step::KubeadmReset { role: Role::Worker }];
-    order.plan.nodes.push(planned("w1", Role::Worker, leaves));
+    order.plan = Arc::new(liftlock_testing::plan(vec![planned("w1", Role::Worker, leaves)]).into());
     assert_eq!(of(&order).as_deref(), Some("leave"));
     order.call.moment = Moment::BeforePlan;
     assert_eq!(of(&order), None);

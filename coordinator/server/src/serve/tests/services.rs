@@ -267,7 +267,10 @@ async fn invalid_requests_are_refused_with_the_right_status_code() {
         operator.make_plan(version).await.unwrap_err(),
         operator.apply(v1::ApplyRequest::default()).await.unwrap_err(),
         operator.apply(plan).await.unwrap_err(),
-        operator.get(v1::GetRequest { plan_id: "no-plan".into(), run: 0 }).await.unwrap_err(),
+        operator
+            .get(v1::GetRequest { plan_id: "no-plan".into(), run: 0, changes_only: false })
+            .await
+            .unwrap_err(),
         operator.retry(v1::RetryRequest { node: "..".into(), drain: None }).await.unwrap_err(),
         operator.create_token(token_for(v1::Subject::Node, "../x")).await.unwrap_err(),
     ];
@@ -275,7 +278,10 @@ async fn invalid_requests_are_refused_with_the_right_status_code() {
     let unknown = v1::RevokeTokenRequest { id: "00000000".into(), ..v1::RevokeTokenRequest::default() };
     let missing = [
         operator.get(v1::GetRequest::default()).await.unwrap_err(),
-        operator.get(v1::GetRequest { plan_id: "p-0123456789ab".into(), run: 0 }).await.unwrap_err(),
+        operator
+            .get(v1::GetRequest { plan_id: "p-0123456789ab".into(), run: 0, changes_only: false })
+            .await
+            .unwrap_err(),
         operator.pause(v1::PauseRequest::default()).await.unwrap_err(),
         operator.revoke_token(unknown).await.unwrap_err(),
         operator.watch(v1::GetRequest::default()).await.unwrap().into_inner().message().await.unwrap_err(),
@@ -335,10 +341,14 @@ async fn agent_can_renew_its_certificate_over_its_existing_connection() {
 }
 
 /// The test starts to upgrade a cluster with one control plane. After the first lease is granted,
-/// the test restarts the coordinator.
-#[tokio::test]
-async fn lease_survives_a_restart_of_the_coordinator() {
-    let served = Served::start().await;
+/// the test stalls the coordinator, and then restarts it.
+// Invariant: SIZE-5
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn lease_survives_a_stall_and_a_restart_of_the_coordinator() {
+    let folder = tempfile::tempdir().unwrap();
+    let coordinator = open(folder.path()).await;
+    let keeper = Arc::clone(&coordinator.keeper);
+    let served = Served::serve(coordinator, folder);
     let cp1 = served.identity(v1::Subject::Node, "cp1").await;
     let mut agent = served.session(&cp1, hello("cp1")).await.unwrap();
     // Wait until the keeper knows the agent. Before that, a plan would be made without the agent's
@@ -378,6 +388,7 @@ async fn lease_survives_a_restart_of_the_coordinator() {
     };
     assert_eq!(seen.phase(), v1::RolloutPhase::Running);
     assert!(seen.nodes[0].connected);
+    renews_during_a_stall(keeper, &mut agent).await;
 
     served.stop.send(()).unwrap();
     assert_code(Code::Unavailable, [end(&mut agent.heard).await, end(&mut watch).await]);
@@ -394,6 +405,29 @@ async fn lease_survives_a_restart_of_the_coordinator() {
     };
     let mut agent = served.session(&cp1, agent_message("cp1", FromAgent::Hello(back))).await.unwrap();
     assert_eq!(granted(&mut agent).await, grant);
+}
+
+/// Holds the keeper's state, as a commit on a hanging disk does. A report of the agent and a task on
+/// the runtime's only thread wait for the state, and still lease 1 is renewed.
+async fn renews_during_a_stall(keeper: Arc<Keeper>, agent: &mut Agent) {
+    let ((stalls, stalled), (release, released)) = (oneshot::channel(), std::sync::mpsc::channel::<()>());
+    let holder = Arc::clone(&keeper);
+    let stall = tokio::task::spawn_blocking(move || {
+        holder.turn(|_| {
+            stalls.send(()).unwrap();
+            released.recv_timeout(Duration::from_mins(1))
+        })
+    });
+    stalled.await.unwrap();
+    let (asks, asked) = oneshot::channel();
+    let waiting = tokio::spawn(async move { (asks.send(()), keeper.cluster_name()) });
+    asked.await.unwrap();
+    agent.say("cp1", FromAgent::Remark(v1::Remark::default())).await;
+    agent.say("cp1", FromAgent::RenewLease(v1::RenewLease { fencing_token: 1, ..Default::default() })).await;
+    assert!(matches!(heard(agent).await, ToAgent::LeaseRenewed(_)));
+    assert!(!stall.is_finished() && !waiting.is_finished());
+    release.send(()).unwrap();
+    tokio::try_join!(stall, waiting).unwrap().0.unwrap();
 }
 
 /// Returns the next message to cp1's agent that is not `MarkNodes`. Acknowledges each `MarkNodes`
