@@ -45,41 +45,7 @@ impl Binaries {
         if own.file_name() == Some(PLAYGROUND) {
             return Self::installed(own);
         }
-        // Find the build folder, such as target/debug. `own` is the path of the running program,
-        // such as target/debug/deps/end_to_end-0123456789abcdef or target/debug/demo.
-        let folder = own.ancestors().skip(1).find(|folder| folder.file_name() != Some("deps"));
-        let folder = folder.context("the path of this program has no folder")?;
-        if let Some(given) = env::var_os(FOLDER_VARIABLE) {
-            let given = Utf8PathBuf::try_from(std::path::PathBuf::from(given))?;
-            return Self::in_folder(&given);
-        }
-        if let Some(cargo) = env::var_os("CARGO") {
-            let mut build = Command::new(cargo);
-            build.args(["build", "--workspace"]).current_dir(env!("CARGO_MANIFEST_DIR"));
-            build.args(
-                ["liftlock", "liftlock-agent", "standin", PLAYGROUND].map(|name| format!("--bin={name}")),
-            );
-            // cargo names the folder after the profile, except for the profile `dev`.
-            if let Some(profile) = folder.file_name().filter(|name| *name != "debug") {
-                build.args(["--profile", profile]);
-            }
-            // Remove the environment variables that cargo sets for the tests of this package. Some
-            // build scripts, such as the one of the crate `ring`, read these variables. If the
-            // variables stayed set, cargo would run these scripts again and rebuild half of all
-            // crates.
-            for (name, _) in env::vars_os() {
-                if name.to_str().is_some_and(|name| PACKAGE_VARIABLES.iter().any(|of| name.starts_with(of))) {
-                    build.env_remove(name);
-                }
-            }
-            let status = build.status().context("cannot run cargo build")?;
-            ensure!(
-                status.success(),
-                "the programs cannot be built: `cargo build --workspace --bins` ended with {status}. Fix what it \
-                 reports, then try again"
-            );
-        }
-        Self::in_folder(folder)
+        Self::in_folder(&build(&["liftlock", "liftlock-agent", "standin", PLAYGROUND])?)
     }
 
     /// Finds the installed `liftlock` and `liftlock-agent`. They must be in the same folder as the
@@ -105,4 +71,42 @@ impl Binaries {
             standin: binary("standin")?,
         })
     }
+}
+
+/// Returns the folder with these programs. Builds them first if cargo has started this process.
+pub fn build(programs: &[&str]) -> Result<Utf8PathBuf> {
+    let own = Utf8PathBuf::try_from(env::current_exe()?)?;
+    // Find the build folder, such as target/debug. `own` is the path of the running program,
+    // such as target/debug/deps/end_to_end-0123456789abcdef or target/debug/demo.
+    let folder = own.ancestors().skip(1).find(|folder| folder.file_name() != Some("deps"));
+    let folder = folder.context("the path of this program has no folder")?;
+    if let Some(given) = env::var_os(FOLDER_VARIABLE) {
+        let given = Utf8PathBuf::try_from(std::path::PathBuf::from(given))?;
+        return Ok(given);
+    }
+    if let Some(cargo) = env::var_os("CARGO") {
+        let mut build = Command::new(cargo);
+        build.args(["build", "--workspace"]).current_dir(env!("CARGO_MANIFEST_DIR"));
+        build.args(programs.iter().map(|name| format!("--bin={name}")));
+        // cargo names the folder after the profile, except for the profile `dev`.
+        if let Some(profile) = folder.file_name().filter(|name| *name != "debug") {
+            build.args(["--profile", profile]);
+        }
+        // Remove the environment variables that cargo sets for the tests of this package. Some
+        // build scripts, such as the one of the crate `ring`, read these variables. If the
+        // variables stayed set, cargo would run these scripts again and rebuild half of all
+        // crates.
+        for (name, _) in env::vars_os() {
+            if name.to_str().is_some_and(|name| PACKAGE_VARIABLES.iter().any(|of| name.starts_with(of))) {
+                build.env_remove(name);
+            }
+        }
+        let status = build.status().context("cannot run cargo build")?;
+        ensure!(
+            status.success(),
+            "the programs cannot be built: `cargo build --workspace --bins` ended with {status}. Fix what it \
+                 reports, then try again"
+        );
+    }
+    Ok(folder.to_owned())
 }
