@@ -25,7 +25,6 @@ use liftlock_proto::workload::{
 use secrecy::ExposeSecret;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 mod access;
@@ -41,6 +40,7 @@ mod kured;
 mod marks;
 mod metrics;
 mod objects;
+mod pages;
 mod probe;
 mod quantity;
 mod readyz;
@@ -57,6 +57,7 @@ use eviction::is_v1_eviction_unsupported;
 use liftlock_agent_node::static_pod::StaticPod;
 use marks::Taints;
 use objects::{List, Node, ObjectMeta, Pod, Version};
+use pages::{PAGE, PAGE_OF_PODS, each, each_json, each_while, parse};
 pub(crate) use probe::Probe;
 pub use selector::Selector;
 use watch::{PAUSE, WatchFailure, WatchUpdate, watch};
@@ -90,12 +91,9 @@ const SYSTEM_WORKLOADS: [(&str, &str); 2] = [
 const BUDGETS: [&str; 2] =
     ["/apis/policy/v1/poddisruptionbudgets", "/apis/policy/v1beta1/poddisruptionbudgets"];
 
-/// The number of objects in each page of a list request. The agent reads lists in pages, because
-/// the whole list of a large cluster does not fit into its memory.
-const PAGE: u32 = 250;
-/// The number of pods in each page of a list request. It is lower than for other objects, because
-/// pods are the largest objects that the agent lists.
-const PAGE_OF_PODS: u32 = 100;
+/// The most pods that a forecast reads. Kubernetes supports 150,000, but finished pods count too.
+const MOST_PODS: usize = 200_000;
+
 /// The largest number of attempts to change an object. An attempt fails if another client modifies
 /// the object after the agent has read it.
 const CHANGE_ATTEMPTS: u32 = 5;
@@ -543,8 +541,20 @@ impl Kube for RealKube {
         let mut found = self.budgets().await.map_err(error("PodDisruptionBudgets"))?;
         let nodes = each(&self.admin, "/api/v1/nodes", PAGE, |node| found.add_node(node)).await;
         nodes.map_err(error("Nodes"))?;
-        let pods = each(&self.admin, "/api/v1/pods", PAGE_OF_PODS, |pod| found.add_pod(pod)).await;
-        pods.map_err(error("pods"))?;
+let mut count = 0;
+let pods = each_json(&self.admin, "/api/v1/pods", PAGE_OF_PODS, |pod, at_least| {
+found.add_pod(parse(pod)?);
+count = at_least;
+Ok(count <= MOST_PODS)
+});
+pods.await.map_err(error("pods"))?;
+if count > MOST_PODS {
+return Err(HostError::Malformed {
+what: "the cluster is too large for a forecast".to_owned(),
+why: format!("it has at least {count} pods, and the limit is {MOST_PODS}. Hint: Delete the pods that \
+                     have finished"),
+});
+}
         if found.asks_for_volumes() {
             let path = "/api/v1/persistentvolumes";
             let volumes = each(&self.admin, path, PAGE, |volume| found.add_volume(volume)).await;
@@ -748,49 +758,6 @@ fn as_manifest(mut object: Value) -> HostResult<String> {
         what: "cannot convert a ConfigMap to YAML".to_owned(),
         why: error.to_string(),
     })
-}
-
-/// Lists the API objects at `path`, and calls the closure `object` for each of them. `page` is the
-/// number of objects per request.
-async fn each<T: DeserializeOwned>(
-    access: &Access,
-    path: &str,
-    page: u32,
-    mut object: impl FnMut(T),
-) -> Result<(), Refusal> {
-    each_while(access, path, page, |one| {
-        object(one);
-        true
-    })
-    .await
-}
-
-/// Like [`each`], but stops as soon as `wants_more` returns false.
-async fn each_while<T: DeserializeOwned>(
-    access: &Access,
-    path: &str,
-    page: u32,
-    mut wants_more: impl FnMut(T) -> bool,
-) -> Result<(), Refusal> {
-    let (mut next, and) = (String::new(), if path.contains('?') { '&' } else { '?' });
-    loop {
-        let request = get(&format!("{path}{and}limit={page}&continue={next}"));
-        let request = request.map_err(|error| Refusal::Other(error.to_string()))?;
-        let text = access.text(&request).await?;
-        // Parse the objects one at a time. Parsing a whole page at once would need more memory, and
-        // the agent's process would keep that memory permanently.
-        let list: List<&RawValue> =
-            serde_json::from_str(&text).map_err(|error| access::unreadable(&error))?;
-        for item in list.items {
-            if !wants_more(serde_json::from_str(item.get()).map_err(|error| access::unreadable(&error))?) {
-                return Ok(());
-            }
-        }
-        if list.metadata.next.is_empty() {
-            return Ok(());
-        }
-        next = list.metadata.next;
-    }
 }
 
 fn get(path: &str) -> HostResult<Request<Vec<u8>>> {

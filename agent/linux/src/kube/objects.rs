@@ -25,6 +25,8 @@ pub(super) struct ListMeta {
     pub(super) resource_version: String,
     #[serde(rename = "continue")]
     pub(super) next: String,
+    /// The number of objects after this page; 0 if the API server does not know it.
+    pub(super) remaining_item_count: usize,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

@@ -35,6 +35,11 @@ impl Selector {
         self.match_labels.get(key).map(String::as_str)
     }
 
+    /// The values of all labels in `matchLabels`.
+    pub(super) fn required_values(&self) -> impl Iterator<Item = &str> {
+        self.match_labels.values().map(String::as_str)
+    }
+
     /// `matchLabels` as the value of the query parameter `labelSelector`. It selects at least what
     /// this selector does. The API server allows no character in a label that a query must escape.
     pub(super) fn as_query(&self) -> String {

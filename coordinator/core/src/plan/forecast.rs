@@ -30,9 +30,11 @@ use crate::plan::path::Path;
 use crate::plan::refusal::Refusal;
 
 mod crowding;
+mod free_tree;
 mod machine;
 mod membership;
 mod messages;
+mod scheduler;
 mod simulation;
 #[cfg(test)]
 mod tests;
@@ -323,18 +325,8 @@ pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
 /// Simulates a plan that upgrades nodes in place.
 fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(&'a NodeName, DrainFinding)> {
     let mut all = Vec::new();
-    let mut waiting: BTreeSet<&NodeName> = BTreeSet::new();
-    for batch in batches(plan) {
-        // The scheduler avoids the nodes that are not upgraded yet, because they have Liftlock's
-        // taint. Liftlock sets this taint only after the first node is upgraded, so `waiting` is
-        // empty for the first batch.
-        simulation.avoid(&waiting);
-        if waiting.is_empty() {
-            waiting.extend(plan.nodes.iter().map(|planned| &planned.name));
-        }
-        for planned in batch {
-            waiting.remove(&planned.name);
-        }
+simulation.avoid(&BTreeSet::new());
+for (number, batch) in batches(plan).into_iter().enumerate() {
         let drains = batch
             .iter()
             .filter(|planned| blocked::drains(planned))
@@ -342,7 +334,10 @@ fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(
         for (name, met) in simulation.drain(drains, &plan.policy) {
             all.extend(met.into_iter().map(|met| (name, met)));
         }
-    }
-    simulation.avoid(&BTreeSet::new());
-    all
+        // The scheduler avoids the nodes that are not upgraded yet, because they have Liftlock's
+        // taint. Liftlock sets this taint only after the first node is upgraded.
+if number == 0 { simulation.avoid(&plan.nodes.iter().map(|planned| &planned.name).collect()); }
+for planned in batch { simulation.scheduler.set_avoided(&planned.name, false); }
+}
+all
 }

@@ -1,7 +1,6 @@
 //! Simulates the drains of a cluster's nodes, one after the other.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::discriminant;
 
 use liftlock_proto::blocked::OnBlocked;
@@ -9,42 +8,33 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::v1::NewPodFirst;
 
-use super::{Budget, Cause, FindingKind, Forbidden, PodGroup, Room, UnschedulableReason, Workloads};
+use super::scheduler::{Demand, Scheduler};
+use super::{Budget, Cause, FindingKind, Forbidden, PodGroup, Room, Workloads};
 
 /// One finding of a simulated drain: the name of the workload, the number of its affected pods, and
 /// what happens to them.
 pub(super) type DrainFinding = (String, u32, FindingKind);
 
 pub(super) struct Simulation<'a> {
-    pub(super) sites: BTreeMap<&'a NodeName, SimulatedNode<'a>>,
+    pub(super) scheduler: Scheduler<'a>,
     pub(super) budgets: Vec<Budget>,
     /// For each `PodDisruptionBudget`, the number of pods that were deleted in violation of the
     /// budget. The same number of pods must become ready again before the budget allows another
     /// eviction.
     owed: Vec<u32>,
     pub(super) pods: Vec<Pod<'a>>,
-    /// The number of ready pods of each workload.
-    ready: BTreeMap<&'a str, u32>,
+    /// The pods on each node, as indexes into `pods`.
+    on: HashMap<&'a NodeName, BTreeSet<usize>>,
+    /// The pods for which no node had room.
+    pending: BTreeSet<usize>,
+    /// The number of ready pods of each workload, by [`Demand::workload`].
+    ready: Vec<u32>,
     old_agents: &'a BTreeSet<NodeName>,
-}
-
-/// A node and its free resources. The amount of a free resource is negative if the node is
-/// overcommitted.
-pub(super) struct SimulatedNode<'a> {
-    room: Room,
-    open: bool,
-    /// Whether the scheduler avoids this node and prefers other nodes.
-    avoided: bool,
-    cpu_m: i128,
-    memory_bytes: i128,
-    pods: i128,
-    /// The number of pods of each workload on this node.
-    hosts: BTreeMap<&'a str, u32>,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Pod<'a> {
-    pub(super) group: &'a PodGroup,
+    pub(super) demand: Demand<'a>,
     pub(super) place: Place<'a>,
 }
 
@@ -57,99 +47,26 @@ pub(super) enum Place<'a> {
     Gone,
 }
 
-impl<'a> SimulatedNode<'a> {
-    fn of(room: Room) -> Self {
-        Self {
-            open: room.schedulable,
-            avoided: false,
-            cpu_m: room.cpu_m.into(),
-            memory_bytes: room.memory_bytes.into(),
-            pods: room.pods.into(),
-            hosts: BTreeMap::new(),
-            room,
-        }
-    }
-
-    fn take(&mut self, group: &'a PodGroup) {
-        self.cpu_m -= i128::from(group.cpu_m);
-        self.memory_bytes -= i128::from(group.memory_bytes);
-        self.pods -= 1;
-        *self.hosts.entry(&group.workload).or_default() += 1;
-    }
-
-    fn leave(&mut self, group: &'a PodGroup) {
-        self.cpu_m += i128::from(group.cpu_m);
-        self.memory_bytes += i128::from(group.memory_bytes);
-        self.pods += 1;
-        if let Some(count) = self.hosts.get_mut(group.workload.as_str()) {
-            *count = count.saturating_sub(1);
-        }
-    }
-
-    fn of_workload(&self, group: &PodGroup) -> u32 {
-        self.hosts.get(group.workload.as_str()).copied().unwrap_or_default()
-    }
-
-    fn fits(&self, node: &NodeName, group: &PodGroup) -> bool {
-        self.may_take(node, group) && self.satisfies_anti_affinity(group) && self.has_room(group)
-    }
-
-    fn may_take(&self, node: &NodeName, group: &PodGroup) -> bool {
-        self.open && group.suits(node, &self.room)
-    }
-
-    fn satisfies_anti_affinity(&self, group: &PodGroup) -> bool {
-        !group.apart || self.of_workload(group) == 0
-    }
-
-    fn has_room(&self, group: &PodGroup) -> bool {
-        // A request of zero always fits. For example, a pod that requests no CPU fits even if the
-        // node has no CPU left. The same applies to memory.
-        let fits = |asked: u64, free: i128| asked == 0 || i128::from(asked) <= free;
-        self.pods >= 1 && fits(group.cpu_m, self.cpu_m) && fits(group.memory_bytes, self.memory_bytes)
-    }
-}
-
-impl PodGroup {
-    /// Whether the pods' scheduling rules allow this node.
-    pub(super) fn suits(&self, node: &NodeName, room: &Room) -> bool {
-        self.only_on.as_ref().is_none_or(|nodes| nodes.contains(node))
-            && room.taints.is_subset(&self.tolerates)
-            && self.node_labels.iter().all(|label| room.labels.contains(label))
-    }
-}
-
 impl<'a> Simulation<'a> {
     pub(super) fn of(workloads: &'a Workloads) -> Self {
-        let sites =
-            workloads.nodes.iter().map(|(name, room)| (name, SimulatedNode::of(room.clone()))).collect();
         let budgets = workloads.budgets.clone();
         let owed = vec![0; budgets.len()];
         let mut simulation = Self {
-            sites,
+scheduler: Scheduler::of(workloads),
             budgets,
             owed,
             pods: Vec::new(),
-            ready: BTreeMap::new(),
+            on: HashMap::new(), pending: BTreeSet::new(), ready: vec![0; workloads.pods.len()],
             old_agents: &workloads.old_agents,
         };
         for group in &workloads.pods {
-            for node in &group.on {
-                simulation.pods.push(Pod { group, place: Place::On(node) });
-                if let Some(site) = simulation.sites.get_mut(node) {
-                    site.take(group);
-                }
-                simulation.count_ready(group, 1);
-            }
-        }
-        simulation
-    }
-
-    /// The number of overcommitted nodes.
-    #[cfg(test)]
-    pub(super) fn overcommitted(&self) -> usize {
-        self.sites.values().filter(|site| site.cpu_m < 0 || site.memory_bytes < 0 || site.pods < 0).count()
-    }
+let demand = simulation.scheduler.demand(group);
+for node in &group.on {
+simulation.pods.push(Pod { demand, place: Place::Pending });
+simulation.start(simulation.pods.len() - 1, node);
+}}
+simulation
+}
 
     /// Simulates nodes that are upgraded at the same time. The function cordons all `nodes`, drains
     /// them one by one, and then uncordons them. Returns the findings of each drain. Real drains
@@ -167,10 +84,8 @@ impl<'a> Simulation<'a> {
             .map(|(node, on_blocked, _)| (*node, self.empty(node, *on_blocked, policy)))
             .collect();
         for (node, _, open) in cordoned {
-            if let Some(site) = self.sites.get_mut(node) {
-                site.open = open;
-            }
-        }
+self.scheduler.set_open(node, open);
+}
         self.schedule_pending();
         met
     }
@@ -197,14 +112,14 @@ impl<'a> Simulation<'a> {
         self.cordon(node);
         let mut met = Vec::new();
         self.vacate(node, &mut met);
-        self.sites.remove(node);
+        self.scheduler.remove(node);
         met
     }
 
     /// Cordons a node. Returns whether the node was schedulable before this call, or `None` if the
     /// node is unknown.
     fn cordon(&mut self, node: &NodeName) -> Option<bool> {
-        Some(std::mem::replace(&mut self.sites.get_mut(node)?.open, false))
+        self.scheduler.set_open(node, false)
     }
 
     /// Moves the remaining pods of a cordoned node to other nodes, even if this violates their
@@ -225,29 +140,24 @@ impl<'a> Simulation<'a> {
     /// Adds a machine to the simulated cluster, and then starts the pending pods that now fit on a
     /// node.
     pub(super) fn join(&mut self, node: &'a NodeName, room: Room) {
-        self.sites.insert(node, SimulatedNode::of(room));
+        self.scheduler.join(node, room);
         self.schedule_pending();
     }
 
     /// Sets the nodes that the scheduler avoids. This replaces the previous set.
     pub(super) fn avoid(&mut self, nodes: &BTreeSet<&NodeName>) {
-        for (node, site) in &mut self.sites {
-            site.avoided = nodes.contains(node);
-        }
-    }
+for node in self.scheduler.nodes() { self.scheduler.set_avoided(node, nodes.contains(node)); }
+}
 
-    fn schedule_pending(&mut self) {
-        for id in 0..self.pods.len() {
-            if self.pods.get(id).is_some_and(|pod| pod.place == Place::Pending) {
-                self.reschedule(id);
-            }
-        }
-    }
+fn schedule_pending(&mut self) {
+let mut pending = std::mem::take(&mut self.pending);
+pending.retain(|&id| self.reschedule(id).is_some());
+self.pending = pending;
+}
 
-    fn left_on(&self, node: &NodeName) -> Vec<usize> {
-        let on = |pod: &Pod<'_>| matches!(pod.place, Place::On(on) if on == node);
-        (0..).zip(&self.pods).filter(|(_, pod)| on(pod)).map(|(id, _)| id).collect()
-    }
+fn left_on(&self, node: &NodeName) -> Vec<usize> {
+self.on.get(node).into_iter().flatten().copied().collect()
+}
 
     /// Evicts the pods of a node, and returns the problems that the drain runs into.
     fn empty(&mut self, node: &NodeName, on_blocked: OnBlocked, policy: &Policy) -> Vec<DrainFinding> {
@@ -271,8 +181,8 @@ impl<'a> Simulation<'a> {
             let mut had_turn = BTreeSet::new();
             let (going, staying): (Vec<usize>, Vec<usize>) = left.iter().partition(|&&id| {
                 let serving =
-                    self.group(id).filter(|group| in_turn && group.ready).map(|group| &group.workload);
-                let goes = serving.is_none_or(|workload| !had_turn.contains(workload)) && self.try_evict(id);
+                    self.demand(id).filter(|pod| in_turn && pod.group.ready).map(|pod| pod.workload);
+                let goes = serving.is_none_or(|workload| !had_turn.contains(&workload)) && self.try_evict(id);
                 had_turn.extend(serving.filter(|_| goes));
                 goes
             });
@@ -298,13 +208,9 @@ impl<'a> Simulation<'a> {
         met
     }
 
-    fn has_place_for(&self, group: &PodGroup) -> bool {
-        self.sites.iter().any(|(node, site)| site.fits(node, group))
-    }
-
     /// Moves a pod without downtime, if its new pod comes first. Returns whether the pod has moved.
     fn move_new_pod_first(&mut self, id: usize, policy: &Policy) -> bool {
-        let Some(group) = self.group(id) else { return false };
+        let Some(demand @ Demand { group, .. }) = self.demand(id) else { return false };
         // The new pod counts as healthy too, so a budget that is just met allows one eviction.
         let is_allowed = match group.budgets.as_slice() {
             [] => true,
@@ -314,7 +220,7 @@ impl<'a> Simulation<'a> {
         let moves = group.ready
             && group.new_pod_first.applies(policy.new_pod_first)
             && is_allowed
-            && self.has_place_for(group);
+            && self.scheduler.choose(demand).is_some();
         if moves {
             self.force_delete(id);
             self.reschedule(id);
@@ -324,7 +230,9 @@ impl<'a> Simulation<'a> {
 
     fn reschedule_all(&mut self, met: &mut Vec<DrainFinding>, gone: Vec<usize>) {
         for id in gone {
-            if let Some((group, lack)) = self.reschedule(id) {
+            if let Some(demand @ Demand { group, .. }) = self.reschedule(id) {
+self.pending.insert(id);
+let lack = self.scheduler.lack(demand);
                 let (cpu_m, memory_bytes) = (group.cpu_m, group.memory_bytes);
                 record_problem(
                     met,
@@ -337,24 +245,27 @@ impl<'a> Simulation<'a> {
 
     /// Finds the workloads that own the pods in `pods`. Returns how many ready pods each of these
     /// workloads has in the whole cluster.
-    fn ready_before(&self, pods: &[usize]) -> BTreeMap<&'a str, u32> {
+    fn ready_before(&self, pods: &[usize]) -> BTreeMap<usize, u32> {
         let of_these = |id: &usize| {
-            let workload = self.group(*id)?.workload.as_str();
+            let workload = self.demand(*id)?.workload;
             Some((workload, self.ready_of(workload)))
         };
         pods.iter().filter_map(of_these).collect()
     }
 
     fn group(&self, id: usize) -> Option<&'a PodGroup> {
-        self.pods.get(id).map(|pod| pod.group)
+        self.demand(id).map(|demand| demand.group)
+}
+
+fn demand(&self, id: usize) -> Option<Demand<'a>> {
+self.pods.get(id).map(|pod| pod.demand)
     }
 
     /// Evicts a pod unless a disruption budget forbids the eviction. Returns whether the pod was
     /// evicted. The simulation follows the rules of the API server
     /// (<https://github.com/kubernetes/kubernetes/blob/v1.30.0/pkg/registry/core/pod/storage/eviction.go>).
     fn try_evict(&mut self, id: usize) -> bool {
-        let Some(Pod { group, .. }) = self.pods.get(id) else { return false };
-        let group = *group;
+let Some(group) = self.group(id) else { return false };
         match group.budgets.as_slice() {
             [] => {}
             [only] if self.budgets.get(*only).is_some_and(|budget| budget.lifted_on_cordon) => {}
@@ -395,37 +306,30 @@ impl<'a> Simulation<'a> {
 
     /// Removes a pod from its node.
     fn leave(&mut self, id: usize) {
-        let Some(Pod { group, place }) = self.pods.get_mut(id) else { return };
-        let group = *group;
-        if let Place::On(node) = *place
-            && let Some(site) = self.sites.get_mut(node)
-        {
-            site.leave(group);
-        }
-        *place = if group.controlled { Place::Pending } else { Place::Gone };
-        self.count_ready(group, -1);
-    }
+let Some(&mut Pod { demand, ref mut place }) = self.pods.get_mut(id) else { return };
+if let Place::On(node) = *place {
+self.scheduler.count(node, demand, -1);
+self.on.entry(node).or_default().remove(&id);
+}
+*place = if demand.group.controlled { Place::Pending } else { Place::Gone };
+self.count_ready(demand, -1);
+}
 
-    /// Starts a pending pod on the most suitable node. If no node can take the pod, returns the
-    /// pod's `PodGroup` and the reason.
-    fn reschedule(&mut self, id: usize) -> Option<(&'a PodGroup, UnschedulableReason)> {
-        let pod = self.pods.get_mut(id)?;
-        let group = pod.group;
-        if pod.place == Place::Gone {
-            return None;
-        }
-        let suits = self.sites.iter_mut().filter(|(node, site)| site.fits(node, group));
-        // Like the default scheduler, prefer the nodes that are not `avoided`. Among them, choose
-        // the node with the fewest pods of this workload. On a tie, choose the node with the most
-        // free memory.
-        let best =
-            suits.min_by_key(|(_, site)| (site.avoided, site.of_workload(group), Reverse(site.memory_bytes)));
-        let Some((node, site)) = best else {
-            return Some((group, self.unschedulable_reason(group)));
-        };
-        site.take(group);
-        pod.place = Place::On(node);
-        self.count_ready(group, 1);
+/// Puts a pending pod on a node.
+fn start(&mut self, id: usize, node: &'a NodeName) {
+let Some(&mut Pod { demand, ref mut place }) = self.pods.get_mut(id) else { return };
+*place = Place::On(node);
+self.scheduler.count(node, demand, 1);
+self.on.entry(node).or_default().insert(id);
+self.count_ready(demand, 1);
+}
+
+/// Starts a pending pod on the most suitable node. If no node can take the pod, returns what it
+/// needs.
+fn reschedule(&mut self, id: usize) -> Option<Demand<'a>> {
+let demand @ Demand { group, .. } = self.pods.get(id).filter(|pod| pod.place != Place::Gone)?.demand;
+let Some(node) = self.scheduler.choose(demand) else { return Some(demand) };
+self.start(id, node);
         for at in group.budgets.iter().filter(|_| group.ready) {
             if let (Some(budget), Some(owed)) = (self.budgets.get_mut(*at), self.owed.get_mut(*at)) {
                 budget.healthy = budget.healthy.saturating_add(1);
@@ -438,40 +342,12 @@ impl<'a> Simulation<'a> {
         None
     }
 
-    fn unschedulable_reason(&self, group: &PodGroup) -> UnschedulableReason {
-        let takers =
-            || self.sites.iter().filter(|(node, site)| site.may_take(node, group)).map(|(_, site)| site);
-        let rooms = || takers().filter(|site| site.satisfies_anti_affinity(group));
-        let most = |free: fn(&SimulatedNode<'_>) -> i128| {
-            u64::try_from(rooms().map(free).max().unwrap_or_default()).unwrap_or_default()
-        };
-        if takers().next().is_none() {
-            let bound = group
-                .only_on
-                .as_ref()
-                .is_some_and(|nodes| !nodes.iter().any(|node| self.is_schedulable(node)));
-            if bound { UnschedulableReason::Bound } else { UnschedulableReason::Node }
-        } else if rooms().next().is_none() {
-            UnschedulableReason::Apart
-        } else {
-            UnschedulableReason::Room {
-                cpu_m: most(|site| site.cpu_m),
-                memory_bytes: most(|site| site.memory_bytes),
-            }
-        }
-    }
-
-    fn is_schedulable(&self, node: &NodeName) -> bool {
-        self.sites.get(node).is_some_and(|site| site.open)
-    }
-
-    fn ready_of(&self, workload: &str) -> u32 {
+    fn ready_of(&self, workload: usize) -> u32 {
         self.ready.get(workload).copied().unwrap_or_default()
     }
 
-    fn count_ready(&mut self, group: &'a PodGroup, change: i32) {
-        if group.ready {
-            let ready = self.ready.entry(&group.workload).or_default();
+fn count_ready(&mut self, demand: Demand<'_>, change: i32) {
+if let Some(ready) = self.ready.get_mut(demand.workload).filter(|_| demand.group.ready) {
             *ready = ready.saturating_add_signed(change);
         }
     }
@@ -479,17 +355,17 @@ impl<'a> Simulation<'a> {
     /// Reports each workload that has no ready pod left, with the cause. `gone` lists the pods that
     /// were evicted together. `before` holds each workload's number of ready pods before the
     /// eviction (see [`Self::ready_before`]).
-    fn record_downtime(&self, met: &mut Vec<DrainFinding>, gone: &[usize], before: &BTreeMap<&str, u32>) {
-        for group in gone.iter().filter_map(|&id| self.group(id)) {
+    fn record_downtime(&self, met: &mut Vec<DrainFinding>, gone: &[usize], before: &BTreeMap<usize, u32>) {
+        for demand @ Demand { group, workload, .. } in gone.iter().filter_map(|&id| self.demand(id)) {
             if !group.controlled {
                 record_problem(met, group, FindingKind::Downtime(Cause::NoController));
             } else if group.workload.starts_with("Job ") {
                 // An evicted pod of a Job loses its progress, so every such eviction is reported.
                 record_problem(met, group, FindingKind::Downtime(Cause::Interrupted));
-            } else if group.ready && self.ready_of(&group.workload) == 0 {
-                let had = before.get(group.workload.as_str()).copied().unwrap_or_default();
+            } else if group.ready && self.ready_of(workload) == 0 {
+                let had = before.get(&workload).copied().unwrap_or_default();
                 let cause = match had {
-                    1 if group.new_pod_first == NewPodFirst::ByPlan && self.has_place_for(group) => {
+                    1 if group.new_pod_first == NewPodFirst::ByPlan && self.scheduler.choose(demand).is_some() => {
                         Cause::OldPodFirst
                     }
                     1 => Cause::OneReplica,

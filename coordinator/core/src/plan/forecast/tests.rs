@@ -477,6 +477,22 @@ fn forecast_assumes_that_an_already_cordoned_node_stays_cordoned() {
     ));
 }
 
+/// A simulation that looks at every node for every pod needs many minutes for this test.
+#[test]
+fn forecast_of_5000_nodes_and_150000_pods_finds_the_one_pod_without_room() {
+    let names: Vec<String> = (0..5000).map(|number| format!("w{number:04}")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let room = Room { cpu_m: 4000, memory_bytes: 64 << 30, pods: 110, ..ENDLESS };
+    let mut nodes: BTreeMap<NodeName, Room> = names.iter().map(|name| (node(name), room.clone())).collect();
+    let slots = (0..30).flat_map(|slot| names.chunks(if slot < 3 { 5000 } else { 10 }));
+    let group = |(number, on)| PodGroup { workload: format!("Deployment default/app-{number}"), cpu_m: 100, memory_bytes: 1 << 27, ..shop(on) };
+    let mut pods: Vec<PodGroup> = slots.enumerate().map(group).collect();
+    nodes.insert(node("w2500"), Room { cpu_m: 16_000, ..room });
+    pods.push(PodGroup { cpu_m: 5000, ready: false, ..shop(&["w2500"]) });
+    let found = met(&path(&names), &Workloads { nodes, pods, ..Workloads::default() });
+    assert!(matches!(&found[..], [(on, 1, FindingKind::NoRoom { .. })] if *on == node("w2500")), "{found:?}");
+}
+
 /// Random pods with random resource requests. They run on the nodes w1, w2, …
 pub(super) fn any_pods(nodes: usize, budgets: usize) -> impl Strategy<Value = Vec<PodGroup>> {
     let group = (
@@ -539,7 +555,7 @@ proptest! {
         let policy = Policy { delete_unmanaged_pods: delete, delete_empty_dir_data: delete, ..Policy::default() };
         let mut simulation = Simulation::of(&workloads);
         let count = |simulation: &Simulation<'_>| simulation.pods.len();
-        let (all, before) = (count(&simulation), simulation.overcommitted());
+        let (all, before) = (count(&simulation), simulation.scheduler.overcommitted());
         let names: Vec<&NodeName> = workloads.nodes.keys().collect();
         for batch in names.chunks(at_once) {
             for (name, unmet) in simulation.drain(batch.iter().map(|name| (*name, on_blocked)), &policy) {
@@ -551,7 +567,7 @@ proptest! {
             }
         }
         prop_assert_eq!(count(&simulation), all);
-        prop_assert!(simulation.overcommitted() <= before);
+        prop_assert!(simulation.scheduler.overcommitted() <= before);
         for (after, before) in simulation.budgets.iter().zip(&workloads.budgets) {
             prop_assert!(
                 on_blocked == OnBlocked::Force || after.healthy >= before.healthy.min(before.needed),

@@ -268,7 +268,7 @@ proptest! {
             Path { first: plans.remove(0), onward: plans }
         };
         let mut simulation = Simulation::of(&workloads);
-        let (all, before) = (simulation.pods.len(), simulation.overcommitted());
+        let (all, before) = (simulation.pods.len(), simulation.scheduler.overcommitted());
         let mut reported_pods = 0;
         for (number, plan) in path.plans().enumerate() {
             for (_, (_, pods, what)) in replaced(&mut simulation, &path, number, plan, &workloads) {
@@ -276,22 +276,22 @@ proptest! {
             }
             for pod in &simulation.pods {
                 match pod.place {
-                    Place::On(name) => prop_assert!(simulation.sites.contains_key(name), "a pod is on {name}, which has left"),
+                    Place::On(name) => prop_assert!(simulation.scheduler.nodes().contains(&name), "a pod is on {name}, which has left"),
                     Place::Pending => prop_assert!(reported_pods > 0),
-                    Place::Gone => prop_assert!(!pod.group.controlled),
+                    Place::Gone => prop_assert!(!pod.demand.group.controlled),
                 }
             }
-            prop_assert!(simulation.overcommitted() <= before);
+            prop_assert!(simulation.scheduler.overcommitted() <= before);
         }
         prop_assert_eq!(simulation.pods.len(), all);
         let pending = simulation.pods.iter().filter(|pod| pod.place == Place::Pending).count();
         prop_assert!(pending <= usize::try_from(reported_pods).unwrap());
         for pod in &simulation.pods {
-            if let (Place::On(name), Some(only_on)) = (pod.place, &pod.group.only_on) {
+            if let (Place::On(name), Some(only_on)) = (pod.place, &pod.demand.group.only_on) {
                 prop_assert!(only_on.contains(name), "a pod that is bound elsewhere is on {name}");
             }
         }
-        let left: BTreeSet<NodeName> = simulation.sites.keys().copied().cloned().collect();
+        let left: BTreeSet<NodeName> = simulation.scheduler.nodes().into_iter().cloned().collect();
         let stay: BTreeSet<NodeName> = if moves_all_first {
             names(&of(&new)).into_iter().collect()
         } else {
