@@ -8,9 +8,9 @@ use liftlock_proto::v1::Label;
 /// about 40 labels.
 const MAX_NODE_LABELS_BYTES: usize = 8 * 1024;
 
-/// The maximum total size, in bytes, of all Node labels in one report. A report must stay far below
-/// 1 MiB, because the first release of the coordinator accepts only messages of up to 1 MiB.
-const MAX_LABELS_BYTES: usize = 256 * 1024;
+/// The maximum total size, in bytes, of all Node labels in one report. This is enough for 5,000
+/// Nodes with 40 long labels each, and leaves room for the other facts in a message of 32 MiB.
+const MAX_LABELS_BYTES: usize = 20 << 20;
 
 /// The overhead of each label in a report, in bytes, on top of its key and value.
 const LABEL_OVERHEAD_BYTES: usize = 8;
@@ -44,9 +44,9 @@ mod tests {
         let few: Vec<NodeState> = (0..3).map(|_| node(40)).collect();
         assert!(of_nodes(&few).iter().all(|labels| labels.as_ref().is_some_and(|labels| labels.len() == 40)));
         assert_eq!(of_nodes(&[node(40), node(1000)])[1], None);
-        let many: Vec<NodeState> = (0..500).map(|_| node(20)).collect();
+        let many: Vec<NodeState> = (0..6000).map(|_| node(40)).collect();
         let per_node = of_nodes(&many);
-        assert!(per_node[0].is_some() && per_node[499].is_none());
+        assert!(per_node[..5000].iter().all(Option::is_some) && per_node[5999].is_none());
         let bytes: usize =
             per_node.iter().flatten().flatten().map(|label| label.key.len() + label.value.len()).sum();
         assert!(bytes <= MAX_LABELS_BYTES, "{bytes}");

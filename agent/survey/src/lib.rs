@@ -55,7 +55,7 @@ pub async fn cluster(api: &Api, nodes: &[NodeState]) -> ClusterFacts {
     });
     ClusterFacts {
         name,
-        nodes: nodes.iter().cloned().zip(labels::of_nodes(nodes)).map(node).collect(),
+        nodes: nodes.iter().zip(labels::of_nodes(nodes)).map(node).collect(),
         dns_unread: dns.as_ref().err().map(ToString::to_string).unwrap_or_default(),
         dns: dns.ok().flatten().map(|Replicas { wanted, ready }| v1::Replicas { wanted, ready }),
         workloads: Some(workloads),
@@ -66,19 +66,19 @@ pub async fn cluster(api: &Api, nodes: &[NodeState]) -> ClusterFacts {
     }
 }
 
-fn node((node, labels): (NodeState, Option<Vec<v1::Label>>)) -> ClusterNode {
+fn node((node, labels): (&NodeState, Option<Vec<v1::Label>>)) -> ClusterNode {
     ClusterNode {
         labels_left_out: labels.is_none(),
         labels: labels.unwrap_or_default(),
-        name: node.name,
-        kubelet_version: node.kubelet_version,
+        name: node.name.clone(),
+        kubelet_version: node.kubelet_version.clone(),
         control_plane: node.control_plane,
         ready: node.ready,
         unschedulable: node.unschedulable,
         tainted: node.tainted,
-        container_runtime: node.container_runtime,
-        zone: node.zone,
-        on_blocked: node.on_blocked,
+        container_runtime: node.container_runtime.clone(),
+        zone: node.zone.clone(),
+        on_blocked: node.on_blocked.clone(),
     }
 }
 

@@ -6,6 +6,12 @@ use std::fmt::Display;
 use liftlock_proto::message::with_note;
 use liftlock_proto::name::NodeName;
 
+/// People see a list in full if it has at most this many items.
+pub const LONGEST_LIST: usize = 50;
+
+/// How many items stand for a longer list.
+pub const EXAMPLES: usize = 10;
+
 /// A number with its noun: `1 node`, `3 nodes`.
 pub fn counted(count: impl Display, what: &str) -> String {
     let count = count.to_string();
@@ -14,7 +20,7 @@ pub fn counted(count: impl Display, what: &str) -> String {
 }
 
 /// The items, separated by commas.
-pub(super) fn listed(items: impl IntoIterator<Item = impl Display>) -> String {
+pub fn listed(items: impl IntoIterator<Item = impl Display>) -> String {
     listed_if_any(items).unwrap_or_default()
 }
 
@@ -23,10 +29,17 @@ pub(super) fn listed_or_none(items: impl IntoIterator<Item = impl Display>) -> S
     listed_if_any(items).unwrap_or_else(|| "none".to_owned())
 }
 
-/// The items, separated by commas; `None` if there are no items.
+/// The items, separated by commas; `None` if there are no items. Like the other lists of this
+/// module, a long one ends early: `w1, w2 and 4998 more`.
 pub fn listed_if_any(items: impl IntoIterator<Item = impl Display>) -> Option<String> {
-    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
-    (!items.is_empty()).then(|| items.join(", "))
+    let mut items = items.into_iter().fuse();
+    let mut first: Vec<String> = items.by_ref().take(LONGEST_LIST).map(|item| item.to_string()).collect();
+    let all = first.len() + items.count();
+    if all > LONGEST_LIST {
+        first.truncate(EXAMPLES);
+        return Some(format!("{} and {} more", first.join(", "), all - EXAMPLES));
+    }
+    (all > 0).then(|| first.join(", "))
 }
 
 /// A message that applies to one or several nodes. The text in the field `message` mentions only
@@ -93,6 +106,12 @@ fn without_name(message: &str, node: &NodeName) -> String {
 mod tests {
     use super::*;
     use crate::fixtures::name;
+
+    #[test]
+    fn only_a_long_list_ends_with_a_count() {
+        assert!(listed(1..=50).ends_with(", 49, 50"));
+        assert_eq!(listed(1..=5000), "1, 2, 3, 4, 5, 6, 7, 8, 9, 10 and 4990 more");
+    }
 
     #[test]
     fn counted_noun_is_plural_unless_the_count_is_1() {

@@ -105,9 +105,13 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
         policy.new_pod_first.then(|| "A Deployment with one replica gets its new pod first".to_owned()),
         listed_if_any(undrained.map(|node| &node.name))
             .map(|nodes| format!("Upgraded without a drain: {nodes}")),
-        listed_if_any(&policy.ignore_preflight_errors)
-            .map(|checks| format!("Ignored preflight checks: {checks}")),
-        listed_if_any(&policy.accepted).map(|gates| format!("Accepted gates: {gates}")),
+        in_full(&policy.ignore_preflight_errors).map(|checks| format!("Ignored preflight checks: {checks}")),
+        in_full(&policy.accepted).map(|gates| format!("Accepted gates: {gates}")),
     ];
     lines.into_iter().flatten().collect()
+}
+
+/// An operator signs these options, so a long list must not hide one.
+fn in_full(names: &[String]) -> Option<String> {
+    (!names.is_empty()).then(|| names.join(", "))
 }

@@ -325,8 +325,8 @@ pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
 /// Simulates a plan that upgrades nodes in place.
 fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(&'a NodeName, DrainFinding)> {
     let mut all = Vec::new();
-simulation.avoid(&BTreeSet::new());
-for (number, batch) in batches(plan).into_iter().enumerate() {
+    simulation.avoid(&BTreeSet::new());
+    for (number, batch) in batches(plan).into_iter().enumerate() {
         let drains = batch
             .iter()
             .filter(|planned| blocked::drains(planned))
@@ -336,8 +336,12 @@ for (number, batch) in batches(plan).into_iter().enumerate() {
         }
         // The scheduler avoids the nodes that are not upgraded yet, because they have Liftlock's
         // taint. Liftlock sets this taint only after the first node is upgraded.
-if number == 0 { simulation.avoid(&plan.nodes.iter().map(|planned| &planned.name).collect()); }
-for planned in batch { simulation.scheduler.set_avoided(&planned.name, false); }
-}
-all
+        if number == 0 {
+            simulation.avoid(&plan.nodes.iter().map(|planned| &planned.name).collect());
+        }
+        for planned in batch {
+            simulation.scheduler.set_avoided(&planned.name, false);
+        }
+    }
+    all
 }

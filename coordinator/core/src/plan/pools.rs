@@ -271,9 +271,9 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     if let Some(names) = listed_if_any(labels_unknown.map(|node| node.name)) {
         return vec![refusal!(
             &gates::request::LABELS_UNKNOWN,
-            "cannot match the labels of {names} against the pools' selectors. Cause: the cluster's Nodes \
-             have more labels than an agent can report. Hint: Remove labels that you do not need, first \
-             from {names}, then from other Nodes. Hint: Or make the plan without pools"
+            "cannot match the labels of {names} against the pools' selectors. Cause: an agent reports \
+             up to 8 KiB of labels for one Node, and 20 MiB for all. Hint: Remove labels that you do not \
+             need, first from these Nodes, then from others. Hint: Or make the plan without pools"
         )];
     }
     let selectors = Selectors::of(workers);

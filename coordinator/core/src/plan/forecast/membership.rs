@@ -34,9 +34,9 @@ pub(super) fn replaced<'a>(
     workloads: &'a Workloads,
 ) -> Vec<(&'a NodeName, DrainFinding)> {
     let mut going: BTreeSet<&NodeName> = path.plans().skip(number).flat_map(departing_nodes).collect();
-let goers: Vec<_> = departing_nodes(plan).filter_map(|goer| workloads.nodes.get(goer)).collect();
-// The nodes whose taint may have to change before the next drain.
-let mut unsettled = simulation.scheduler.nodes();
+    let goers: Vec<_> = departing_nodes(plan).filter_map(|goer| workloads.nodes.get(goer)).collect();
+    // The nodes whose taint may have to change before the next drain.
+    let mut unsettled = simulation.scheduler.nodes();
     let mut all = Vec::new();
     let mut record =
         |node: &'a NodeName, met: Vec<DrainFinding>| all.extend(met.into_iter().map(|met| (node, met)));
@@ -47,11 +47,13 @@ let mut unsettled = simulation.scheduler.nodes();
                 if let Some(machine) = workloads.machines.get(name) {
                     let goers = goers.iter().copied();
                     simulation.join(name, machine.room(name, planned.role, plan.to_version, goers));
-unsettled.push(name);
+                    unsettled.push(name);
                 }
             }
             Part::Empty | Part::Leave => {
-                for node in unsettled.drain(..) { simulation.scheduler.set_avoided(node, going.contains(node)); }
+                for node in unsettled.drain(..) {
+                    simulation.scheduler.set_avoided(node, going.contains(node));
+                }
                 let on_blocked = blocked::on_blocked_of(planned);
                 record(name, simulation.drain_permanently(name, on_blocked, &plan.policy));
                 if planned.part() == Part::Leave {

@@ -68,9 +68,19 @@ struct Site<'a> {
 
 impl<'a> Site<'a> {
     fn new(name: &'a NodeName, node: usize, leaf: usize, room: Option<Cow<'a, Room>>) -> Self {
-        let &Room { cpu_m, memory_bytes, pods, schedulable, .. } = room.as_deref().unwrap_or(&Room::default());
+        let &Room { cpu_m, memory_bytes, pods, schedulable, .. } =
+            room.as_deref().unwrap_or(&Room::default());
         let free = Free { cpu_m: cpu_m.into(), memory_bytes: memory_bytes.into(), node };
-        Self { name, leaf, room, open: schedulable, avoided: false, free, pods: pods.into(), hosts: BTreeMap::new() }
+        Self {
+            name,
+            leaf,
+            room,
+            open: schedulable,
+            avoided: false,
+            free,
+            pods: pods.into(),
+            hosts: BTreeMap::new(),
+        }
     }
 
     fn tier(&self) -> Option<Tier> {
@@ -108,12 +118,14 @@ impl<'a> Scheduler<'a> {
     /// The cluster's nodes, without any pod.
     pub(super) fn of(workloads: &'a Workloads) -> Self {
         let names: BTreeSet<&NodeName> = workloads.nodes.keys().chain(workloads.machines.keys()).collect();
-        let mut nodes: Vec<_> = names.into_iter().zip(0..).map(|(name, node)| (name, node, workloads.nodes.get(name))).collect();
+        let mut nodes: Vec<_> =
+            names.into_iter().zip(0..).map(|(name, node)| (name, node, workloads.nodes.get(name))).collect();
         // Similar nodes become neighbours, so that a pod's rules exclude whole branches.
         nodes.sort_by_key(|&(_, _, room)| room.map(|room| (&room.taints, &room.labels)));
         let leaves = nodes.into_iter().enumerate();
-        let mut sites: Vec<Site<'a>> =
-            leaves.map(|(leaf, (name, node, room))| Site::new(name, node, leaf, room.map(Cow::Borrowed))).collect();
+        let mut sites: Vec<Site<'a>> = leaves
+            .map(|(leaf, (name, node, room))| Site::new(name, node, leaf, room.map(Cow::Borrowed)))
+            .collect();
         sites.sort_by_key(|site| site.free.node);
         let mut scheduler = Self {
             numbers: sites.iter().map(|site| (site.name, site.free.node)).collect(),
@@ -217,12 +229,16 @@ impl<'a> Scheduler<'a> {
         let most = |amount: fn(Free) -> i128| {
             let bound = |free| Some(Reverse(amount(free)));
             let key = |free: Free| self.sites[free.node].siblings(demand).and(bound(free));
-            let of_tiers = TIERS.into_iter().filter_map(|tier| self.least(tier, demand, usize::MAX, bound, key));
+            let of_tiers =
+                TIERS.into_iter().filter_map(|tier| self.least(tier, demand, usize::MAX, bound, key));
             of_tiers.min().map(|Reverse(most)| u64::try_from(most).unwrap_or_default())
         };
         let has_suitable = |tier| self.least(tier, demand, 1, |_| Some(()), |_| Some(())).is_some();
         if let Some(cpu_m) = most(|free| free.cpu_m) {
-            UnschedulableReason::Room { cpu_m, memory_bytes: most(|free| free.memory_bytes).unwrap_or_default() }
+            UnschedulableReason::Room {
+                cpu_m,
+                memory_bytes: most(|free| free.memory_bytes).unwrap_or_default(),
+            }
         } else if TIERS.into_iter().any(has_suitable) {
             UnschedulableReason::Apart
         } else if demand.group.only_on.is_some() && !self.named_by(demand.group).any(|site| site.open) {
@@ -244,7 +260,8 @@ impl<'a> Scheduler<'a> {
         if let Some(rules) = demand.rules {
             return self.tiers[tier as usize].least(&self.rules[rules].1, compared, bound, key);
         }
-        let named = self.named_by(demand.group).filter(|site| site.tier() == Some(tier) && site.suits(demand.group));
+        let named =
+            self.named_by(demand.group).filter(|site| site.tier() == Some(tier) && site.suits(demand.group));
         named.filter_map(|site| key(site.free)).min()
     }
 
@@ -255,7 +272,10 @@ impl<'a> Scheduler<'a> {
     /// The number of overcommitted nodes.
     #[cfg(test)]
     pub(super) fn overcommitted(&self) -> usize {
-        self.sites.iter().filter(|site| site.free.cpu_m < 0 || site.free.memory_bytes < 0 || site.pods < 0).count()
+        self.sites
+            .iter()
+            .filter(|site| site.free.cpu_m < 0 || site.free.memory_bytes < 0 || site.pods < 0)
+            .count()
     }
 }
 

@@ -52,21 +52,24 @@ impl<'a> Simulation<'a> {
         let budgets = workloads.budgets.clone();
         let owed = vec![0; budgets.len()];
         let mut simulation = Self {
-scheduler: Scheduler::of(workloads),
+            scheduler: Scheduler::of(workloads),
             budgets,
             owed,
             pods: Vec::new(),
-            on: HashMap::new(), pending: BTreeSet::new(), ready: vec![0; workloads.pods.len()],
+            on: HashMap::new(),
+            pending: BTreeSet::new(),
+            ready: vec![0; workloads.pods.len()],
             old_agents: &workloads.old_agents,
         };
         for group in &workloads.pods {
-let demand = simulation.scheduler.demand(group);
-for node in &group.on {
-simulation.pods.push(Pod { demand, place: Place::Pending });
-simulation.start(simulation.pods.len() - 1, node);
-}}
-simulation
-}
+            let demand = simulation.scheduler.demand(group);
+            for node in &group.on {
+                simulation.pods.push(Pod { demand, place: Place::Pending });
+                simulation.start(simulation.pods.len() - 1, node);
+            }
+        }
+        simulation
+    }
 
     /// Simulates nodes that are upgraded at the same time. The function cordons all `nodes`, drains
     /// them one by one, and then uncordons them. Returns the findings of each drain. Real drains
@@ -84,8 +87,8 @@ simulation
             .map(|(node, on_blocked, _)| (*node, self.empty(node, *on_blocked, policy)))
             .collect();
         for (node, _, open) in cordoned {
-self.scheduler.set_open(node, open);
-}
+            self.scheduler.set_open(node, open);
+        }
         self.schedule_pending();
         met
     }
@@ -146,18 +149,20 @@ self.scheduler.set_open(node, open);
 
     /// Sets the nodes that the scheduler avoids. This replaces the previous set.
     pub(super) fn avoid(&mut self, nodes: &BTreeSet<&NodeName>) {
-for node in self.scheduler.nodes() { self.scheduler.set_avoided(node, nodes.contains(node)); }
-}
+        for node in self.scheduler.nodes() {
+            self.scheduler.set_avoided(node, nodes.contains(node));
+        }
+    }
 
-fn schedule_pending(&mut self) {
-let mut pending = std::mem::take(&mut self.pending);
-pending.retain(|&id| self.reschedule(id).is_some());
-self.pending = pending;
-}
+    fn schedule_pending(&mut self) {
+        let mut pending = std::mem::take(&mut self.pending);
+        pending.retain(|&id| self.reschedule(id).is_some());
+        self.pending = pending;
+    }
 
-fn left_on(&self, node: &NodeName) -> Vec<usize> {
-self.on.get(node).into_iter().flatten().copied().collect()
-}
+    fn left_on(&self, node: &NodeName) -> Vec<usize> {
+        self.on.get(node).into_iter().flatten().copied().collect()
+    }
 
     /// Evicts the pods of a node, and returns the problems that the drain runs into.
     fn empty(&mut self, node: &NodeName, on_blocked: OnBlocked, policy: &Policy) -> Vec<DrainFinding> {
@@ -231,8 +236,8 @@ self.on.get(node).into_iter().flatten().copied().collect()
     fn reschedule_all(&mut self, met: &mut Vec<DrainFinding>, gone: Vec<usize>) {
         for id in gone {
             if let Some(demand @ Demand { group, .. }) = self.reschedule(id) {
-self.pending.insert(id);
-let lack = self.scheduler.lack(demand);
+                self.pending.insert(id);
+                let lack = self.scheduler.lack(demand);
                 let (cpu_m, memory_bytes) = (group.cpu_m, group.memory_bytes);
                 record_problem(
                     met,
@@ -255,17 +260,17 @@ let lack = self.scheduler.lack(demand);
 
     fn group(&self, id: usize) -> Option<&'a PodGroup> {
         self.demand(id).map(|demand| demand.group)
-}
+    }
 
-fn demand(&self, id: usize) -> Option<Demand<'a>> {
-self.pods.get(id).map(|pod| pod.demand)
+    fn demand(&self, id: usize) -> Option<Demand<'a>> {
+        self.pods.get(id).map(|pod| pod.demand)
     }
 
     /// Evicts a pod unless a disruption budget forbids the eviction. Returns whether the pod was
     /// evicted. The simulation follows the rules of the API server
     /// (<https://github.com/kubernetes/kubernetes/blob/v1.30.0/pkg/registry/core/pod/storage/eviction.go>).
     fn try_evict(&mut self, id: usize) -> bool {
-let Some(group) = self.group(id) else { return false };
+        let Some(group) = self.group(id) else { return false };
         match group.budgets.as_slice() {
             [] => {}
             [only] if self.budgets.get(*only).is_some_and(|budget| budget.lifted_on_cordon) => {}
@@ -306,30 +311,30 @@ let Some(group) = self.group(id) else { return false };
 
     /// Removes a pod from its node.
     fn leave(&mut self, id: usize) {
-let Some(&mut Pod { demand, ref mut place }) = self.pods.get_mut(id) else { return };
-if let Place::On(node) = *place {
-self.scheduler.count(node, demand, -1);
-self.on.entry(node).or_default().remove(&id);
-}
-*place = if demand.group.controlled { Place::Pending } else { Place::Gone };
-self.count_ready(demand, -1);
-}
+        let Some(&mut Pod { demand, ref mut place }) = self.pods.get_mut(id) else { return };
+        if let Place::On(node) = *place {
+            self.scheduler.count(node, demand, -1);
+            self.on.entry(node).or_default().remove(&id);
+        }
+        *place = if demand.group.controlled { Place::Pending } else { Place::Gone };
+        self.count_ready(demand, -1);
+    }
 
-/// Puts a pending pod on a node.
-fn start(&mut self, id: usize, node: &'a NodeName) {
-let Some(&mut Pod { demand, ref mut place }) = self.pods.get_mut(id) else { return };
-*place = Place::On(node);
-self.scheduler.count(node, demand, 1);
-self.on.entry(node).or_default().insert(id);
-self.count_ready(demand, 1);
-}
+    /// Puts a pending pod on a node.
+    fn start(&mut self, id: usize, node: &'a NodeName) {
+        let Some(&mut Pod { demand, ref mut place }) = self.pods.get_mut(id) else { return };
+        *place = Place::On(node);
+        self.scheduler.count(node, demand, 1);
+        self.on.entry(node).or_default().insert(id);
+        self.count_ready(demand, 1);
+    }
 
-/// Starts a pending pod on the most suitable node. If no node can take the pod, returns what it
-/// needs.
-fn reschedule(&mut self, id: usize) -> Option<Demand<'a>> {
-let demand @ Demand { group, .. } = self.pods.get(id).filter(|pod| pod.place != Place::Gone)?.demand;
-let Some(node) = self.scheduler.choose(demand) else { return Some(demand) };
-self.start(id, node);
+    /// Starts a pending pod on the most suitable node. If no node can take the pod, returns what it
+    /// needs.
+    fn reschedule(&mut self, id: usize) -> Option<Demand<'a>> {
+        let demand @ Demand { group, .. } = self.pods.get(id).filter(|pod| pod.place != Place::Gone)?.demand;
+        let Some(node) = self.scheduler.choose(demand) else { return Some(demand) };
+        self.start(id, node);
         for at in group.budgets.iter().filter(|_| group.ready) {
             if let (Some(budget), Some(owed)) = (self.budgets.get_mut(*at), self.owed.get_mut(*at)) {
                 budget.healthy = budget.healthy.saturating_add(1);
@@ -346,8 +351,8 @@ self.start(id, node);
         self.ready.get(workload).copied().unwrap_or_default()
     }
 
-fn count_ready(&mut self, demand: Demand<'_>, change: i32) {
-if let Some(ready) = self.ready.get_mut(demand.workload).filter(|_| demand.group.ready) {
+    fn count_ready(&mut self, demand: Demand<'_>, change: i32) {
+        if let Some(ready) = self.ready.get_mut(demand.workload).filter(|_| demand.group.ready) {
             *ready = ready.saturating_add_signed(change);
         }
     }
@@ -365,7 +370,9 @@ if let Some(ready) = self.ready.get_mut(demand.workload).filter(|_| demand.group
             } else if group.ready && self.ready_of(workload) == 0 {
                 let had = before.get(&workload).copied().unwrap_or_default();
                 let cause = match had {
-                    1 if group.new_pod_first == NewPodFirst::ByPlan && self.scheduler.choose(demand).is_some() => {
+                    1 if group.new_pod_first == NewPodFirst::ByPlan
+                        && self.scheduler.choose(demand).is_some() =>
+                    {
                         Cause::OldPodFirst
                     }
                     1 => Cause::OneReplica,

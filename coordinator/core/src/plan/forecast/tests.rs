@@ -485,7 +485,12 @@ fn forecast_of_5000_nodes_and_150000_pods_finds_the_one_pod_without_room() {
     let room = Room { cpu_m: 4000, memory_bytes: 64 << 30, pods: 110, ..ENDLESS };
     let mut nodes: BTreeMap<NodeName, Room> = names.iter().map(|name| (node(name), room.clone())).collect();
     let slots = (0..30).flat_map(|slot| names.chunks(if slot < 3 { 5000 } else { 10 }));
-    let group = |(number, on)| PodGroup { workload: format!("Deployment default/app-{number}"), cpu_m: 100, memory_bytes: 1 << 27, ..shop(on) };
+    let group = |(number, on)| PodGroup {
+        workload: format!("Deployment default/app-{number}"),
+        cpu_m: 100,
+        memory_bytes: 1 << 27,
+        ..shop(on)
+    };
     let mut pods: Vec<PodGroup> = slots.enumerate().map(group).collect();
     nodes.insert(node("w2500"), Room { cpu_m: 16_000, ..room });
     pods.push(PodGroup { cpu_m: 5000, ready: false, ..shop(&["w2500"]) });
