@@ -27,6 +27,10 @@ pub trait Kube: Send + Sync {
     /// credentials. On Kubernetes 1.32 and later, a worker's kubelet is not allowed to list Nodes,
     /// so the request fails with 403.
     async fn nodes(&self) -> HostResult<Vec<NodeState>>;
+    /// Whether one of [`Self::nodes`] passes the test. Reads no more Nodes than it needs.
+    async fn any_node(&self, test: &NodeTest<'_>) -> HostResult<bool> {
+        Ok(self.nodes().await?.iter().any(test))
+    }
     /// Watches the Node object of this node until it satisfies `condition`.
     async fn wait_for_node(&self, condition: NodeCondition, limit: Duration) -> HostResult<NodeState>;
     /// Cordons this node and sets the annotation [`CORDONED_BY`], which names the plan. Both
@@ -123,8 +127,8 @@ pub trait Kube: Send + Sync {
     /// The health of the Deployments, `StatefulSets` and `DaemonSets` of all namespaces. Needs
     /// admin.conf.
     async fn workload_health(&self) -> HostResult<Vec<WorkloadHealth>>;
-    /// All pods of the workloads that `wanted` names, or that have a pod on its node. Needs
-    /// admin.conf.
+    /// All pods of the workloads that `wanted` names, or that have a pod on its node. Of a large
+    /// `DaemonSet` with a pod on this node, only that pod. Needs admin.conf.
     async fn replicas(&self, wanted: &DescribeReplicas) -> HostResult<ReplicaDescription>;
     /// Detaches a pod from its Deployment, which then starts another one. The pod keeps serving.
     /// Fails unless Liftlock has cordoned the pod's node. Needs admin.conf, but no lease, because the
@@ -162,6 +166,9 @@ pub trait Kube: Send + Sync {
     /// [`not_raised`]: liftlock_proto::not_raised
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked>;
 }
+
+/// What [`Kube::any_node`] looks for.
+pub type NodeTest<'a> = dyn Fn(&NodeState) -> bool + Sync + 'a;
 
 /// A Service of the type `LoadBalancer`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

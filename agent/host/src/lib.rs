@@ -47,7 +47,7 @@ pub use files::{
 };
 pub use kube::{
     BalancedService, CORDONED_BY, CRI_SOCKET, EtcdPin, Eviction, Kube, Marked, MirrorPod, NodeCondition,
-    NodeState, OwnApiServer, PodState, Replicas,
+    NodeState, NodeTest, OwnApiServer, PodState, Replicas,
 };
 pub use layout::Layout;
 pub use objects::Objects;

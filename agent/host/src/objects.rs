@@ -84,6 +84,9 @@ pub enum Applied {
     },
 }
 
+/// Says what is wrong with an object, if anything.
+pub type Judge = fn(&Value) -> Option<String>;
+
 /// Access to Kubernetes objects of any kind, with the credentials in admin.conf.
 #[async_trait]
 pub trait Objects: Send + Sync {
@@ -103,6 +106,11 @@ pub trait Objects: Send + Sync {
     async fn scan(&self, path: &str, wants_more: &mut (dyn FnMut(Value) -> bool + Send)) -> HostResult<()> {
         self.list(path).await?.into_iter().all(wants_more);
         Ok(())
+    }
+    /// What `judge` finds among the objects of [`Self::list`]. A long list is not read again for
+    /// each call, so `judge` must be the same in all calls with this path.
+    async fn problems(&self, path: &str, judge: Judge) -> HostResult<Vec<String>> {
+        Ok(self.list(path).await?.iter().filter_map(judge).collect())
     }
     /// Does a dry run of a server-side apply and returns the result. Changes nothing.
     async fn try_apply(

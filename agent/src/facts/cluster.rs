@@ -6,6 +6,8 @@ use liftlock_agent_node::edits::FIRST_WITH_PATCHES;
 use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_proto::v1::{self, EtcdFacts, EtcdMemberFacts, EtcdPinFacts, HealthFacts};
+use liftlock_proto::workload::WorkloadHealth;
+use prost::Message as _;
 
 use super::or_unread;
 
@@ -13,8 +15,8 @@ use super::or_unread;
 /// (<https://etcd.io/docs/v3.5/dev-guide/limit/#storage-size-limit>).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
-/// With this many workloads, their health could push the facts over the size limit of a message.
-const TOO_MANY_WORKLOADS: usize = 10_000;
+/// The share of a message that the health of the workloads may take, in MiB.
+const MAX_HEALTH_MIB: usize = 8;
 
 /// Collects the facts about etcd. The caller passes the current list of etcd's members in
 /// `members`.
@@ -67,16 +69,19 @@ fn quota_after_upgrade(configured: &[(String, String)], manifest: Option<&Static
 
 /// The health of all workloads.
 pub(crate) async fn health(host: &Host) -> HealthFacts {
-    let found = host.kube.workload_health().await.map(|all| match all.len() {
-        count @ TOO_MANY_WORKLOADS.. => HealthFacts {
-            unread: format!(
-                "the cluster has {count} workloads, but an agent reports fewer than {TOO_MANY_WORKLOADS}"
-            ),
-            workloads: Vec::new(),
-        },
-        _ => HealthFacts { unread: String::new(), workloads: all.into_iter().map(Into::into).collect() },
-    });
-    or_unread(found, |facts| &mut facts.unread)
+    or_unread(host.kube.workload_health().await.map(within_limit), |facts| &mut facts.unread)
+}
+
+fn within_limit(all: Vec<WorkloadHealth>) -> HealthFacts {
+    let facts = HealthFacts { unread: String::new(), workloads: all.into_iter().map(Into::into).collect() };
+    if facts.encoded_len() <= MAX_HEALTH_MIB << 20 {
+        return facts;
+    }
+    let unread = format!(
+        "the cluster has {} workloads, but an agent reports only as many as fit into {MAX_HEALTH_MIB} MiB",
+        facts.workloads.len()
+    );
+    HealthFacts { unread, workloads: Vec::new() }
 }
 
 /// kured's locks.
@@ -97,7 +102,18 @@ pub(crate) async fn etcd_pin(host: &Host) -> EtcdPinFacts {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_proto::workload::WorkloadName;
+
     use super::*;
+
+    #[test]
+    fn health_of_100000_workloads_is_reported_but_not_of_150000() {
+        let workload =
+            WorkloadName { kind: "Deployment".to_owned(), namespace: "n".repeat(20), name: "w".repeat(30) };
+        let one = WorkloadHealth { workload, revision: "12".to_owned(), wanted: 2, ready: 2 };
+        assert_eq!(within_limit(vec![one.clone(); 100_000]).workloads.len(), 100_000);
+        assert!(within_limit(vec![one; 150_000]).unread.contains("150000 workloads"));
+    }
 
     #[test]
     fn agent_predicts_which_quota_etcd_will_have_after_the_upgrade() {

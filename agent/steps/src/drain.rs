@@ -112,7 +112,10 @@ impl Drain {
         if self.allow_only_schedulable_node {
             return Ok(());
         }
-        let nodes = match retry_transient(cx, || cx.host.kube.nodes()).await {
+        let takes_pods = |node: &NodeState| {
+            node.name != cx.node.as_str() && node.ready && !node.unschedulable && !node.tainted
+        };
+        let found = match retry_transient(cx, || cx.host.kube.any_node(&takes_pods)).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
                     "the agent cannot list Nodes, so it does not check whether another node can run the \
@@ -121,12 +124,9 @@ impl Drain {
                 cx.reporter.line(cx.step, &line);
                 return Ok(());
             }
-            nodes => nodes?,
+            found => found?,
         };
-        let takes_pods = |node: &NodeState| {
-            node.name != cx.node.as_str() && node.ready && !node.unschedulable && !node.tainted
-        };
-        if nodes.iter().any(takes_pods) {
+        if found {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(

@@ -29,12 +29,8 @@ pub(crate) async fn storage(api: &Api) -> StorageFacts {
         let mut cephs = api.objects.list("/apis/ceph.rook.io/v1/cephclusters").await?;
         cephs.retain(|cluster| cluster["spec"]["external"]["enable"] != true);
         let mut degraded: Vec<String> = cephs.iter().filter_map(ceph).collect();
-        let mut note = |problem: Option<String>| {
-            degraded.extend(problem);
-            degraded.len() < NAMED
-        };
-        api.objects.scan("/apis/longhorn.io/v1beta2/volumes", &mut |one| note(longhorn(&one))).await?;
-        api.objects.scan("/apis/postgresql.cnpg.io/v1/clusters", &mut |one| note(postgres(&one))).await?;
+        degraded.extend(api.objects.problems("/apis/longhorn.io/v1beta2/volumes", longhorn).await?);
+        degraded.extend(api.objects.problems("/apis/postgresql.cnpg.io/v1/clusters", postgres).await?);
         degraded.truncate(NAMED);
         let age_s = cephs.iter().filter_map(|cluster| age_s(cluster, api.clock.unix_ms())).max();
         Ok(StorageFacts { unread: String::new(), degraded, age_s })

@@ -126,19 +126,21 @@ impl Access {
         self.call(request, |client, request| async move { client.request_text(request).await }).await
     }
 
-    /// Sends a request and calls the closure `line` for each line of the answer. Use this for
-    /// answers that do not fit into memory.
-    pub(super) async fn lines(
+    /// Sends a request and passes each line of the answer to `wants_more`, until that returns false.
+    /// Use this for answers that do not fit into memory.
+    pub(super) async fn lines_while(
         &self,
         request: &Request<Vec<u8>>,
-        mut line: impl FnMut(&str),
+        mut wants_more: impl FnMut(&str) -> Result<bool, Refusal>,
     ) -> Result<(), Refusal> {
         let reading = async {
             let answer =
                 self.call(request, |client, request| async move { client.request_stream(request).await });
             let mut lines = pin!(answer.await?.lines());
             while let Some(next) = lines.next().await {
-                line(&next.map_err(|error| Refusal::Other(causes(&error)))?);
+                if !wants_more(&next.map_err(|error| Refusal::Other(causes(&error)))?)? {
+                    break;
+                }
             }
             Ok(())
         };

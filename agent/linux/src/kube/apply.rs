@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use http::{Method, Request};
 use liftlock_agent_host::HostResult;
 use liftlock_agent_host::lease::Permit;
-use liftlock_agent_host::objects::{Applied, FIELD_MANAGER, ObjectName, Objects, Resource};
+use liftlock_agent_host::objects::{Applied, FIELD_MANAGER, Judge, ObjectName, Objects, Resource};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -63,6 +63,13 @@ impl Objects for RealKube {
     async fn scan(&self, path: &str, wants_more: &mut (dyn FnMut(Value) -> bool + Send)) -> HostResult<()> {
         match each_while(&self.admin, path, PAGE_OF_PODS, wants_more).await {
             Err(Refusal::Status(status)) if status.code == 404 => Ok(()),
+            read => read.map_err(|refusal| self.admin.error(&format!("cannot list {path}"), &refusal)),
+        }
+    }
+
+    async fn problems(&self, path: &str, judge: Judge) -> HostResult<Vec<String>> {
+        match self.collections.problems(path, judge).await {
+            Err(Refusal::Status(status)) if status.code == 404 => Ok(Vec::new()),
             read => read.map_err(|refusal| self.admin.error(&format!("cannot list {path}"), &refusal)),
         }
     }

@@ -297,22 +297,23 @@ impl DrainForecastInput {
             // `description` sets this, when the pods are known.
             lifted_on_cordon: false,
         };
-if let Some(selector) = &selector {
-let index = self.budget_index.entry(budget.namespace.clone()).or_default();
-let rarest = selector.required_values().min_by_key(|value| index.get(*value).map(Vec::len));
-index.entry(rarest.unwrap_or_default().to_owned()).or_default().push(self.budgets.len());
-}
-self.budgets.push((selector, budget));
-}
+        if let Some(selector) = &selector {
+            let index = self.budget_index.entry(budget.namespace.clone()).or_default();
+            let rarest = selector.required_values().min_by_key(|value| index.get(*value).map(Vec::len));
+            index.entry(rarest.unwrap_or_default().to_owned()).or_default().push(self.budgets.len());
+        }
+        self.budgets.push((selector, budget));
+    }
 
-/// The numbers of the budgets that select a pod, in ascending order.
-fn budgets_of(&self, pod: &ObjectMeta) -> Vec<u32> {
-let Some(index) = self.budget_index.get(&pod.namespace) else { return Vec::new() };
-let values = pod.labels.values().map(String::as_str).chain([""]);
-let candidates: BTreeSet<usize> = values.filter_map(|value| index.get(value)).flatten().copied().collect();
-let selects = |at: &usize| matches!(self.budgets.get(*at), Some((Some(selector), _)) if selector.selects(&pod.labels));
-candidates.into_iter().filter(selects).filter_map(|at| at.try_into().ok()).collect()
-}
+    /// The numbers of the budgets that select a pod, in ascending order.
+    fn budgets_of(&self, pod: &ObjectMeta) -> Vec<u32> {
+        let Some(index) = self.budget_index.get(&pod.namespace) else { return Vec::new() };
+        let values = pod.labels.values().map(String::as_str).chain([""]);
+        let candidates: BTreeSet<usize> =
+            values.filter_map(|value| index.get(value)).flatten().copied().collect();
+        let selects = |at: &usize| matches!(self.budgets.get(*at), Some((Some(selector), _)) if selector.selects(&pod.labels));
+        candidates.into_iter().filter(selects).filter_map(|at| at.try_into().ok()).collect()
+    }
 
     pub(super) fn add_deployment(&mut self, deployment: &Workload) {
         let health = deployment.health("Deployment");
@@ -376,7 +377,7 @@ candidates.into_iter().filter(selects).filter_map(|at| at.try_into().ok()).colle
         let tolerates =
             numbers.filter(|(_, taint)| spec.tolerates(taint)).map(|(number, _)| number).collect();
         // Disruption budgets do not protect a pod in the phase `Pending` from eviction.
-let budgets = if status.phase == "Pending" { Vec::new() } else { self.budgets_of(&metadata) };
+        let budgets = if status.phase == "Pending" { Vec::new() } else { self.budgets_of(&metadata) };
         let (apart, otherwise) = spec.bounds(&metadata.labels);
         let AllowedNodes { only_on, otherwise: bound_otherwise } =
             self.allowed_nodes(&spec).and(AllowedNodes { only_on: None, otherwise });
@@ -460,10 +461,12 @@ let budgets = if status.phase == "Pending" { Vec::new() } else { self.budgets_of
     fn is_lifted_on_cordon(&self, selector: &Selector, budget: &v1::DisruptionBudget) -> bool {
         // CloudNativePG makes another instance the primary, so it needs a second instance.
         if let Some(cluster) = selector.required("cnpg.io/cluster") {
-let (namespace, workload) = (budget.namespace.clone(), format!("Cluster {cluster}"));
-let first = PodGroupKey { namespace, workload, ..PodGroupKey::default() };
-let is_instance = |pods: &PodGroupKey| pods.namespace == first.namespace && pods.workload == first.workload;
-let instances = self.pods.range(&first..).take_while(|(pods, _)| is_instance(pods)).flat_map(|(_, on)| on);
+            let (namespace, workload) = (budget.namespace.clone(), format!("Cluster {cluster}"));
+            let first = PodGroupKey { namespace, workload, ..PodGroupKey::default() };
+            let is_instance =
+                |pods: &PodGroupKey| pods.namespace == first.namespace && pods.workload == first.workload;
+            let instances =
+                self.pods.range(&first..).take_while(|(pods, _)| is_instance(pods)).flat_map(|(_, on)| on);
             return budget.name == format!("{cluster}-primary") && instances.count() > 1;
         }
         // While Ceph recovers, Rook has such a budget for each of the other failure domains.

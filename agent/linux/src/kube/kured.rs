@@ -8,9 +8,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::access::Access;
 use super::objects::ObjectMeta;
-use super::{PAGE_OF_PODS, each, merge_patch};
+use super::{RealKube, merge_patch, parse};
 
 /// Liftlock's name as a holder. No node can have this name.
 const LIFTLOCK: &str = "liftlock.dev/upgrade";
@@ -121,26 +120,28 @@ impl Lock {
     }
 }
 
-async fn find(admin: &Access) -> HostResult<Vec<Lock>> {
-    let (mut locks, now) = (Vec::new(), Timestamp::now());
-    let read = each(admin, "/apis/apps/v1/daemonsets", PAGE_OF_PODS, |set| locks.extend(Lock::of(set, now)));
-    read.await.map_err(|refusal| admin.error("cannot look for kured's DaemonSet", &refusal))?;
-    Ok(locks)
+async fn find(kube: &RealKube) -> HostResult<Vec<Lock>> {
+    let read = kube
+        .collections
+        .workloads("DaemonSet", "/apis/apps/v1/daemonsets", |set| set.kured.as_deref().map(parse));
+    let sets = read.await.and_then(|sets| sets.into_iter().collect::<Result<Vec<DaemonSet>, _>>());
+    let sets = sets.map_err(|refusal| kube.admin.error("cannot look for kured's DaemonSet", &refusal))?;
+    Ok(sets.into_iter().filter_map(|set| Lock::of(set, Timestamp::now())).collect())
 }
 
-pub(super) async fn locks(admin: &Access) -> HostResult<Vec<KuredLock>> {
-    Ok(find(admin).await?.iter().map(Lock::described).collect())
+pub(super) async fn locks(kube: &RealKube) -> HostResult<Vec<KuredLock>> {
+    Ok(find(kube).await?.iter().map(Lock::described).collect())
 }
 
 /// Fails if kured changes a lock at the same moment.
-pub(super) async fn hold(admin: &Access, hold: bool) -> HostResult<()> {
-    for lock in find(admin).await? {
+pub(super) async fn hold(kube: &RealKube, hold: bool) -> HostResult<()> {
+    for lock in find(kube).await? {
         let Some(value) = lock.after(hold) else { continue };
         let ObjectMeta { namespace, name, resource_version, .. } = &lock.metadata;
         let patch = json!({"metadata": {"resourceVersion": resource_version, "annotations": {&lock.annotation: value}}});
         let request =
             merge_patch(&format!("/apis/apps/v1/namespaces/{namespace}/daemonsets/{name}"), &patch)?;
-        admin.json::<IgnoredAny>("cannot change kured's lock", &request).await?;
+        kube.admin.json::<IgnoredAny>("cannot change kured's lock", &request).await?;
     }
     Ok(())
 }

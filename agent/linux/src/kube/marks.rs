@@ -4,21 +4,26 @@ use liftlock_proto::not_raised::{EFFECT, KEY};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::objects::ObjectMeta;
-
 /// The metadata and the taints of a Node. The taints are stored as raw JSON, so none of their
 /// fields is lost.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub(super) struct Taints {
-    metadata: ObjectMeta,
+    metadata: Metadata,
     #[serde(default)]
     spec: Spec,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 struct Spec {
     taints: Vec<Value>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Metadata {
+    name: String,
+    resource_version: String,
 }
 
 impl Taints {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::{StreamExt, stream};
 use http::{Method, Request, header};
 use jiff::Timestamp;
 use liftlock_agent_host::BootstrapToken;
@@ -14,7 +15,7 @@ use liftlock_agent_host::idle::Idle;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
     BalancedService, CORDONED_BY, CRI_SOCKET, EtcdPin, Eviction, Files, HostError, HostResult, Kube, Layout,
-    Marked, MirrorPod, NodeCondition, NodeState, OwnApiServer, PodState, Replicas, Route,
+    Marked, MirrorPod, NodeCondition, NodeState, NodeTest, OwnApiServer, PodState, Replicas, Route,
 };
 use liftlock_proto::name::{NodeName, PlanId};
 use liftlock_proto::v1::{DescribeReplicas, KuredLock, Replica, ReplicaDescription, WorkloadDescription};
@@ -32,6 +33,7 @@ mod affinity;
 mod api_servers;
 mod apply;
 mod client;
+mod collections;
 mod detached;
 mod evictable;
 mod eviction;
@@ -39,6 +41,7 @@ mod kubeadm_config;
 mod kured;
 mod marks;
 mod metrics;
+mod mirror;
 mod objects;
 mod pages;
 mod probe;
@@ -52,12 +55,13 @@ mod watch;
 mod workload;
 
 use access::{Access, Refusal, error_text};
+use collections::Collections;
 use evictable::DrainForecastInput;
 use eviction::is_v1_eviction_unsupported;
 use liftlock_agent_node::static_pod::StaticPod;
 use marks::Taints;
 use objects::{List, Node, ObjectMeta, Pod, Version};
-use pages::{PAGE, PAGE_OF_PODS, each, each_json, each_while, parse};
+use pages::{PAGE, PAGE_OF_A_SEARCH, PAGE_OF_PODS, each, each_json, each_while, parse};
 pub(crate) use probe::Probe;
 pub use selector::Selector;
 use watch::{PAUSE, WatchFailure, WatchUpdate, watch};
@@ -94,6 +98,9 @@ const BUDGETS: [&str; 2] =
 /// The most pods that a forecast reads. Kubernetes supports 150,000, but finished pods count too.
 const MOST_PODS: usize = 200_000;
 
+/// One of this many Nodes is tainted at a time, because thousands in a row would take minutes.
+const TAINTED_IN_A_ROW: usize = 200;
+
 /// The largest number of attempts to change an object. An attempt fails if another client modifies
 /// the object after the agent has read it.
 const CHANGE_ATTEMPTS: u32 = 5;
@@ -104,14 +111,16 @@ pub struct RealKube {
     layout: Layout,
     files: Arc<dyn Files>,
     kubelet: Access,
-    admin: Access,
+    admin: Arc<Access>,
+    collections: Collections,
 }
 
 impl RealKube {
     /// Creates the client. It reads no file before the first request.
     pub fn new(node: NodeName, layout: Layout, files: Arc<dyn Files>) -> Self {
-        let (kubelet, admin) = (layout.kubelet_kubeconfig(), layout.admin_kubeconfig());
-        Self { node: node.into(), layout, files, kubelet: Access::new(kubelet), admin: Access::new(admin) }
+        let kubelet = Access::new(layout.kubelet_kubeconfig());
+        let admin = Arc::new(Access::new(layout.admin_kubeconfig()));
+        Self { node: node.into(), layout, files, kubelet, collections: Collections::new(&admin), admin }
     }
 
     /// Creates a client with an operator's credentials for the API server at `server`. It belongs
@@ -119,12 +128,13 @@ impl RealKube {
     pub fn of_operator(client: kube::Client, server: String) -> Self {
         let layout = Layout { root: "/".into(), state_dir: "/".into() };
         let (kubelet, admin) =
-            (Access::through(client.clone(), server.clone()), Access::through(client, server));
+            (Access::through(client.clone(), server.clone()), Arc::new(Access::through(client, server)));
         Self {
             node: String::new(),
             files: Arc::new(crate::system::RealFiles::new(layout.clone())),
             layout,
             kubelet,
+            collections: Collections::new(&admin),
             admin,
         }
     }
@@ -133,8 +143,11 @@ impl RealKube {
     /// credentials otherwise. The kubelet's credentials can read kubeadm-config (Role
     /// `kubeadm:nodes-kubeadm-config`). Before 1.32 they can also list the Nodes.
     async fn best_access(&self) -> HostResult<&Access> {
-        let there = self.admin.is_given() || self.files.exists(&self.layout.admin_kubeconfig()).await?;
-        Ok(if there { &self.admin } else { &self.kubelet })
+        Ok(if self.is_admin().await? { &self.admin } else { &self.kubelet })
+    }
+
+    async fn is_admin(&self) -> HostResult<bool> {
+        Ok(self.admin.is_given() || self.files.exists(&self.layout.admin_kubeconfig()).await?)
     }
 
     fn own_node(&self) -> String {
@@ -170,11 +183,24 @@ impl Kube for RealKube {
     async fn nodes(&self) -> HostResult<Vec<NodeState>> {
         // Prefer admin.conf: since Kubernetes 1.32, a kubelet can read only its own Node
         // (KEP-4601).
-        let access = self.best_access().await?;
+        if self.is_admin().await? {
+            let read = self.collections.nodes(|node| Some(node.state())).await;
+            return read.map_err(|refusal| self.admin.error("cannot list the Nodes", &refusal));
+        }
         let mut nodes = Vec::new();
-        let read = each(access, "/api/v1/nodes", PAGE, |node: Node| nodes.push(NodeState::from(node))).await;
-        read.map_err(|refusal| access.error("cannot list the Nodes", &refusal))?;
+        let read = each(&self.kubelet, "/api/v1/nodes", PAGE, |node: Node| nodes.push(node.into())).await;
+        read.map_err(|refusal| self.kubelet.error("cannot list the Nodes", &refusal))?;
         Ok(nodes)
+    }
+
+    async fn any_node(&self, test: &NodeTest<'_>) -> HostResult<bool> {
+        let (access, mut found) = (self.best_access().await?, false);
+        let read = each_while(access, "/api/v1/nodes", PAGE_OF_A_SEARCH, |node: Node| {
+            found = test(&node.into());
+            !found
+        });
+        read.await.map_err(|refusal| access.error("cannot list the Nodes", &refusal))?;
+        Ok(found)
     }
 
     async fn wait_for_node(&self, condition: NodeCondition, limit: Duration) -> HostResult<NodeState> {
@@ -219,14 +245,22 @@ impl Kube for RealKube {
 
     async fn balanced_services(&self) -> HostResult<Vec<BalancedService>> {
         let mut balanced = Vec::new();
-        let read = each(&self.kubelet, "/api/v1/services", PAGE, |service: Value| {
+        let mut add = |service: Value| {
             let text = |at: &str| service.pointer(at).and_then(Value::as_str).unwrap_or_default();
             balanced.extend((text("/spec/type") == "LoadBalancer").then(|| BalancedService {
                 namespace: text("/metadata/namespace").to_owned(),
                 local_traffic: text("/spec/externalTrafficPolicy") == "Local",
             }));
-        });
-        read.await.map_err(|refusal| self.kubelet.error("cannot list the Services", &refusal))?;
+        };
+        let path = "/api/v1/services?fieldSelector=spec.type%3DLoadBalancer";
+        let read = match each(&self.kubelet, path, PAGE, &mut add).await {
+            // An old API server cannot select Services by their type.
+            Err(Refusal::Status(status)) if status.code == 400 => {
+                each(&self.kubelet, "/api/v1/services", PAGE, add).await
+            }
+            read => read,
+        };
+        read.map_err(|refusal| self.kubelet.error("cannot list the Services", &refusal))?;
         Ok(balanced)
     }
 
@@ -487,8 +521,11 @@ impl Kube for RealKube {
         let access = own.as_ref().unwrap_or(&self.admin);
         let what = "cannot find out which deprecated APIs are in use";
         let mut requested = BTreeSet::new();
-        let found =
-            access.lines(&get("/metrics")?, |line| requested.extend(metrics::deprecated_api(line))).await;
+        let add = |line: &str| {
+            requested.extend(metrics::deprecated_api(line));
+            Ok(true)
+        };
+        let found = access.lines_while(&get("/metrics")?, add).await;
         found.map_err(|refusal| access.error(what, &refusal))?;
         Ok(requested.into_iter().collect())
     }
@@ -496,13 +533,9 @@ impl Kube for RealKube {
     async fn unready_system_workloads(&self) -> HostResult<Vec<(String, Replicas)>> {
         let mut unready = Vec::new();
         for (kind, path) in SYSTEM_WORKLOADS {
-            let read = each(&self.admin, path, PAGE_OF_PODS, |workload: Workload| {
-                if workload.is_of_the_system() {
-                    unready.extend(workload.unready(kind));
-                }
-            });
-            read.await
-                .map_err(|refusal| self.admin.error("cannot list the workloads of kube-system", &refusal))?;
+            let read = self.collections.workloads(kind, path, |workload| workload.unready.clone()).await;
+            let what = "cannot list the workloads of kube-system";
+            unready.extend(read.map_err(|refusal| self.admin.error(what, &refusal))?);
         }
         Ok(unready)
     }
@@ -541,20 +574,22 @@ impl Kube for RealKube {
         let mut found = self.budgets().await.map_err(error("PodDisruptionBudgets"))?;
         let nodes = each(&self.admin, "/api/v1/nodes", PAGE, |node| found.add_node(node)).await;
         nodes.map_err(error("Nodes"))?;
-let mut count = 0;
-let pods = each_json(&self.admin, "/api/v1/pods", PAGE_OF_PODS, |pod, at_least| {
-found.add_pod(parse(pod)?);
-count = at_least;
-Ok(count <= MOST_PODS)
-});
-pods.await.map_err(error("pods"))?;
-if count > MOST_PODS {
-return Err(HostError::Malformed {
-what: "the cluster is too large for a forecast".to_owned(),
-why: format!("it has at least {count} pods, and the limit is {MOST_PODS}. Hint: Delete the pods that \
-                     have finished"),
-});
-}
+        let mut count = 0;
+        let pods = each_json(&self.admin, "/api/v1/pods", PAGE_OF_PODS, |pod, at_least| {
+            found.add_pod(parse(pod)?);
+            count = at_least;
+            Ok(count <= MOST_PODS)
+        });
+        pods.await.map_err(error("pods"))?;
+        if count > MOST_PODS {
+            return Err(HostError::Malformed {
+                what: "the cluster is too large for a forecast".to_owned(),
+                why: format!(
+                    "it has at least {count} pods, and the limit is {MOST_PODS}. Hint: Delete the pods that \
+                     have finished"
+                ),
+            });
+        }
         if found.asks_for_volumes() {
             let path = "/api/v1/persistentvolumes";
             let volumes = each(&self.admin, path, PAGE, |volume| found.add_volume(volume)).await;
@@ -567,12 +602,12 @@ why: format!("it has at least {count} pods, and the limit is {MOST_PODS}. Hint: 
     }
 
     async fn workload_health(&self) -> HostResult<Vec<WorkloadHealth>> {
-        let health = replicas::health(&self.admin).await;
+        let health = replicas::health(self).await;
         health.map_err(|refusal| self.admin.error("cannot list the workloads", &refusal))
     }
 
     async fn replicas(&self, wanted: &DescribeReplicas) -> HostResult<ReplicaDescription> {
-        let described = replicas::describe(&self.admin, wanted).await;
+        let described = replicas::describe(self, wanted).await;
         described.map_err(|refusal| self.admin.error("cannot list the pods of the workloads", &refusal))
     }
 
@@ -585,27 +620,28 @@ why: format!("it has at least {count} pods, and the limit is {MOST_PODS}. Hint: 
     }
 
     async fn kured_locks(&self) -> HostResult<Vec<KuredLock>> {
-        kured::locks(&self.admin).await
+        kured::locks(self).await
     }
 
     async fn hold_kured_locks(&self, hold: bool) -> HostResult<()> {
-        kured::hold(&self.admin, hold).await
+        kured::hold(self, hold).await
     }
 
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked> {
-        let wanted = |node: &Taints| nodes.iter().any(|name| name.as_str() == node.name());
-        let mut differing = Vec::new();
-        let read = each(&self.admin, "/api/v1/nodes", PAGE, |node: Taints| {
-            let is = wanted(&node);
-            if node.patch(is).is_some() {
-                differing.push((node, is));
-            }
+        let wanted: BTreeSet<&str> = nodes.iter().map(NodeName::as_str).collect();
+        let read = self.collections.nodes(|node| {
+            let is = wanted.contains(node.taints.name());
+            node.taints.patch(is).map(|_| (node.taints.clone(), is))
         });
-        read.await.map_err(|refusal| self.admin.error("cannot list the Nodes", &refusal))?;
+        let differing = read.await.map_err(|refusal| self.admin.error("cannot list the Nodes", &refusal))?;
+        let at_once = 1 + differing.len() / TAINTED_IN_A_ROW;
+        let change = |(node, is): (Taints, bool)| async move {
+            (node.name().to_owned(), is, self.mark(node, is).await)
+        };
+        let mut changes = stream::iter(differing).map(change).buffered(at_once);
         let (mut marked, mut failure) = (Marked::default(), None);
-        for (node, is) in differing {
-            let name = node.name().to_owned();
-            match self.mark(node, is).await {
+        while let Some((name, is, result)) = changes.next().await {
+            match result {
                 Ok(()) => (if is { &mut marked.added } else { &mut marked.removed }).push(name),
                 Err(error) => failure = failure.or(Some(error)),
             }

@@ -11,6 +11,8 @@ use super::objects::{List, ListMeta};
 pub(super) const PAGE: u32 = 250;
 /// The number of pods in a page. Pods are the largest objects that the agent lists.
 pub(super) const PAGE_OF_PODS: u32 = 100;
+/// The number of objects in a page, if one of the first is probably enough.
+pub(super) const PAGE_OF_A_SEARCH: u32 = 25;
 
 /// After this many objects, pages grow. etcd counts all remaining keys for each page, so small
 /// pages make a long list slow.

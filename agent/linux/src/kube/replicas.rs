@@ -1,7 +1,8 @@
 //! Reads the health of all workloads, and the pods of those that a drain displaces.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use liftlock_proto::name::NodeName;
@@ -9,9 +10,10 @@ use liftlock_proto::v1::{DescribeReplicas, Replica, ReplicaDescription, ReplicaS
 use liftlock_proto::workload::{WorkloadHealth, WorkloadName};
 
 use super::access::{Access, Refusal};
+use super::mirror::SMALL;
 use super::objects::{Condition, Pod};
 use super::workload::Workload;
-use super::{PAGE_OF_PODS, each, get};
+use super::{PAGE_OF_PODS, RealKube, each, get};
 
 /// The kinds whose health is recorded, each with the name of its resource.
 const KINDS: [(&str, &str); 3] =
@@ -20,35 +22,35 @@ const KINDS: [(&str, &str); 3] =
 /// How many workloads are read at the same time.
 const CONCURRENT: usize = 8;
 
-pub(super) async fn health(access: &Access) -> Result<Vec<WorkloadHealth>, Refusal> {
-    let mut all = Vec::new();
-    for (kind, resource) in KINDS {
+pub(super) async fn health(kube: &RealKube) -> Result<Vec<WorkloadHealth>, Refusal> {
+    let kinds = KINDS.map(|(kind, resource)| async move {
         let path = format!("/apis/apps/v1/{resource}");
-        each(access, &path, PAGE_OF_PODS, |workload: Workload| all.push(workload.health(kind))).await?;
-    }
-    Ok(all)
+        kube.collections.workloads(kind, &path, |workload| Some(workload.health.clone())).await
+    });
+    Ok(try_join_all(kinds).await?.into_iter().flatten().collect())
 }
 
 pub(super) async fn describe(
-    access: &Access,
+    kube: &RealKube,
     wanted: &DescribeReplicas,
 ) -> Result<ReplicaDescription, Refusal> {
-    let mut names: BTreeSet<WorkloadName> =
-        wanted.workloads.iter().map(|name| Some(name.clone()).into()).collect();
+    // The workloads to describe, each with its pods on the node.
+    let mut names: BTreeMap<WorkloadName, Vec<Replica>> =
+        wanted.workloads.iter().map(|name| (Some(name.clone()).into(), Vec::new())).collect();
     let mut jobs: BTreeMap<WorkloadName, Vec<Replica>> = BTreeMap::new();
     if let Ok(node) = wanted.node.parse::<NodeName>() {
         let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
-        each(access, &path, PAGE_OF_PODS, |pod| match running(pod) {
+        each(&kube.admin, &path, PAGE_OF_PODS, |pod| {
+            let Some(pod) = RunningPod::of(pod) else { return };
             // The pods of a Job on other nodes do not matter, and there can be thousands.
-            Some((job, pod)) if job.is_job() => jobs.entry(job).or_default().push(pod),
-            Some((workload, _)) => drop(names.insert(workload)),
-            None => {}
+            let found = if pod.workload.is_job() { &mut jobs } else { &mut names };
+            found.entry(pod.workload.clone()).or_default().push(pod.replica());
         })
         .await?;
     }
     // A worker chooses some of the names, and they become parts of paths.
-    names.retain(|name| is_path_segment(&name.namespace) && is_path_segment(&name.name));
-    let reading = stream::iter(names).map(|name| replicas_of(access, name)).buffered(CONCURRENT);
+    names.retain(|name, _| is_path_segment(&name.namespace) && is_path_segment(&name.name));
+    let reading = stream::iter(names).map(|(name, here)| replicas_of(kube, name, here)).buffered(CONCURRENT);
     let mut workloads: Vec<WorkloadReplicas> = reading.try_collect().await?;
     workloads.extend(jobs.into_iter().map(|(job, pods)| WorkloadReplicas {
         workload: Some(job.into()),
@@ -63,18 +65,24 @@ fn is_path_segment(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
 }
 
-async fn replicas_of(access: &Access, name: WorkloadName) -> Result<WorkloadReplicas, Refusal> {
-    let owner = owner(access, &name).await?;
+async fn replicas_of(
+    kube: &RealKube,
+    name: WorkloadName,
+    here: Vec<Replica>,
+) -> Result<WorkloadReplicas, Refusal> {
+    let owner = owner(&kube.admin, &name).await?;
     let selector = owner.as_ref().map(|owner| owner.selector().as_query()).unwrap_or_default();
     let path = format!("/api/v1/namespaces/{}/pods?labelSelector={selector}", name.namespace);
-    let mut pods = Vec::new();
-    each(access, &path, PAGE_OF_PODS, |pod| {
-        pods.extend(running(pod).filter(|(of, _)| *of == name).map(|(_, pod)| pod));
-    })
-    .await?;
     let cannot_create = owner.as_ref().and_then(Workload::cannot_create).unwrap_or_default().to_owned();
     let new_pod_first = owner.as_ref().map(Workload::new_pod_first).unwrap_or_default().into();
     let health = owner.map(|owner| owner.health(&name.kind));
+    let is_large = health.as_ref().is_some_and(|health| health.wanted as usize > SMALL);
+    // A drain needs the other pods of a `DaemonSet` only to tell whether the node lacks one.
+    let pods = if is_large && name.is_daemon_set() && !here.is_empty() {
+        here
+    } else {
+        kube.collections.pods(&path, |pod| (pod.workload == name).then(|| pod.replica())).await?
+    };
     Ok(WorkloadReplicas {
         workload: Some(name.into()),
         wanted: health.as_ref().map(|health| health.wanted),
@@ -97,29 +105,46 @@ async fn owner(access: &Access, name: &WorkloadName) -> Result<Option<Workload>,
     }
 }
 
-/// A pod with its workload; `None` if the pod has ended or belongs to no workload.
-fn running(Pod { metadata, spec, status }: Pod) -> Option<(WorkloadName, Replica)> {
-    let workload = metadata.workload().filter(|_| !metadata.is_mirror() && !status.is_finished())?;
-    let has = |condition: fn(&Condition) -> bool| status.conditions.iter().any(condition);
-    let state = if metadata.deletion_timestamp.is_some() {
-        ReplicaState::Terminating
-    } else if has(Condition::is_ready) {
-        ReplicaState::Ready
-    } else if has(Condition::is_unschedulable) {
-        ReplicaState::Unschedulable
-    } else {
-        ReplicaState::Starting
-    };
-    let age = metadata.creation_timestamp.map(|created| Timestamp::now().duration_since(created).as_secs());
-    let replica = Replica {
-        state: state.into(),
-        age_s: age.and_then(|seconds| seconds.try_into().ok()).unwrap_or_default(),
-        detached: metadata.detached_from().is_some(),
-        unsafe_to_evict: metadata.is_unsafe_to_evict(),
-        labels: if workload.is_job() { metadata.labels } else { BTreeMap::new() },
-        uid: metadata.uid,
-        name: metadata.name,
-        node: spec.node_name,
-    };
-    Some((workload, replica))
+/// A pod with its workload.
+pub(super) struct RunningPod {
+    workload: WorkloadName,
+    created: Option<Timestamp>,
+    /// The pod without its age.
+    replica: Replica,
+}
+
+impl RunningPod {
+    /// `None` if the pod has ended or belongs to no workload.
+    pub(super) fn of(Pod { metadata, spec, status }: Pod) -> Option<Self> {
+        let workload = metadata.workload().filter(|_| !metadata.is_mirror() && !status.is_finished())?;
+        let has = |condition: fn(&Condition) -> bool| status.conditions.iter().any(condition);
+        let state = if metadata.deletion_timestamp.is_some() {
+            ReplicaState::Terminating
+        } else if has(Condition::is_ready) {
+            ReplicaState::Ready
+        } else if has(Condition::is_unschedulable) {
+            ReplicaState::Unschedulable
+        } else {
+            ReplicaState::Starting
+        };
+        let replica = Replica {
+            state: state.into(),
+            age_s: 0,
+            detached: metadata.detached_from().is_some(),
+            unsafe_to_evict: metadata.is_unsafe_to_evict(),
+            labels: if workload.is_job() { metadata.labels } else { BTreeMap::new() },
+            uid: metadata.uid,
+            name: metadata.name,
+            node: spec.node_name,
+        };
+        Some(Self { workload, created: metadata.creation_timestamp, replica })
+    }
+
+    fn replica(&self) -> Replica {
+        let age = self.created.map(|created| Timestamp::now().duration_since(created).as_secs());
+        Replica {
+            age_s: age.and_then(|seconds| seconds.try_into().ok()).unwrap_or_default(),
+            ..self.replica.clone()
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Tests against a small HTTP server that returns recorded answers of API servers.
 
 mod apply;
+mod large;
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -841,7 +842,11 @@ async fn only_nodes_whose_taints_must_change_are_patched() {
 
 #[tokio::test]
 async fn forecast_of_too_many_pods_is_refused_after_their_first_page() {
-    let first = |remaining: usize| ok(json!({"metadata": {"continue": "x", "remainingItemCount": remaining}, "items": [{"metadata": {}}]}));
+    let first = |remaining: usize| {
+        ok(
+            json!({"metadata": {"continue": "x", "remainingItemCount": remaining}, "items": [{"metadata": {}}]}),
+        )
+    };
     let server = Server::of_admin([list(&[]), list(&[]), first(MOST_PODS)]).await;
     let error = server.kube().workloads().await.unwrap_err().to_string();
     assert!(error.contains("at least 200001 pods, and the limit is 200000"), "{error}");
