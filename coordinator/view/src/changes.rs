@@ -1,11 +1,15 @@
 //! The changes between two states of a rollout, as log lines.
 
+use std::collections::{HashMap, HashSet};
+
 use jiff::Timestamp;
+use liftlock_core::lists::LONGEST_LIST;
 use liftlock_core::rollout::cause::Cause;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 
 use crate::paint::{Paint, Tone};
 use crate::rollout::{LeaseTime, RolloutNodeView, RolloutView};
+use crate::summary::Urgency;
 use crate::time::format_duration;
 use crate::{Named as _, counted};
 
@@ -50,12 +54,7 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
         let text = format!("rollout {plan}: {way}{stop}, {count}");
         changes.push(Change::plain(text).with_time(now.started_at));
     }
-    for node in &now.nodes {
-        let earlier = before.and_then(|before| before.nodes.iter().find(|earlier| earlier.name == node.name));
-        changes.extend(connection(earlier, node));
-        changes.extend(lease(earlier, node));
-        changes.extend(outcome(earlier, node));
-    }
+    changes.extend(of_nodes(before, now));
     // The first report covers the past of all nodes. A change without a time happens now.
     if let (None, [_heading, of_nodes @ ..]) = (before, changes.as_mut_slice()) {
         of_nodes.sort_by_key(|change| (change.at.is_none(), change.at));
@@ -78,10 +77,53 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
     {
         changes.push(Change::of(Tone::Notice, format!("taint: {taint}")));
     }
-    let is_new = |warning: &&String| before.is_none_or(|before| !before.warnings.contains(warning));
-    let warnings = now.warnings.iter().filter(is_new);
+    let known: HashSet<&String> = before.iter().flat_map(|before| &before.warnings).collect();
+    let warnings = now.warnings.iter().filter(|warning| !known.contains(warning));
     changes.extend(warnings.map(|warning| Change::of(Tone::Notice, format!("warning: {warning}"))));
     changes
+}
+
+/// The changes of the nodes. In a large rollout, what happens to many nodes at once is counted.
+fn of_nodes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
+    let earlier: HashMap<&String, &RolloutNodeView> =
+        before.iter().flat_map(|before| &before.nodes).map(|node| (&node.name, node)).collect();
+    let pairs = now.nodes.iter().map(|node| (earlier.get(&node.name).copied(), node));
+    let mut changes = if now.is_large() { totals(before, now) } else { Vec::new() };
+    let is_wave =
+        pairs.clone().filter_map(|(earlier, node)| connection(earlier, node)).count() > LONGEST_LIST;
+    if is_wave {
+        let connected = now.nodes.iter().filter(|node| node.connected).count();
+        changes.push(Change::of(
+            Tone::Notice,
+            format!("{connected} of {} agents are connected", now.nodes.len()),
+        ));
+    }
+    for (earlier, node) in pairs {
+        changes.extend(connection(earlier, node).filter(|_| !is_wave));
+        let is_in_totals =
+            node.phase == NodePhase::Prepared || (before.is_none() && now.urgency(node) != Urgency::Failed);
+        if !(now.is_large() && is_in_totals) {
+            changes.extend(lease(earlier, node));
+            changes.extend(outcome(earlier, node));
+        }
+    }
+    changes
+}
+
+/// At first the state of each pool, and later a line for each tenth of the preparation.
+fn totals(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
+    let Some(before) = before else {
+        return now
+            .pools()
+            .iter()
+            .map(|pool| Change::of(pool.tone, format!("pool {}: {}", pool.name, pool.states)))
+            .collect();
+    };
+    let is_prepared = |node: &&RolloutNodeView| !matches!(node.phase, NodePhase::Pending | NodePhase::Failed);
+    let [earlier, prepared] = [before, now].map(|rollout| rollout.nodes.iter().filter(is_prepared).count());
+    let all = now.nodes.len();
+    let is_news = before.phase == RolloutPhase::Preparing && 10 * prepared / all > 10 * earlier / all;
+    is_news.then(|| Change::plain(format!("{prepared} of {all} nodes are prepared"))).into_iter().collect()
 }
 
 fn connection(before: Option<&RolloutNodeView>, now: &RolloutNodeView) -> Option<Change> {

@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use liftlock_core::lists::{LONGEST_LIST, listed};
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::plan::Role;
 use liftlock_proto::v1;
@@ -13,8 +14,8 @@ use super::{counted, non_empty, value_name};
 use crate::paint::{Paint, Tone};
 use crate::time::{format_duration, seconds};
 
-/// The `kind` of a finding that reports a blocked drain. The table lists every finding of this
-/// kind, however many there are.
+/// The `kind` of a finding that reports a blocked drain. The table lists more findings of this
+/// kind than of the harmless ones.
 const BLOCKED: &str = "blocked";
 const REFUSED: &str = "refused";
 
@@ -205,8 +206,8 @@ impl ForecastView {
             let _ = writeln!(text, "  Maintenance windows: {windows}");
         }
         for (kind, most) in [
-            (BLOCKED, usize::MAX),
-            (REFUSED, usize::MAX),
+            (BLOCKED, LONGEST_LIST),
+            (REFUSED, LONGEST_LIST),
             ("downtime", MAX_FINDINGS_SHOWN),
             ("no-room", MAX_FINDINGS_SHOWN),
         ] {
@@ -248,7 +249,7 @@ impl ForecastView {
         skipped.dedup();
         let mut will = Vec::new();
         if !skipped.is_empty() {
-            will.push(format!("skip {}", skipped.join(", ")));
+            will.push(format!("skip {}", listed(skipped)));
         }
         if at(OnBlocked::Force).next().is_some() {
             will.push("delete pods despite their disruption budgets".to_owned());

@@ -31,6 +31,7 @@ pub mod rehearsal;
 pub mod restoration;
 pub mod rollout;
 pub mod standstill;
+pub mod summary;
 pub mod table;
 pub mod time;
 pub mod tokens;

@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use liftlock_core::lists::{LONGEST_LIST, listed};
 use liftlock_core::plan::etcd_minors::{EtcdMinor, upgraded_by};
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::rollout::conduct::Conduct;
@@ -296,7 +297,7 @@ impl PlanAnswerView {
         format!(
             "These nodes are not in the plan, because they run Windows, for which Liftlock has no agent: \
              {}. Upgrade them by hand afterwards with `kubeadm upgrade node`.\n",
-            self.raised_by_hand.join(", ")
+            listed(&self.raised_by_hand)
         )
     }
 
@@ -414,17 +415,24 @@ impl PlanView {
     /// but does not list the steps.
     pub fn summary(&self, paint: Paint) -> String {
         let mut text = self.heading(paint);
-        for (position, node) in (1..).zip(&self.nodes) {
-            let _ = writeln!(
-                text,
-                "{position:>4}  {}, {}, {}",
-                node.name,
-                title(node.role),
-                counted(node.steps.len(), "step")
-            );
+        let share_a_line = |one: &PlannedNodeView, next: &PlannedNodeView| {
+            self.is_large() && [one.role, next.role] == [Role::Worker; 2] && one.pool == next.pool
+        };
+        let mut position = 1;
+        for nodes in self.nodes.chunk_by(share_a_line) {
+            let _ = writeln!(text, "{position:>4}  {}", summary_line(nodes));
+            position += nodes.len();
+        }
+        if self.is_large() {
+            text.push_str("`--commands` names every node.\n");
         }
         let _ = writeln!(text, "{}", self.rollback_limit_text(paint));
         text
+    }
+
+    /// Whether the summary counts the workers instead of naming each.
+    pub(super) fn is_large(&self) -> bool {
+        self.nodes.len() > LONGEST_LIST
     }
 
     fn heading(&self, paint: Paint) -> String {
@@ -554,6 +562,21 @@ impl PlanView {
                      only the {changes}."
                 )
             }
+        }
+    }
+}
+
+/// Describes one node, or consecutive workers of one pool.
+fn summary_line(nodes: &[PlannedNodeView]) -> String {
+    let most = nodes.iter().map(|node| node.steps.len()).max().unwrap_or_default();
+    let steps = counted(most, "step");
+    match nodes {
+        [] => String::new(),
+        [node] => format!("{}, {}, {steps}", node.name, title(node.role)),
+        [first, .., last] => {
+            let pool = first.pool.as_ref().map(|pool| format!(" of the pool {pool}")).unwrap_or_default();
+            let up_to = if nodes.iter().all(|node| node.steps.len() == most) { "" } else { "up to " };
+            format!("{} to {}, {} workers{pool}, {up_to}{steps} each", first.name, last.name, nodes.len())
         }
     }
 }

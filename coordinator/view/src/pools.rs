@@ -7,6 +7,7 @@ use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::workers::{Canary, PlannedPool};
 use serde::Serialize;
 
+use crate::counted;
 use crate::plan::{PlanView, PlannedNodeView};
 use crate::time::format_duration;
 
@@ -47,7 +48,7 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
             let names: Vec<&str> = zone.iter().map(|node| node.name.as_str()).collect();
             let of = zone.first().and_then(|node| node.zone.as_ref());
             let of = of.map(|zone| format!(" (zone {zone})")).unwrap_or_default();
-            format!("{}{of}", names.join(", "))
+            format!("{}{of}", if plan.is_large() { counted(names.len(), "node") } else { names.join(", ") })
         });
         let meaning = if pool.name == OTHERS { " (workers without a named pool)" } else { "" };
         let _ = write!(text, "Pool {}{meaning}: {}. ", pool.name, zones.collect::<Vec<_>>().join(", then "));

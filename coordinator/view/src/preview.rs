@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use liftlock_core::lists::{EXAMPLES, LONGEST_LIST, listed};
 use liftlock_core::rollout::point_of_no_return::{
     Cause, PointOfNoReturn, cluster_rollback_refusal, irreversible_step, point_of_no_return,
 };
@@ -213,7 +214,7 @@ impl Preview {
         ] {
             let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
             if !names.is_empty() {
-                let _ = writeln!(text, "  {fate}: {}", names.join(", "));
+                let _ = writeln!(text, "  {fate}: {}", listed(names));
             }
         }
         for left in &self.rollout.left_behind {
@@ -251,8 +252,12 @@ impl Preview {
 /// Returns a numbered list with one line for each node. Each line shows the node's name and role.
 fn numbered(nodes: &[&PlannedNode]) -> String {
     let mut text = String::new();
-    for (position, node) in (1..).zip(nodes) {
+    let shown = if nodes.len() > LONGEST_LIST { EXAMPLES } else { nodes.len() };
+    for (position, node) in (1..=shown).zip(nodes) {
         let _ = writeln!(text, "{position:>4}  {}, {}", node.name, title(node.role));
+    }
+    if shown < nodes.len() {
+        let _ = writeln!(text, "      and {} more", nodes.len() - shown);
     }
     text
 }

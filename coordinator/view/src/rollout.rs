@@ -1,8 +1,10 @@
 //! Shows a rollout: each node's progress, and how long each node held its lease.
 
+use std::collections::{HashMap, HashSet};
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
+use liftlock_core::lists::{EXAMPLES, LONGEST_LIST, listed_if_any};
 use liftlock_core::rollout::absent::enrol_again;
 use liftlock_core::rollout::cause::Cause;
 use liftlock_core::rollout::window::minutes;
@@ -15,6 +17,9 @@ use crate::paint::{Paint, Tone};
 use crate::table::{Cell, Table};
 use crate::time::{format_duration, format_timestamp, from_unix_ms, seconds};
 use crate::{Named, View, by_name, non_empty, value_name};
+
+/// How many nodes of a large rollout get a line.
+const URGENT_NODES: usize = 20;
 
 /// The progress of a rollout, as `liftlock status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -119,6 +124,9 @@ pub struct RolloutNodeView {
     pub name: String,
     /// The node's role: `first-control-plane`, `control-plane` or `worker`.
     pub role: &'static str,
+    /// The worker's pool; `None` if it has none.
+    #[serde(skip)]
+    pub pool: Option<String>,
     /// The node's phase in the rollout, such as `prepared` or `leased`.
     #[serde(serialize_with = "by_name")]
     pub phase: NodePhase,
@@ -198,7 +206,13 @@ impl From<v1::Rollout> for RolloutView {
         // An older coordinator does not report the number of the current stop, so the field is 0.
         // Treat this as stop 1.
         let stop = message.stop.max(1);
-        let nodes: Vec<RolloutNodeView> = message.nodes.into_iter().map(Into::into).collect();
+        let pools: HashMap<&String, &String> =
+            plan.nodes.iter().filter_map(|node| Some((&node.name, &node.place.as_ref()?.pool))).collect();
+        let in_pool = |node: v1::RolloutNode| RolloutNodeView {
+            pool: pools.get(&node.name).copied().cloned(),
+            ..node.into()
+        };
+        let nodes: Vec<RolloutNodeView> = message.nodes.into_iter().map(in_pool).collect();
         Self {
             accepted: message.accepted_orders.unwrap_or_else(|| likely_orders(phase, &nodes)),
             run: Some(message.run).filter(|run| *run > 1),
@@ -268,6 +282,7 @@ impl From<v1::RolloutNode> for RolloutNodeView {
         Self {
             name: message.name,
             role: Role::try_from(message.role).map_or("unknown", Role::name),
+            pool: None,
             phase,
             fencing_token: Some(message.fencing_token).filter(|&token| token > 0),
             step: non_empty(message.step),
@@ -434,16 +449,23 @@ impl RolloutView {
     /// failed or was rolled back. It is also useful if the node is waiting because its upgrade
     /// would overwrite an operator's changes.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
+        self.retry_test()(node)
+    }
+
+    /// [`Self::can_retry`] for many nodes: it looks at the whole rollout only once.
+    pub fn retry_test(&self) -> impl Fn(&RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
         // A node in the phase `Failed` may have failed during its rollback. So the cluster's
         // rollback counts as ended only if no node is in that phase.
-        let has_rollback_ended = || !self.nodes.iter().any(|other| other.phase == Failed);
-        let has_failed = self.phase != RolloutPhase::RollingBack
-            && (matches!(node.phase, Failed | Quarantined)
-                || (node.phase == RolledBack && has_rollback_ended()));
+        let has_rollback_ended = !self.nodes.iter().any(|other| other.phase == Failed);
         let asks = self.phase == RolloutPhase::Running && self.waits_for == Some(Cause::Decision);
-        let is_next = || self.next().is_some_and(|next| next.name == node.name);
-        self.ended_at.is_none() && (has_failed || (asks && is_next()))
+        let asking = self.next().filter(|_| asks);
+        move |node| {
+            let has_failed = self.phase != RolloutPhase::RollingBack
+                && (matches!(node.phase, Failed | Quarantined)
+                    || (node.phase == RolledBack && has_rollback_ended));
+            self.ended_at.is_none() && (has_failed || asking.is_some_and(|next| next.name == node.name))
+        }
     }
 
     /// Returns advice on what an operator can do now. The advice names only commands that the
@@ -522,8 +544,9 @@ impl RolloutView {
             ways.extend(rollback_of_all.then(|| back.to_owned()));
         } else if !rollback.is_empty() {
             // A node that failed before its first step has nothing to undo.
-            let has_started =
-                |name: &&String| self.nodes.iter().any(|node| node.name == **name && node.step.is_some());
+            let started: HashSet<&String> =
+                self.nodes.iter().filter(|node| node.step.is_some()).map(|node| &node.name).collect();
+            let has_started = |name: &&String| started.contains(name);
             let rollback = commands("rollback", rollback.iter().filter(has_started).map(String::as_str));
             ways.extend((!rollback.is_empty()).then(|| format!("undo the changes with {rollback}")));
         } else if *rollback_of_all && failed.is_empty() {
@@ -539,7 +562,11 @@ impl RolloutView {
 /// Lists the command `liftlock VERB NODE` for each node, such as `liftlock retry w1` and
 /// `liftlock retry w2`.
 fn commands<'a>(verb: &str, nodes: impl Iterator<Item = &'a str>) -> String {
-    nodes.map(|node| format!("`liftlock {verb} {node}`")).collect::<Vec<_>>().join(" and ")
+    let nodes: Vec<&str> = nodes.collect();
+    if nodes.len() > LONGEST_LIST {
+        return format!("`liftlock {verb} NODE` for each of the {} nodes", nodes.len());
+    }
+    nodes.iter().map(|node| format!("`liftlock {verb} {node}`")).collect::<Vec<_>>().join(" and ")
 }
 
 /// Turns `text` into a sentence: makes the first letter a capital, and adds a full stop.
@@ -602,14 +629,18 @@ impl RolloutNodeView {
 }
 
 impl RolloutView {
-    /// A table of the nodes with only the columns that matter during an upgrade. It fits into a
+    /// A table of these nodes with only the columns that matter during an upgrade. It fits into a
     /// terminal of 80 columns.
-    pub fn brief_table(&self, now: Timestamp) -> Table {
+    pub fn brief_table<'a>(
+        &self,
+        nodes: impl IntoIterator<Item = &'a RolloutNodeView>,
+        now: Timestamp,
+    ) -> Table {
         let absent = self.ended_at.is_none() && self.nodes.iter().any(RolloutNodeView::lacks_agent);
         let mut heading = vec!["NODE", "PHASE", "STEP", "TIME"];
         heading.extend(absent.then_some("AGENT"));
         let mut table = Table::new(&heading);
-        for node in &self.nodes {
+        for node in nodes {
             // If a node is done, show only the number of its last step, not the step's name.
             let step = match &node.step {
                 Some(_) if node.is_done() => format!("{}/{}", node.step_number, node.steps_total),
@@ -656,6 +687,23 @@ impl RolloutView {
         table
     }
 
+    /// Appends the table of the nodes and their failures.
+    fn write_nodes(&self, text: &mut String, now: Timestamp, paint: Paint) {
+        let nodes: Vec<&RolloutNodeView> = if self.is_large() && !paint.is_wide() {
+            let _ = writeln!(text, "{}", self.pool_table().render(paint));
+            self.by_urgency().take(URGENT_NODES).collect()
+        } else {
+            self.nodes.iter().collect()
+        };
+        let table =
+            if paint.is_wide() { self.wide_table(now) } else { self.brief_table(nodes.iter().copied(), now) };
+        text.push_str(&table.render(paint));
+        text.extend(self.left_out(nodes.len()).map(|note| note + "\n"));
+        for failure in nodes.iter().filter_map(|node| node.failure_line(paint)) {
+            let _ = writeln!(text, "\n{failure}");
+        }
+    }
+
     /// Describes the rollout as human-readable text. The duration of an active lease is measured
     /// from its start to `now`.
     pub(super) fn text(&self, now: Timestamp, paint: Paint) -> String {
@@ -693,19 +741,16 @@ impl RolloutView {
         if let Some(taint) = &self.taint {
             let _ = writeln!(text, "{} {taint}", paint.paint(Tone::Notice, "Taint:"));
         }
-        for warning in &self.warnings {
+        let is_long = self.is_large() && !paint.is_wide() && self.warnings.len() > LONGEST_LIST;
+        let more = is_long
+            .then(|| format!("`liftlock status -o wide` shows {} more", self.warnings.len() - EXAMPLES));
+        for warning in self.warnings.iter().take(if is_long { EXAMPLES } else { usize::MAX }).chain(&more) {
             let _ = writeln!(text, "{} {warning}", paint.paint(Tone::Notice, "Warning:"));
         }
         text.push('\n');
-        let table = if paint.is_wide() { self.wide_table(now) } else { self.brief_table(now) };
-        text.push_str(&table.render(paint));
-        for failure in self.nodes.iter().filter_map(|node| node.failure_line(paint)) {
-            let _ = writeln!(text, "\n{failure}");
-        }
+        self.write_nodes(&mut text, now, paint);
         let gone = self.nodes.iter().filter(|node| node.phase == NodePhase::Gone);
-        let gone: Vec<&str> = gone.map(|node| node.name.as_str()).collect();
-        if !gone.is_empty() {
-            let gone = gone.join(", ");
+        if let Some(gone) = listed_if_any(gone.map(|node| &node.name)) {
             let _ = writeln!(text, "\n{} {gone}", paint.paint(Tone::Notice, "No longer in the cluster:"));
         }
         for left in &self.left_behind {

@@ -42,7 +42,8 @@ const RETRIES: usize = 3;
 /// if the coordinator would accept its command now. The way forward comes first.
 pub(crate) fn links(rollout: &RolloutView) -> Markup {
     let v1::AcceptedOrders { pause, resume, abort, .. } = rollout.accepted;
-    let retries: Vec<_> = rollout.nodes.iter().filter(|node| rollout.can_retry(node)).take(RETRIES).collect();
+    let can_retry = rollout.retry_test();
+    let retries: Vec<_> = rollout.nodes.iter().filter(|node| can_retry(node)).take(RETRIES).collect();
     let orders = [(resume, "resume", "Resume"), (pause, "pause", "Pause"), (abort, "abort", "End")];
     html! {
         @if pause || resume || abort || !retries.is_empty() {

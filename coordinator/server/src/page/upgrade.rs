@@ -4,16 +4,17 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use liftlock_core::lists::{LONGEST_LIST, listed};
 use liftlock_core::rollout::window::minutes;
 use liftlock_proto::message;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
+use liftlock_view::Named as _;
 use liftlock_view::history::{HistoryEventView, HistoryView};
 use liftlock_view::logs::LogsView;
 use liftlock_view::paint::{Paint, Tone};
 use liftlock_view::rollout::{RolloutNodeView, RolloutView};
 use liftlock_view::standstill::Standstill;
 use liftlock_view::time::{elapsed, format_duration};
-use liftlock_view::{Named as _, counted};
 use maud::{Markup, html};
 
 use super::chart::Chart;
@@ -22,10 +23,6 @@ use super::frame::Page;
 use super::logs;
 use super::orders;
 use super::text::{class, moment, prose};
-
-/// The maximum number of nodes that the page lists. The limit keeps the page small, because a
-/// browser loads the whole page again after every change.
-const NODES: usize = 200;
 
 /// How many events the web page shows. A fold of routine events counts as one.
 const EVENTS: usize = 20;
@@ -112,16 +109,23 @@ impl Upgrade {
 
     /// Renders the whole upgrade as HTML. The most important part comes first.
     pub(crate) fn markup(&self, medium: Medium) -> Markup {
-        let most = if medium.is_page() { NODES } else { usize::MAX };
-        let nodes = self.most_important(most);
+        // The page stays small, because a browser loads all of it again after every change.
+        let nodes: Vec<&RolloutNodeView> = if medium.is_page() && self.rollout.is_large() {
+            self.rollout.by_urgency().take(LONGEST_LIST).collect()
+        } else {
+            self.rollout.nodes.iter().collect()
+        };
         html! {
             (self.headline(medium))
             (self.notes())
             section aria-labelledby="nodes" {
                 h2 id="nodes" { "Nodes" }
+                @if self.rollout.is_large() {
+                    (self.pools())
+                }
                 (self.table(&nodes, medium))
-                @if nodes.len() < self.rollout.nodes.len() {
-                    p { (prose(&left_out(self.rollout.nodes.len() - nodes.len()))) }
+                @if let Some(note) = self.rollout.left_out(nodes.len()) {
+                    p { (prose(&note)) }
                 }
                 @for node in nodes.iter().filter(|node| node.failure.is_some()) {
                     (self.failure(node, medium))
@@ -237,7 +241,7 @@ impl Upgrade {
             ("Started from UpgradePlan", document.clone()),
             ("UpgradePlan", plans.clone()),
             ("Taint", taint.clone()),
-            ("No longer in the cluster", some(gone.join(", "))),
+            ("No longer in the cluster", some(listed(gone))),
             ("Unfinished", some(left_behind.join("\n"))),
             ("Warnings", some(warnings.join("\n"))),
             ("What you can do", advice),
@@ -250,6 +254,29 @@ impl Upgrade {
                     @for (label, text) in &notes {
                         dt { (label) }
                         dd { (prose(text)) }
+                    }
+                }
+            }
+        }
+    }
+
+    fn pools(&self) -> Markup {
+        html! {
+            table {
+                thead {
+                    tr {
+                        th scope="col" { "Pool" }
+                        th scope="col" { "Nodes" }
+                        th scope="col" { "States" }
+                    }
+                }
+                tbody {
+                    @for pool in self.rollout.pools() {
+                        tr {
+                            th scope="row" { (prose(pool.name)) }
+                            td { (pool.nodes) }
+                            td class=(class(pool.tone)) { (pool.states) }
+                        }
                     }
                 }
             }
@@ -310,30 +337,11 @@ impl Upgrade {
             }
         }
     }
-
-    /// Returns the most important nodes, in the order of the plan. `most` limits their number.
-    /// Failed nodes are chosen first, then nodes with a lease, then nodes that wait.
-    fn most_important(&self, most: usize) -> Vec<&RolloutNodeView> {
-        let mut nodes: Vec<(usize, &RolloutNodeView)> = self.rollout.nodes.iter().enumerate().collect();
-        nodes.sort_by_key(|(_, node)| match node.tone() {
-            Tone::Bad => 0,
-            Tone::Notice => 1,
-            Tone::Good => 3,
-            Tone::Plain | Tone::Strong | Tone::Faint => 2,
-        });
-        nodes.truncate(most);
-        nodes.sort_by_key(|(position, _)| *position);
-        nodes.into_iter().map(|(_, node)| node).collect()
-    }
 }
 
 fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
-}
-
-fn left_out(count: usize) -> String {
-    format!("Not shown here: {}. `liftlock status` lists all nodes.", counted(count, "other node"))
 }
 
 /// Renders the node's name. On the web page, the name links to the node's steps and their output.

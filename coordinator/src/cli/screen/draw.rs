@@ -170,7 +170,9 @@ fn keys(model: &Model, paint: Paint) -> String {
 /// Draws the page that shows the nodes, the command output of the selected node, and the newest
 /// events.
 fn nodes(model: &Model, now: Timestamp, paint: Paint, room: usize) -> Vec<Line<'static>> {
-    let mut page = table(model, now, paint, room.saturating_sub(DETAILS).max(room.div_ceil(2)));
+    let height = room.saturating_sub(DETAILS).max(room.div_ceil(2));
+    let draw = if model.rollout.is_large() { summary } else { table };
+    let mut page = draw(model, now, paint, height);
     let room = room.saturating_sub(page.len());
     let is_small = room < DETAILS;
     let failure = failure(model, paint, if is_small { room } else { room / 2 });
@@ -182,20 +184,44 @@ fn nodes(model: &Model, now: Timestamp, paint: Paint, room: usize) -> Vec<Line<'
     page
 }
 
-/// Draws the table of the nodes in at most `height` lines, and marks the selected node. If there is
-/// no room for all nodes, [`most_urgent`] chooses which nodes are shown.
-fn table(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Line<'static>> {
+/// Draws a heading and these nodes. Also returns the row of the selected node, which is marked.
+fn rows(
+    model: &Model,
+    nodes: &[&RolloutNodeView],
+    now: Timestamp,
+    paint: Paint,
+) -> (Vec<Line<'static>>, Option<usize>) {
     const MARK: &str = "> ";
-    let rollout = &model.rollout;
     let narrower = paint.columns().map(|columns| columns.saturating_sub(MARK.len()));
-    let mut rows = lines(&rollout.brief_table(now).render(paint.with_columns(narrower)), None);
+    let table = model.rollout.brief_table(nodes.iter().copied(), now);
+    let mut rows = lines(&table.render(paint.with_columns(narrower)), None);
     let focus = model.focus().map(|node| node.name.as_str());
-    // The first row is the heading.
-    let at = rollout.nodes.iter().position(|node| Some(node.name.as_str()) == focus).map(|at| at + 1);
+    let at = nodes.iter().position(|node| Some(node.name.as_str()) == focus).map(|at| at + 1);
     for (number, row) in rows.iter_mut().enumerate() {
         let mark = if Some(number) == at { MARK } else { "  " };
         row.spans.insert(0, mark.into());
     }
+    (rows, at)
+}
+
+/// Draws the pools of a large rollout, and the part of [`Model::listed`] with the selected node.
+fn summary(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Line<'static>> {
+    let mut shown = lines(&model.rollout.pool_table().render(paint), None);
+    cut(&mut shown, height.saturating_sub(1) / 2, MORE);
+    let visible = height.saturating_sub(shown.len() + 2).max(1);
+    let (nodes, selected) = model.listed();
+    let part = nodes.chunks(visible).nth(selected / visible).unwrap_or_default();
+    let count = format!("  {} of {} nodes, the most urgent first (Up, Down):", part.len(), nodes.len());
+    shown.extend(lines(&paint.paint(Tone::Faint, &count), None));
+    shown.extend(rows(model, part, now, paint).0);
+    shown.split_off(shown.len().saturating_sub(height))
+}
+
+/// Draws the table of the nodes in at most `height` lines, and marks the selected node. If there is
+/// no room for all nodes, [`most_urgent`] chooses which nodes are shown.
+fn table(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Line<'static>> {
+    let rollout = &model.rollout;
+    let (mut rows, at) = rows(model, &rollout.nodes.iter().collect::<Vec<_>>(), now, paint);
     if rows.len() < height {
         rows.insert(0, Line::default());
     }

@@ -194,8 +194,21 @@ impl Model {
     pub(super) fn focus(&self) -> Option<&RolloutNodeView> {
         let nodes = &self.rollout.nodes;
         let selected = self.selected.as_ref().and_then(|name| nodes.iter().find(|node| node.name == *name));
+        if self.rollout.is_large() {
+            return selected.or_else(|| self.rollout.by_urgency().next());
+        }
         let urgent = || URGENT.into_iter().find_map(|phase| nodes.iter().find(|node| node.phase == phase));
         selected.or_else(urgent).or(nodes.last())
+    }
+
+    /// The nodes in the order of the screen, and the position of the selected one.
+    pub(super) fn listed(&self) -> (Vec<&RolloutNodeView>, usize) {
+        let rollout = &self.rollout;
+        let nodes: Vec<_> =
+            if rollout.is_large() { rollout.by_urgency().collect() } else { rollout.nodes.iter().collect() };
+        let focus = self.focus().map(|node| &node.name);
+        let at = nodes.iter().position(|node| Some(&node.name) == focus).unwrap_or(0);
+        (nodes, at)
     }
 
     /// Returns the message for the bottom of the screen, unless it has expired. The message reports
@@ -323,9 +336,7 @@ impl Model {
 
     /// Moves the selection by this number of nodes.
     fn select(&mut self, by: isize) {
-        let focus = self.focus().map(|node| node.name.as_str());
-        let nodes = &self.rollout.nodes;
-        let at = nodes.iter().position(|node| Some(node.name.as_str()) == focus).unwrap_or(0);
+        let (nodes, at) = self.listed();
         let to = at.saturating_add_signed(by).min(nodes.len().saturating_sub(1));
         self.selected = nodes.get(to).map(|node| node.name.clone());
     }

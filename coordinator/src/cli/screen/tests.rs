@@ -308,3 +308,16 @@ fn new_output_does_not_change_the_operators_scroll_position() {
     assert_shows(&lines, &["line 40."]);
     assert!(!lines.iter().any(|line| line.contains("line 41.")), "{lines:#?}");
 }
+
+#[test]
+fn large_rollout_shows_its_totals_and_the_failed_node_first() {
+    let mut nodes: Vec<_> =
+        (0..5000).map(|number| node(&format!("w{number}"), NodePhase::Prepared)).collect();
+    nodes[4000].phase = NodePhase::Failed.into();
+    let mut model = model(RolloutPhase::Running, nodes);
+    assert_shows(&shown(&model, 80, 24), &["1 failed, 4999 prepared", "> w4000 ", "  w0 ", " of 5000 nodes"]);
+    press(&mut model, KeyCode::PageDown);
+    for rows in [8, 24] {
+        assert_shows(&shown(&model, 80, rows), &["> w9 "]);
+    }
+}
