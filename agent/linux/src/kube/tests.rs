@@ -1,6 +1,7 @@
 //! Tests against a small HTTP server that returns recorded answers of API servers.
 
 mod apply;
+mod large;
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -837,4 +838,18 @@ async fn only_nodes_whose_taints_must_change_are_patched() {
         ("/api/v1/nodes/w1", patch("9", json!([shop, ours]))),
     ];
     assert_eq!(patches.collect::<Vec<_>>(), expected);
+}
+
+#[tokio::test]
+async fn forecast_of_too_many_pods_is_refused_after_their_first_page() {
+    let first = |remaining: usize| {
+        ok(
+            json!({"metadata": {"continue": "x", "remainingItemCount": remaining}, "items": [{"metadata": {}}]}),
+        )
+    };
+    let server = Server::of_admin([list(&[]), list(&[]), first(MOST_PODS)]).await;
+    let error = server.kube().workloads().await.unwrap_err().to_string();
+    assert!(error.contains("at least 200001 pods, and the limit is 200000"), "{error}");
+    let server = Server::of_admin([list(&[]), list(&[]), first(MOST_PODS - 1), list(&[]), list(&[])]).await;
+    assert!(server.kube().workloads().await.is_ok());
 }
