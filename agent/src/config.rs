@@ -47,8 +47,8 @@ const KEEP: Retention =
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Settings {
-    /// The coordinator's address. Needed only for the enrolment. After that, the agent uses the
-    /// address that it has stored.
+    /// The coordinator's address, or several with commas. Needed only for the enrolment. After that,
+    /// the agent uses the address that it has stored.
     #[arg(long, value_name = "https://HOST:7443")]
     pub coordinator: Option<CoordinatorUrl>,
     /// This node's name in the cluster. By default, an enrolled agent uses the name in its

@@ -14,12 +14,15 @@ use crate::convert::as_text;
 /// The default port of a coordinator.
 pub const DEFAULT_PORT: u16 = 7443;
 
-/// The URL of a coordinator, in the form `https://HOST:PORT`.
+/// The URL of a coordinator, in the form `https://HOST:PORT`. Coordinators that stand in for each
+/// other are written as a list with commas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct CoordinatorUrl {
     host: String,
     port: u16,
+    /// The hosts and ports after the first.
+    others: Vec<(String, u16)>,
 }
 
 /// The text is not the address of a coordinator.
@@ -34,14 +37,20 @@ pub struct CoordinatorUrlError {
 }
 
 impl CoordinatorUrl {
-    /// The host: a DNS name or an IP address. An IPv6 address is in brackets.
+    /// The first host: a DNS name or an IP address. An IPv6 address is in brackets.
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// The TCP port.
+    /// The TCP port of the first host.
     pub fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Each address of the list on its own. There is at least one.
+    pub fn each(&self) -> impl Iterator<Item = Self> + use<> {
+        let all = [(self.host.clone(), self.port)].into_iter().chain(self.others.clone());
+        all.map(|(host, port)| Self { host, port, others: Vec::new() })
     }
 }
 
@@ -50,26 +59,28 @@ impl FromStr for CoordinatorUrl {
 
     fn from_str(text: &str) -> Result<Self, CoordinatorUrlError> {
         let error = || CoordinatorUrlError { text: text.to_owned() };
-        let uri: Uri = text.trim().parse().map_err(|_| error())?;
-        let plain = uri.scheme_str() == Some("https")
-            && matches!(uri.path(), "" | "/")
-            && uri.query().is_none()
-            && uri.authority().is_some_and(|authority| !authority.as_str().contains('@'));
-        let authority = uri.authority().map_or("", |authority| authority.as_str());
-        match (uri.host(), uri.port_u16()) {
-            (Some(host), Some(port)) if plain && !host.is_empty() => Ok(Self { host: host.to_owned(), port }),
-            // The default port applies only if the text has no port. An invalid port is an error.
-            (Some(host), None) if plain && !host.is_empty() && authority == host => {
-                Ok(Self { host: host.to_owned(), port: DEFAULT_PORT })
-            }
-            _ => Err(error()),
-        }
+        let mut all = text.split(',').map(host_and_port);
+        let (host, port) = all.next().flatten().ok_or_else(error)?;
+        Ok(Self { host, port, others: all.collect::<Option<_>>().ok_or_else(error)? })
     }
+}
+
+fn host_and_port(url: &str) -> Option<(String, u16)> {
+    let uri: Uri = url.trim().parse().ok()?;
+    let (authority, host) = (uri.authority()?.as_str(), uri.host()?);
+    let plain = uri.scheme_str() == Some("https")
+        && matches!(uri.path(), "" | "/")
+        && uri.query().is_none()
+        && !authority.contains('@');
+    // The default port applies only if the text has no port. An invalid port is an error.
+    let port = if authority == host { DEFAULT_PORT } else { uri.port_u16()? };
+    (plain && !host.is_empty()).then(|| (host.to_owned(), port))
 }
 
 impl fmt::Display for CoordinatorUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "https://{}:{}", self.host, self.port)
+        write!(f, "https://{}:{}", self.host, self.port)?;
+        self.others.iter().try_for_each(|(host, port)| write!(f, ",https://{host}:{port}"))
     }
 }
 
@@ -119,6 +130,13 @@ mod tests {
     }
 
     #[test]
+    fn several_coordinators_are_separated_by_commas() {
+        let url: CoordinatorUrl = "https://a, https://b:1".parse().unwrap();
+        assert_eq!(url.to_string(), "https://a:7443,https://b:1");
+        assert_eq!(url.each().map(String::from).collect::<Vec<_>>(), ["https://a:7443", "https://b:1"]);
+    }
+
+    #[test]
     fn listen_address_must_be_an_ip_address_with_a_port() {
         assert_eq!(listen_address("0.0.0.0:7444"), Ok(SocketAddr::from(([0, 0, 0, 0], 7444))));
         for text in ["localhost:7444", ":7444", "0.0.0.0", ""] {
@@ -139,6 +157,8 @@ mod tests {
             "https://me@a",
             "https://a:99999",
             "https://a:",
+            "https://a,",
+            "https://a,b",
             "lift.example:7443",
         ] {
             assert!(text.parse::<CoordinatorUrl>().is_err(), "{text:?} parsed");

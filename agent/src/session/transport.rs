@@ -7,7 +7,7 @@ use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::causes;
 use liftlock_proto::v1::agent_service_client::AgentServiceClient;
 use liftlock_proto::v1::{AgentMessage, CoordinatorMessage, EnrollRequest, EnrollResponse};
-use liftlock_trust::enrollment::{EnrollmentError, Identity, Trust, dial, request_certificate};
+use liftlock_trust::enrollment::{EnrollmentError, Identity, Trust, request_certificate};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -54,9 +54,10 @@ impl Transport for TlsTransport {
         identity: &Identity,
         outgoing: mpsc::Receiver<AgentMessage>,
     ) -> Result<IncomingMessages, TransportError> {
-        let endpoint = identity.endpoint(coordinator);
-        let endpoint = endpoint.map_err(|error| TransportError::Unreachable(causes(&error)))?;
-        let channel = dial(&endpoint).await.map_err(|error| TransportError::Unreachable(causes(&error)))?;
+        let endpoints = identity.endpoints(coordinator);
+        let endpoints = endpoints.map_err(|error| TransportError::Unreachable(causes(&error)))?;
+        let channel =
+            endpoints.connect().await.map_err(|error| TransportError::Unreachable(causes(&error)))?;
         let mut client = AgentServiceClient::new(channel);
         let stream = client.session(ReceiverStream::new(outgoing)).await.map_err(TransportError::Refused)?;
         Ok(stream.into_inner().boxed())

@@ -11,7 +11,7 @@ use liftlock_proto::message::without_hints;
 use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
 use liftlock_proto::v1::{GetRequest, Rollout};
 use liftlock_server::rpc::operators;
-use liftlock_trust::enrollment::{DialError, Identity, dial};
+use liftlock_trust::enrollment::{DialError, Identity};
 use liftlock_view::time::{format_timestamp, from_unix_ms};
 use tonic::Code;
 use tonic::transport::Channel;
@@ -113,12 +113,18 @@ impl ConnectOptions {
 
     /// Connects to the coordinator. Logs in first if that is due, and the user has an SSH key.
     pub async fn connect(&self) -> Result<Client, CliError> {
+        Ok(self.connect_to_leader().await?.1)
+    }
+
+    /// Like [`Self::connect`], but also returns which of the coordinators' addresses has answered.
+    pub(super) async fn connect_to_leader(&self) -> Result<(CoordinatorUrl, Client), CliError> {
         let found = Box::pin(self.current()).await?;
         found.ensure_not_expired(SystemClock.unix_ms())?;
-        let endpoint =
-            found.identity.endpoint(&found.coordinator).map_err(|error| found.unusable(causes(&error)))?;
-        let channel = dial(&endpoint).await.map_err(|error| not_connected(&found.coordinator, &error))?;
-        Ok(operators::client(channel))
+        let endpoints =
+            found.identity.endpoints(&found.coordinator).map_err(|error| found.unusable(causes(&error)))?;
+        let (leader, channel) =
+            endpoints.find_leader().await.map_err(|error| not_connected(&found.coordinator, &error))?;
+        Ok((leader, operators::client(channel)))
     }
 }
 

@@ -13,8 +13,8 @@ use crate::cli::exit::Exit;
 use crate::cli::{CliContext, output};
 
 pub(crate) async fn run(context: &CliContext) -> Result<Exit, CliError> {
-    let host = context.connect_options.coordinator()?.host().to_owned();
-    let mut client = context.connect_options.connect().await?;
+    let (leader, mut client) = context.connect_options.connect_to_leader().await?;
+    let host = leader.host().to_owned();
     let page = client.open_page(OpenPageRequest { host: host.clone() }).await?.into_inner();
     let link = format!("{}/sign-in?code={}", page.url, page.code);
     output::write(&format!("{link}\n"))?;

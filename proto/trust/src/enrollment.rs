@@ -3,8 +3,12 @@
 
 use std::error::Error as _;
 use std::fmt;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::future::{Either, select};
+use futures::stream::FuturesUnordered;
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::{causes, find_cause};
 use liftlock_proto::v1::agent_service_client::AgentServiceClient;
@@ -41,11 +45,44 @@ pub enum DialError {
     Reported(String),
 }
 
-/// Connects, or gives up after [`CONNECT_TIMEOUT`].
-pub async fn dial(endpoint: &Endpoint) -> Result<Channel, DialError> {
-    match tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
-        Ok(connected) => Ok(connected?),
-        Err(_) => Err(DialError::Silent),
+/// The addresses of the coordinators, each ready for a connection.
+#[derive(Debug, Clone)]
+pub struct Endpoints(Vec<(CoordinatorUrl, Endpoint)>);
+
+impl Endpoints {
+    fn new(
+        coordinators: &CoordinatorUrl,
+        endpoint: impl Fn(&CoordinatorUrl) -> Result<Endpoint, tonic::transport::Error>,
+    ) -> Result<Self, tonic::transport::Error> {
+        let each = coordinators.each().map(|url| endpoint(&url).map(|endpoint| (url, endpoint)));
+        each.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Connects to the coordinator that leads, or gives up after [`CONNECT_TIMEOUT`].
+    pub async fn connect(&self) -> Result<Channel, DialError> {
+        Ok(self.find_leader().await?.1)
+    }
+
+    /// Like [`Self::connect`], but also returns the address that has answered.
+    ///
+    /// Only the leader listens. All addresses are tried at once, because a dead machine or a frozen
+    /// process does not refuse a connection.
+    pub async fn find_leader(&self) -> Result<(CoordinatorUrl, Channel), DialError> {
+        let attempt = |(url, endpoint): (CoordinatorUrl, Endpoint)| async move {
+            endpoint.connect().await.map(|channel| (url, channel))
+        };
+        let mut attempts: FuturesUnordered<_> = self.0.clone().into_iter().map(attempt).collect();
+        let mut limit = pin!(tokio::time::sleep(CONNECT_TIMEOUT));
+        let mut failure = DialError::Silent;
+        while let Either::Left((Some(ended), _)) = select(attempts.next(), &mut limit).await {
+            match ended {
+                Ok(connected) => return Ok(connected),
+                // A wrong certificate says more than the closed port of a standby.
+                Err(_) if find_cause::<rustls::Error>(&failure).is_some() => {}
+                Err(error) => failure = error.into(),
+            }
+        }
+        Err(failure)
     }
 }
 
@@ -99,20 +136,26 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Returns an endpoint for connecting to the coordinator. The connection uses this identity for
-    /// mutual TLS.
+    /// Returns an endpoint for connecting to the first of the coordinator's addresses. The
+    /// connection uses this identity for mutual TLS.
     pub fn endpoint(&self, coordinator: &CoordinatorUrl) -> Result<Endpoint, tonic::transport::Error> {
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(&self.ca_pem))
             .identity(TlsIdentity::from_pem(&self.certificate_pem, &self.key_pem));
         endpoint(coordinator)?.keep_alive_while_idle(true).tls_config(tls)
     }
+
+    /// Like [`Self::endpoint`], but for all addresses.
+    pub fn endpoints(&self, coordinators: &CoordinatorUrl) -> Result<Endpoints, tonic::transport::Error> {
+        Endpoints::new(coordinators, |url| self.endpoint(url))
+    }
 }
 
 /// An endpoint for connecting to the coordinator. Its connections send keep-alive pings to check
 /// that the coordinator still answers.
 fn endpoint(coordinator: &CoordinatorUrl) -> Result<Endpoint, tonic::transport::Error> {
-    let endpoint = Endpoint::from_shared(coordinator.to_string())?.connect_timeout(CONNECT_TIMEOUT);
+    let url = format!("https://{}:{}", coordinator.host(), coordinator.port());
+    let endpoint = Endpoint::from_shared(url)?.connect_timeout(CONNECT_TIMEOUT);
     Ok(endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE))
 }
 
@@ -226,12 +269,12 @@ pub async fn request_certificate(
         Some(cause) => EnrollmentError::ForeignCa { coordinator: coordinator.clone(), cause: cause.clone() },
         None => EnrollmentError::Connect { coordinator: coordinator.clone(), source },
     };
-    let tls = ClientTlsConfig::new();
-    let endpoint = endpoint(coordinator).and_then(|endpoint| match trust {
-        Trust::CaSha256(hash) => endpoint.tls_config_with_verifier(tls, PinnedCa::new(&hash)),
-        Trust::CaPem(pem) => endpoint.tls_config(tls.ca_certificate(Certificate::from_pem(pem))),
+    let tls = ClientTlsConfig::new;
+    let endpoints = Endpoints::new(coordinator, |url| match &trust {
+        Trust::CaSha256(hash) => endpoint(url)?.tls_config_with_verifier(tls(), PinnedCa::new(hash)),
+        Trust::CaPem(pem) => endpoint(url)?.tls_config(tls().ca_certificate(Certificate::from_pem(pem))),
     });
-    let channel = dial(&endpoint.map_err(|error| connect(error.into()))?).await.map_err(connect)?;
+    let channel = endpoints.map_err(|error| connect(error.into()))?.connect().await.map_err(connect)?;
     let response = AgentServiceClient::new(channel).enroll(request).await.map_err(|status| {
         let (coordinator, status) = (coordinator.clone(), Box::new(status));
         if is_refusal(&status) {
@@ -277,9 +320,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn connection_attempt_ends_if_the_server_sends_no_answer() {
         let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let endpoint = Endpoint::from_shared(format!("https://{}", mute.local_addr().unwrap())).unwrap();
-        let endpoint = endpoint.tls_config(ClientTlsConfig::new().domain_name("localhost")).unwrap();
-        assert!(matches!(dial(&endpoint).await, Err(DialError::Silent)));
+        let url = format!("https://{}", mute.local_addr().unwrap()).parse().unwrap();
+        let endpoints =
+            Endpoints::new(&url, |url| endpoint(url)?.tls_config(ClientTlsConfig::new())).unwrap();
+        assert!(matches!(endpoints.connect().await, Err(DialError::Silent)));
     }
 
     #[tokio::test]

@@ -35,7 +35,7 @@ impl Operator {
             ca_pem: read("ca.pem")?,
         };
         _ = rustls::crypto::ring::default_provider().install_default();
-        let channel = identity.endpoint(&coordinator)?.connect().await?;
+        let channel = identity.endpoints(&coordinator)?.connect().await?;
         Ok(Self { client: OperatorServiceClient::new(channel) })
     }
 

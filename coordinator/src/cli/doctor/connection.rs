@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use futures::future::join_all;
 use liftlock_identity::clock::{Clock as _, SystemClock};
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::v1::{Check, CheckResult};
@@ -61,7 +62,11 @@ pub(super) async fn explain(connect_options: &ConnectOptions, error: &CliError) 
     let address = connect_options.coordinator.clone();
     let address = address.or_else(|| Some(connect_options.find().ok()?.coordinator().clone()));
     if let Some(address) = address {
-        checks.extend(reach(&address).await);
+        let each = join_all(address.each().map(|address| async move { reach(&address).await })).await;
+        // The port of a standby is closed, so one open port is enough.
+        let open =
+            each.iter().find(|checks| checks.iter().all(|check| check.result() != CheckResult::Failed));
+        checks.extend(open.cloned().unwrap_or_else(|| each.concat()));
     }
     if checks.iter().all(|check| check.result() != CheckResult::Failed) {
         checks.push(Check::failed("connection", error.to_string(), ""));
