@@ -31,6 +31,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         let set = protox::compile([file], [include])?;
         tonic_prost_build::configure().compile_fds(set)?;
     }
+
+    // This file has the same package as `etcd/rpc.proto`, so its code needs a folder of its own.
+    let store = out.join("store");
+    fs::create_dir_all(&store)?;
+    let set = protox::compile(["etcd/store.proto"], ["etcd"])?;
+    tonic_prost_build::configure().build_server(false).out_dir(store).compile_fds(set)?;
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 //! metrics format and their metrics server.
 //!
 //! This crate also has the parts of etcd's API and of the container runtime interface (CRI) that
-//! agents use.
+//! Liftlock uses.
 
 pub mod address;
 pub mod argv;
@@ -79,6 +79,12 @@ pub mod v1 {
 /// Generated from `etcd/rpc.proto`.
 pub mod etcd {
     tonic::include_proto!("etcdserverpb");
+}
+
+#[allow(missing_docs, clippy::pedantic, unreachable_pub)]
+/// Generated from `etcd/store.proto`.
+pub mod etcd_store {
+    tonic::include_proto!("store/etcdserverpb");
 }
 
 /// Generated from `cri/runtime.proto`.

@@ -11,6 +11,7 @@ use rcgen::{
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber,
 };
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, pem::PemObject};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
@@ -80,7 +81,8 @@ pub enum IdentityError {
 }
 
 /// A private key and its certificate, both PEM.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct KeyAndCertificate {
     /// The private key, as PKCS#8.
     pub key_pem: String,
@@ -346,7 +348,7 @@ fn has_signed(key: &KeyPair, certificate: &X509Certificate<'_>) -> bool {
         .is_ok_and(|(_, key)| certificate.verify_signature(Some(&key)).is_ok())
 }
 
-fn make_ca(now: i64) -> Result<KeyAndCertificate, IdentityError> {
+pub(super) fn make_ca(now: i64) -> Result<KeyAndCertificate, IdentityError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     // Give each CA a unique name. A certificate from another coordinator then fails with an error
     // about an unknown CA.

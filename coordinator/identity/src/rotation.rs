@@ -10,9 +10,72 @@
 
 use std::path::{Path, PathBuf};
 
-use super::authority::{Authority, IdentityError, KeyAndCertificate, read_ca, remove_ca, write_ca};
+use serde::{Deserialize, Serialize};
+
+use super::authority::{
+    Authority, IdentityError, KeyAndCertificate, make_ca, now_s, read_ca, remove_ca, write_ca,
+};
 use super::files::{self, FileError};
 use crate::clock::Clock;
+
+/// Everything in the folder of a CA, as one coordinator passes it on to another.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CaState {
+    /// The CA that signs the coordinator's certificate.
+    pub current: KeyAndCertificate,
+    /// The next CA, during a rotation.
+    pub next: Option<KeyAndCertificate>,
+    /// Whether the rotation is marked as finished.
+    pub is_finished: bool,
+}
+
+impl CaState {
+    /// Reads the folder of a CA; `None` if it has no CA.
+    pub fn read(ca: &Path) -> Result<Option<Self>, FileError> {
+        let (next, is_finished) = (next_ca(ca)?, is_finished(ca)?);
+        Ok(read_ca(ca)?.map(|current| Self { current, next, is_finished }))
+    }
+
+    /// Reads the folder of a CA, and fails if a CA in it is damaged. If it has none, makes a new CA
+    /// in memory.
+    pub fn intact_or_new(ca: &Path, clock: &dyn Clock) -> Result<Self, IdentityError> {
+        let Some(found) = Self::read(ca)? else {
+            return Ok(Self { current: make_ca(now_s(clock))?, next: None, is_finished: false });
+        };
+        Authority::open_one(ca, clock)?;
+        if found.next.is_some() {
+            Authority::open_one(&next_folder(ca), clock)?;
+        }
+        Ok(found)
+    }
+
+    /// Makes the folder of a CA have this state.
+    pub fn write(&self, ca: &Path) -> Result<(), FileError> {
+        files::make_folder(ca)?;
+        write_ca(ca, &self.current)?;
+        set_next(ca, self.next.as_ref())?;
+        if self.is_finished { finish(ca) } else { Ok(()) }
+    }
+
+    /// Whether `ca` is the current or the next CA.
+    pub fn knows(&self, ca: &KeyAndCertificate) -> bool {
+        self.current == *ca || self.next.as_ref() == Some(ca)
+    }
+
+    /// Whether this state is further in the same rotation than `earlier`.
+    pub fn follows(&self, earlier: &Self) -> bool {
+        let next =
+            self.next.as_ref().filter(|next| self.current == earlier.current && **next != self.current);
+        match &earlier.next {
+            None => next.is_some(),
+            Some(started) => {
+                self.current == *started
+                    || (next == Some(started) && self.is_finished && !earlier.is_finished)
+            }
+        }
+    }
+}
 
 /// The folder of the next CA. In all functions here, `ca` is the folder of the current CA.
 pub fn next_folder(ca: &Path) -> PathBuf {
@@ -82,6 +145,24 @@ pub(super) fn complete(ca: &Path) -> Result<(), FileError> {
 mod tests {
     use super::*;
     use crate::clock::SystemClock;
+
+    #[test]
+    fn each_stage_of_a_rotation_follows_the_one_before() {
+        let folder = tempfile::tempdir().unwrap();
+        let ca = folder.path();
+        let state = || CaState::intact_or_new(ca, &SystemClock).unwrap();
+        state().write(ca).unwrap();
+        let before = state();
+        start(ca, &SystemClock).unwrap();
+        let started = state();
+        finish(ca).unwrap();
+        let finished = state();
+        complete(ca).unwrap();
+        for (earlier, later) in [(&before, &started), (&started, &finished), (&finished, &state())] {
+            assert!(later.follows(earlier) && !earlier.follows(later) && !later.follows(later));
+            assert!(earlier.knows(&later.current));
+        }
+    }
 
     #[test]
     fn interrupted_ca_rotation_is_completed_after_a_crash() {

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use liftlock_identity::authority::now_s;
@@ -11,6 +12,7 @@ use liftlock_identity::rotation;
 use liftlock_identity::subject::Peer;
 use liftlock_proto::secrets::masked_config;
 use liftlock_proto::v1::{self, Check, CheckResult};
+use liftlock_store::etcd::EtcdStore;
 
 use super::Keeper;
 
@@ -33,6 +35,8 @@ pub struct Installation {
     pub state_dir: PathBuf,
     /// The configuration file, which may not exist.
     pub config: PathBuf,
+    /// The store, if it is in an etcd that several coordinators share.
+    pub etcd: Option<Arc<EtcdStore>>,
 }
 
 impl Keeper {
@@ -48,8 +52,9 @@ impl Keeper {
         let started_at_ms = self.clock.unix_ms();
         let mut checks = vec![self.check_store()];
         let (mut configuration, rotation) = (String::new(), self.rotation());
-        if let Some(Installation { state_dir, config }) = &self.installation {
+        if let Some(Installation { state_dir, config, etcd }) = &self.installation {
             let now_s = now_s(self.clock.as_ref());
+            checks.extend(etcd.iter().flat_map(|store| [check_leader(store), check_etcd(store)]));
             checks.push(check_disk(state_dir));
             checks.push(check_server_certificate(&state_dir.join("server/cert.pem"), now_s));
             let ca = check_ca(&state_dir.join("ca"), rotation.as_ref(), self.clock.as_ref());
@@ -78,7 +83,7 @@ impl Keeper {
             Some(why) => Check::failed(
                 "store",
                 format!("the coordinator can no longer store changes. Cause: {why}"),
-                "when the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine",
+                "fix the cause. The coordinator then continues by itself",
             ),
         }
     }
@@ -111,6 +116,34 @@ impl Keeper {
         }
         problems.into_iter().map(|why| Check::warning("plans", why, "")).collect()
     }
+}
+
+fn check_leader(store: &EtcdStore) -> Check {
+    const NAME: &str = "leader";
+    match store.leader().coordinators().as_slice() {
+        [] => Check::failed(NAME, "this coordinator has just lost the lead", "run `liftlock doctor` again"),
+        [leader] => Check::warning(
+            NAME,
+            format!("{leader} leads, but no coordinator stands by"),
+            "run `systemctl start liftlock` on another coordinator's machine",
+        ),
+        [leader, others @ ..] => {
+            Check::passed(NAME, format!("{leader} leads; standing by: {}", first_few(others)))
+        }
+    }
+}
+
+fn check_etcd(store: &EtcdStore) -> Check {
+    const NAME: &str = "store-etcd";
+    if !store.serves_kubernetes() {
+        return Check::passed(NAME, "no Kubernetes cluster was found in the coordinators' etcd");
+    }
+    Check::warning(
+        NAME,
+        "the coordinators' etcd also stores a Kubernetes cluster. If an upgrade breaks that etcd, no \
+         coordinator can roll it back",
+        "move the coordinators to an etcd of their own (see docs/high-availability.md)",
+    )
 }
 
 fn check_disk(state_dir: &Path) -> Check {

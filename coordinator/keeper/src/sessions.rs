@@ -38,8 +38,9 @@ use super::{Keeper, KeeperError, Result, State};
 pub const LEASE_TTL_MS: u32 = 30_000;
 
 /// The maximum amount by which an agent's fencing token may exceed the highest token that the
-/// coordinator knows. If the difference is larger, the agent's data is damaged.
-const MAX_FENCING_TOKEN_GAP: u64 = 1 << 32;
+/// coordinator knows. If the difference is larger, the agent's data is damaged. A restore and a new
+/// leader raise the tokens to the time in milliseconds, which an empty store must still accept.
+const MAX_FENCING_TOKEN_GAP: u64 = 1 << 44;
 
 /// The maximum length of a text from an agent, in bytes. Longer texts are cut off.
 const TEXT_LIMIT: usize = 2000;

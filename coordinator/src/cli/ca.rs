@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use liftlock_identity::clock::SystemClock;
 use liftlock_identity::{files, rotation};
 use liftlock_proto::v1::CheckCoordinatorRequest;
-use liftlock_server::serve::StateArgs;
+use liftlock_server::serve::{StateArgs, is_standby};
 use liftlock_store::backup::BackupError;
 
 use crate::cli::backup::own_ca;
@@ -103,9 +103,16 @@ async fn finish(context: &CliContext, state_dir: &Path, force: bool) -> Result<(
 }
 
 /// Makes this process run as the user who owns the state folder. The coordinator can then read the
-/// files that this process creates.
+/// files that this process creates. Fails on a standby.
 fn become_owner(state_dir: &Path) -> Result<(), CliError> {
     own_ca(state_dir)?;
+    if is_standby(state_dir)? {
+        return Err(CliError::Refused(
+            "only the leader can change the CA, and this machine's coordinator stands by. Hint: Run the \
+             command on the leader's machine, which `liftlock doctor` names"
+                .to_owned(),
+        ));
+    }
     if files::act_as_owner(state_dir)? {
         Ok(())
     } else {

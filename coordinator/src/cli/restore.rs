@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use liftlock_identity::clock::SystemClock;
 use liftlock_identity::files;
-use liftlock_server::serve::{StateArgs, state_dir_of};
-use liftlock_store::backup::{Backup, Restored, Stopped, restore};
+use liftlock_server::serve::{StateArgs, etcd_credentials, state_dir_of, store_of};
+use liftlock_store::backup::{Backup, Restored, Stopped, restore, restore_into_etcd};
+use liftlock_store::etcd::{Etcd, EtcdUrl};
 use liftlock_trust::encryption::SecretKey;
 use liftlock_view::restoration::quoted;
 use liftlock_view::time::{format_timestamp, from_unix_ms};
@@ -36,12 +37,16 @@ pub struct RestoreArgs {
     /// File with the private key that decrypts the backup, as `age-keygen` writes it.
     #[arg(long, value_name = "FILE")]
     decrypt_with: Option<PathBuf>,
+    /// Restore into this etcd, as in `liftlock serve --store` [default: `store` in the
+    /// configuration file, or else the state folder].
+    #[arg(long, value_name = "URL", conflicts_with_all = ["print_config", "write_config"])]
+    store: Option<EtcdUrl>,
     #[command(flatten)]
     place: StateArgs,
 }
 
 pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
-    let RestoreArgs { file, replace, print_config, write_config, decrypt_with, place } = args;
+    let RestoreArgs { file, replace, print_config, write_config, decrypt_with, store, place } = args;
     let backup =
         Backup::read(file, &decrypt_with.as_deref().map(read_keys).transpose()?.unwrap_or_default())?;
     if *print_config || *write_config {
@@ -89,8 +94,19 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
             state_dir.display()
         )));
     }
-    let restored = restore(&backup, &state_dir, *replace, &SystemClock)?;
-    output::note(&report(backup.taken_at_ms(), &state_dir, &restored, use_saved.as_deref()));
+    let configured = present.as_deref().and_then(store_of);
+    let (restored, target) = match store.as_ref().or(configured.as_ref()) {
+        None => (restore(&backup, &state_dir, *replace, &SystemClock)?, state_dir.display().to_string()),
+        Some(url) => {
+            let etcd = Etcd::new(url, &etcd_credentials(place.config()))
+                .map_err(|error| CliError::Failed(error.to_string()))?;
+            (restore_into_etcd(&backup, &etcd, &state_dir, *replace, &SystemClock)?, url.to_string())
+        }
+    };
+    // After a move between stores, the backup's configuration would lead back to the old one.
+    let is_same_store = configuration.and_then(store_of) == configured;
+    let use_saved = use_saved.filter(|_| is_same_store);
+    output::note(&report(backup.taken_at_ms(), &target, &restored, use_saved.as_deref()));
     Ok(Exit::Done)
 }
 
@@ -103,9 +119,9 @@ fn read_keys(path: &Path) -> Result<Vec<SecretKey>, CliError> {
 /// Returns the message that `liftlock restore` prints: what was restored, what is lost, and what to
 /// do next. `use_saved` is the command that restores the configuration file, or `None` if the file
 /// does not need to be restored.
-fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Option<&str>) -> String {
+fn report(taken_at_ms: u64, target: &str, restored: &Restored, use_saved: Option<&str>) -> String {
     let taken = format_timestamp(from_unix_ms(taken_at_ms));
-    let mut text = format!("Restored the coordinator's state as of {taken} to {}.", state_dir.display());
+    let mut text = format!("Restored the coordinator's state as of {taken} to {target}.");
     if let Some(earlier) = &restored.earlier {
         let _ = write!(text, " The state that was there before is now in {}.", earlier.display());
     }
@@ -179,6 +195,7 @@ mod tests {
                 print_config: false,
                 write_config: true,
                 decrypt_with: None,
+                store: None,
                 place: StateArgs { config: Some(config.clone()), state_dir: None },
             })
         };
@@ -199,7 +216,7 @@ mod tests {
             stopped: Some(Stopped::Paused(version)),
             dropped_ca: true,
         };
-        let text = report(1_767_268_800_000, Path::new("/state"), &restored, Some("`cp a b`"));
+        let text = report(1_767_268_800_000, "/state", &restored, Some("`cp a b`"));
         assert_has(
             &text,
             &[
@@ -213,7 +230,7 @@ mod tests {
             ],
         );
         let halted = Restored { earlier: None, stopped: Some(Stopped::Halted(version)), dropped_ca: false };
-        let text = report(1_767_268_800_000, Path::new("/state"), &halted, None);
+        let text = report(1_767_268_800_000, "/state", &halted, None);
         assert_has(
             &text,
             &[
@@ -222,7 +239,7 @@ mod tests {
             ],
         );
         let restored = Restored { earlier: None, stopped: None, dropped_ca: false };
-        let text = report(1_767_268_800_000, Path::new("/state"), &restored, None);
+        let text = report(1_767_268_800_000, "/state", &restored, None);
         assert!(!text.contains("The upgrade to") && !text.contains("configuration"), "{text}");
     }
 }

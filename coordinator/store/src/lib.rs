@@ -1,6 +1,6 @@
 //! A trait for storing the coordinator's durable data.
 //!
-//! A store is a map from text keys to JSON values. The coordinator loads the store once at startup.
+//! A store is a map from text keys to JSON values. The coordinator loads the store when it opens it.
 //! After that it only writes to the store, one [`Batch`] at a time. [`records`] describes the keys
 //! and their values.
 //!
@@ -14,6 +14,7 @@ use serde::Serialize;
 
 pub mod backup;
 pub mod embedded;
+pub mod etcd;
 mod exchange;
 mod leftovers;
 pub mod memory;
@@ -32,8 +33,14 @@ pub trait Store: Send + Sync {
 
     /// Writes a batch of any size atomically. `Ok` means that the batch is on stable
     /// storage. After an error it is unknown whether the batch was written. The store then refuses
-    /// every later batch, and the next start reads what is on the disk.
+    /// every later batch, and the next opening reads what was stored.
     fn commit(&self, batch: &Batch) -> Result<(), StoreError>;
+
+    /// Whether this process can be sure that no other coordinator leads. Once false, it stays false.
+    /// Never waits for the disk, the network or a running commit.
+    fn is_owned(&self) -> bool {
+        true
+    }
 }
 
 /// A batch of new, changed and removed records. They are committed to the disk together.
@@ -133,12 +140,18 @@ pub enum StoreError {
     /// An earlier write to the database failed.
     #[error(
         "the coordinator's database accepts no more changes, because an earlier write failed. Cause: {why}. \
-         Hint: When the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine"
+         Note: When the cause is fixed, the coordinator continues by itself"
     )]
     Failed {
         /// The error of the first batch that failed.
         why: String,
     },
+    /// The coordinator has closed the database while a request was still running.
+    #[error("the coordinator has closed its database. Hint: Try again")]
+    Closed,
+    /// The etcd that the coordinators share cannot be used.
+    #[error(transparent)]
+    Etcd(#[from] etcd::EtcdError),
 }
 
 fn hint(source: &std::io::Error) -> &'static str {

@@ -1,4 +1,4 @@
-//! A store without a disk, for tests. It can simulate a full disk.
+//! A store without a disk, for tests and for preparing a restore. It can simulate a full disk.
 
 use std::collections::BTreeMap;
 use std::io;

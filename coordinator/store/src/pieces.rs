@@ -66,6 +66,11 @@ pub(super) fn piece_key(key: &str, number: usize) -> Vec<u8> {
     if number == 0 { key.into() } else { format!("{key}{PIECE_SEPARATOR}{number:05}").into() }
 }
 
+/// The key of the record to which a piece belongs.
+pub(super) fn record_of(piece_key: &str) -> &str {
+    piece_key.split_once(PIECE_SEPARATOR).map_or(piece_key, |(record, _)| record)
+}
+
 /// Returns the range of keys for the pieces of the record `key`. The range starts at the piece with
 /// this `number`, and includes all later pieces. `number` must not be 0.
 pub(super) fn keys_from(key: &str, number: usize) -> Range<Vec<u8>> {

@@ -52,7 +52,7 @@ pub const FORMAT: u32 = 3;
 const NODES_PER_BATCH: usize = 64;
 
 const FORMAT_KEY: &str = "format";
-const FENCE_KEY: &str = "fence";
+pub(super) const FENCE_KEY: &str = "fence";
 const ACTED_ON_KEY: &str = "acted-on";
 const APPROVED_KEY: &str = "approved";
 
@@ -239,8 +239,8 @@ struct PlanHead {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Fence {
-    highest: FencingToken,
+pub(super) struct Fence {
+    pub(super) highest: FencingToken,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -152,9 +152,10 @@ impl View for DoctorView {
 }
 
 impl DoctorView {
-    /// Lists the checks whose state is `least` or worse.
+    /// Lists the checks whose state is `least` or worse. Which coordinator leads is always listed.
     fn text(&self, least: State, paint: Paint) -> String {
-        let mut checks: Vec<&CheckView> = self.checks.iter().filter(|check| check.state >= least).collect();
+        let mut checks: Vec<&CheckView> =
+            self.checks.iter().filter(|check| check.state >= least || check.check == "leader").collect();
         checks.sort_by_key(|check| check.state);
         let mut text = String::new();
         for check in checks {

@@ -92,8 +92,7 @@ impl RolloutView {
             node: None,
             cause: Cause::Store,
             why: self.reason.clone().unwrap_or_else(|| "the coordinator cannot store changes".to_owned()),
-            help: "When the cause is fixed, run `systemctl restart liftlock` on the coordinator's machine."
-                .to_owned(),
+            help: "Fix the cause. The coordinator then continues by itself.".to_owned(),
         }
     }
 
@@ -506,10 +505,7 @@ mod tests {
         let line = halted.standstill(Timestamp::UNIX_EPOCH).unwrap().line(Timestamp::UNIX_EPOCH, Paint::OFF);
         assert_eq!(
             line,
-            format!(
-                "STUCK: {why}. Hint: When the cause is fixed, run `systemctl restart liftlock` on the \
-                 coordinator's machine."
-            )
+            format!("STUCK: {why}. Hint: Fix the cause. The coordinator then continues by itself.")
         );
         assert!(!halted.text(Timestamp::UNIX_EPOCH, Paint::OFF).contains("liftlock retry"));
     }

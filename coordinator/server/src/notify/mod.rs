@@ -2,20 +2,18 @@
 //! configuration).
 //!
 //! No part of a rollout depends on notifications. The notifier only reads the newest rollout. It
-//! keeps the pending notifications outside of the store, in one file for each destination.
+//! keeps the pending notifications apart from the records, in one outbox for each destination.
 //!
-//! A notification is removed from its file when the destination has accepted it. If the coordinator
-//! stops after the destination has answered but before the file is updated, the notification is
-//! sent again with the same id.
+//! A notification is removed from its outbox when the destination has accepted it. If the
+//! coordinator stops after the destination has answered but before the outbox is stored, the
+//! notification is sent again with the same id.
 
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
 use liftlock_core::notice::Topic;
 use liftlock_identity::clock::{Clock, SystemClock};
-use liftlock_identity::files::{self, FileError};
 use liftlock_keeper::Keeper;
 use liftlock_proto::v1;
 use tokio::time::{sleep, timeout};
@@ -28,6 +26,7 @@ mod mail;
 mod notice;
 mod outbox;
 pub(crate) mod settings;
+mod shelf;
 mod webhook;
 
 #[cfg(test)]
@@ -37,6 +36,7 @@ use delivery::DeliveryError;
 use notice::{Notice, RolloutSnapshot};
 use outbox::Outbox;
 use settings::Destination;
+pub(crate) use shelf::Shelf;
 
 /// The longest time that the notifier waits for a change of the rollout. After this time, the
 /// notifier checks the rollout even if nothing has changed. The check finds a rollout that has been
@@ -58,23 +58,15 @@ pub struct Notifier {
 /// A destination of notifications, and the state that the coordinator stores for it.
 struct DestinationQueue {
     to: Destination,
-    file: PathBuf,
+    shelf: Shelf,
     outbox: Mutex<Outbox>,
 }
 
 impl Notifier {
-    /// Loads each destination's state from a file in `folder`. A read error is only logged, because
-    /// the coordinator must start even if notifications do not work.
-    pub(crate) fn open(to: Vec<Destination>, coordinator: String, folder: &Path) -> Self {
-        if !to.is_empty()
-            && let Err(error) = files::make_folder(folder)
-        {
-            tracing::warn!(
-                "cannot record which notifications were sent. Cause: {error}. Note: If the coordinator \
-                 restarts, some notifications may be repeated or lost"
-            );
-        }
-        Self { coordinator, posts: to.into_iter().map(|to| DestinationQueue::open(to, folder)).collect() }
+    /// Loads each destination's state. A read error is only logged, because the coordinator must
+    /// start even if notifications do not work.
+    pub(crate) fn open(to: Vec<Destination>, coordinator: String, shelf: &Shelf) -> Self {
+        Self { coordinator, posts: to.into_iter().map(|to| DestinationQueue::open(to, shelf)).collect() }
     }
 
     /// Sends notifications until the coordinator stops. A destination that does not answer does not
@@ -98,17 +90,15 @@ impl Notifier {
 }
 
 impl DestinationQueue {
-    fn open(to: Destination, folder: &Path) -> Self {
-        let file = folder.join(format!("{}.json", to.name));
-        let outbox = load(&file).unwrap_or_else(|why| {
+    fn open(to: Destination, shelf: &Shelf) -> Self {
+        let outbox = shelf.load(&to.name).unwrap_or_else(|why| {
             tracing::warn!(
-                "cannot read {}, so all pending notifications for the destination {} are lost. Cause: {why}",
-                file.display(),
+                "cannot read the pending notifications for the destination {}, so they are lost. Cause: {why}",
                 to.name
             );
             Outbox::default()
         });
-        Self { to, file, outbox: Mutex::new(outbox) }
+        Self { to, shelf: shelf.clone(), outbox: Mutex::new(outbox) }
     }
 
     fn outbox(&self) -> MutexGuard<'_, Outbox> {
@@ -169,7 +159,7 @@ impl DestinationQueue {
     }
 
     /// Applies `change` to the destination's outbox, which holds the unsent notifications. Then
-    /// writes the outbox to its file. If the write fails, a restart of the coordinator may repeat
+    /// writes the outbox to its shelf. If the write fails, a restart of the coordinator may repeat
     /// or lose notifications.
     async fn change<T>(&self, change: impl FnOnce(&mut Outbox) -> T) -> T {
         let (result, changed) = {
@@ -179,8 +169,8 @@ impl DestinationQueue {
             (result, (*outbox != before).then(|| outbox.clone()))
         };
         if let Some(outbox) = changed {
-            let file = self.file.clone();
-            let stored = blocking(move || store(&file, &outbox)).await;
+            let (shelf, name) = (self.shelf.clone(), self.to.name.clone());
+            let stored = blocking(move || shelf.store(&name, &outbox)).await;
             if let Err(error) = stored {
                 tracing::warn!(
                     "cannot record which notifications the destination {} has accepted. Cause: {error}. \
@@ -223,20 +213,6 @@ impl DestinationQueue {
         .await;
         result
     }
-}
-
-/// Reads the stored state of a destination, including its unsent notifications. Returns an empty
-/// state if the file does not exist.
-fn load(file: &Path) -> Result<Outbox, String> {
-    match files::read(file).map_err(|error| error.source.to_string())? {
-        Some(text) => serde_json::from_str(&text).map_err(|error| error.to_string()),
-        None => Ok(Outbox::default()),
-    }
-}
-
-fn store(file: &Path, outbox: &Outbox) -> Result<(), FileError> {
-    // `unwrap_or_default` hides no error here, because every outbox can be serialized as JSON.
-    files::write(file, &serde_json::to_string(outbox).unwrap_or_default())
 }
 
 /// The newest rollout; `None` if there was none yet.

@@ -1,6 +1,8 @@
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::mpsc;
 
+use liftlock_identity::files;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 use liftlock_testing::assert_has;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -13,7 +15,7 @@ const HERE: &str = "lift.example";
 
 fn notifier(folder: &Path, table: &str) -> Notifier {
     let to = settings::checked(vec![toml::from_str(table).unwrap()]).unwrap();
-    Notifier::open(to, HERE.to_owned(), folder)
+    Notifier::open(to, HERE.to_owned(), &Shelf::Folder(folder.to_owned()))
 }
 
 /// A rollout in which w1 has failed with this error.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use jiff::Timestamp;
 use liftlock_core::rollout::cause::Cause;
@@ -13,9 +13,11 @@ use liftlock_identity::subject::Peer;
 use liftlock_keeper::{Health, Keeper};
 use liftlock_proto::metrics::{Labels, Metrics, server};
 use liftlock_proto::v1::RolloutPhase;
+use liftlock_store::etcd::Candidate;
 use liftlock_view::Named as _;
 use liftlock_view::rollout::RolloutView;
 use liftlock_view::time::seconds;
+use tokio::sync::watch;
 
 use crate::blocking::blocking;
 use crate::notify::Notifier;
@@ -25,28 +27,44 @@ use crate::notify::Notifier;
 const CERTIFICATES: [(&str, &str); 3] =
     [("ca", "ca/ca.pem"), ("server", "server/cert.pem"), ("operator", "operator/cert.pem")];
 
+/// What the process can report at the moment.
+#[derive(Clone, Default)]
+pub(super) struct Sources {
+    /// Its place in the election, if it has one.
+    pub(super) candidate: Weak<Candidate>,
+    /// `None` on a standby.
+    pub(super) term: Option<(Arc<Keeper>, Arc<Notifier>)>,
+}
+
 /// Serves the metrics, if an address is configured.
 pub(super) async fn serve(
     address: Option<SocketAddr>,
-    keeper: Arc<Keeper>,
-    notifier: Arc<Notifier>,
+    sources: watch::Receiver<Sources>,
     state_dir: PathBuf,
 ) {
     let Some(address) = address else { return };
-    let source = Arc::new((keeper, notifier, state_dir));
     let text = move || {
-        let source = Arc::clone(&source);
-        blocking(move || {
-            let (keeper, notifier, state_dir) = &*source;
-            metrics(keeper, notifier, state_dir).to_string()
-        })
+        let (sources, state_dir) = (sources.borrow().clone(), state_dir.clone());
+        blocking(move || metrics(&sources, &state_dir).to_string())
     };
     server::serve(address, text).await;
 }
 
-fn metrics(keeper: &Keeper, notifier: &Notifier, state_dir: &Path) -> Metrics {
+fn metrics(Sources { candidate, term }: &Sources, state_dir: &Path) -> Metrics {
     let mut metrics = Metrics::default();
     metrics.version("liftlock_build", liftlock_proto::VERSION);
+    metrics.gauge(
+        "liftlock_leader",
+        "Whether this coordinator leads",
+        [(Labels::new(), truth(term.is_some()))],
+    );
+    let running = candidate.upgrade().map_or(usize::from(term.is_some()), |own| own.coordinators().len());
+    metrics.gauge(
+        "liftlock_coordinators",
+        "The number of coordinators that lead or stand by, as this one sees it",
+        [(Labels::new(), number(running))],
+    );
+    let Some((keeper, notifier)) = term else { return metrics };
     let health = keeper.health();
     of_agents(&mut metrics, &health);
     let rollout = keeper.rollout(None).ok().map(RolloutView::from);

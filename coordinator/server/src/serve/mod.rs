@@ -17,8 +17,8 @@ use liftlock_keeper::{CoordinatorHost, Installation, Keeper, RECHECK_INTERVAL};
 use liftlock_proto::machine::{MACHINE_ID, hash_machine_id};
 use liftlock_proto::v1;
 use liftlock_proto::v1::operator_service_server::OperatorServiceServer;
-use liftlock_store::backup::install_ca;
-use liftlock_store::{SledStore, Store as _, StoreError};
+use liftlock_store::StoreError;
+use liftlock_store::etcd::EtcdError;
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -32,7 +32,7 @@ use tonic_health::server::HealthReporter;
 use tower::layer::util::{Identity, Stack};
 
 use crate::blocking::blocking;
-use crate::notify::Notifier;
+use crate::notify::{Notifier, Shelf};
 use crate::page::Site;
 use crate::plans::Follower;
 use crate::plans::resource::ResourceFollower;
@@ -43,6 +43,7 @@ use crate::rpc::operators::{self, Operators};
 mod alerts;
 mod catalogue;
 mod connections;
+mod database;
 mod hook_runner;
 mod hook_socket;
 mod installed;
@@ -51,15 +52,19 @@ mod metrics;
 mod names;
 mod page;
 mod settings;
+mod standby;
+mod terms;
 
 use connections::{CallLimiter, Connections};
+use database::Database;
 pub use hook_runner::run_hook;
 pub use installed::Installed;
 pub use names::{Names, parse_name};
 use page::{CertificateFiles, Page};
 pub use settings::host_name;
-pub use settings::{DEFAULT_CONFIG, ServeOptions, StateArgs, state_dir_of};
-use settings::{PlansSource, Settings, local_url};
+pub use settings::{DEFAULT_CONFIG, ServeOptions, StateArgs, etcd_credentials, state_dir_of, store_of};
+use settings::{PlansSource, Settings};
+pub use standby::is_standby;
 
 /// The interval between keepalive pings on an idle connection, and also the timeout for each ping.
 /// So the coordinator notices within 20 s (interval plus timeout) that a node has lost power.
@@ -149,6 +154,12 @@ pub enum ServeError {
     Broken(JoinError),
 }
 
+impl From<EtcdError> for ServeError {
+    fn from(error: EtcdError) -> Self {
+        Self::Store(error.into())
+    }
+}
+
 fn listen_hint(source: &io::Error) -> &'static str {
     match source.kind() {
         io::ErrorKind::AddrInUse => "Stop the other process that uses this port, or change --listen",
@@ -173,13 +184,23 @@ pub async fn run(options: ServeOptions) -> Result<(), ServeError> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
+        tracing::info!("the coordinator is stopping");
+        let _ = sd_notify::notify(&[NotifyState::Stopping]);
     };
-    Coordinator::open(options).await?.serve(stop).await
+    Box::pin(terms::run(Settings::of(options)?, stop)).await
 }
 
-/// A coordinator that does not answer requests yet. Its port and store are open, and its
-/// certificates are loaded.
-pub struct Coordinator {
+/// Opens a port, and returns it with its address.
+async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), ServeError> {
+    let failed = |source| ServeError::Listen { address, source };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let bound = listener.local_addr().map_err(failed)?;
+    Ok((listener, bound))
+}
+
+/// A coordinator at the start of a [term](terms). It does not answer requests yet. Its port and
+/// store are open, and its certificates are loaded.
+struct Coordinator {
     settings: Settings,
     listener: TcpListener,
     bound: SocketAddr,
@@ -190,20 +211,18 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// Opens the port and the store, and reads the certificates. Creates the store and the
-    /// certificates if they do not exist yet.
-    pub async fn open(options: ServeOptions) -> Result<Self, ServeError> {
+    /// Opens the port, loads the store, and reads the certificates. Creates the certificates if they
+    /// do not exist yet.
+    async fn with(settings: Settings, database: Database) -> Result<Self, ServeError> {
         // Ignore the error: it only means that this process has already installed this crypto
         // provider.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let settings = Settings::of(options)?;
-        let failed = |source| ServeError::Listen { address: settings.listen, source };
-        let listener = TcpListener::bind(settings.listen).await.map_err(failed)?;
-        let bound = listener.local_addr().map_err(failed)?;
-        let opening = settings.clone();
-        let (keeper, tls) = blocking(move || open_state(&opening, bound)).await?;
-        let (to, folder) = (settings.notify.clone(), settings.state_dir.join("notify"));
-        let notifier = Arc::new(Notifier::open(to, settings.name(), &folder));
+        let (listener, bound) = listen(settings.listen).await?;
+        let shelf =
+            database.shared().map_or_else(|| Shelf::Folder(settings.state_dir.join("notify")), Shelf::Etcd);
+        let (opening, to, name) = (settings.clone(), settings.notify.clone(), settings.name());
+        let (keeper, tls) = blocking(move || open_state(&opening, database, bound)).await?;
+        let notifier = Arc::new(blocking(move || Notifier::open(to, name, &shelf)).await);
         let page = match settings.page.clone() {
             Some(page) => Some(Page::open(page, CertificateFiles::of(&settings.state_dir)).await),
             None => None,
@@ -212,12 +231,12 @@ impl Coordinator {
     }
 
     /// The URL for clients on the coordinator's own machine, such as `https://127.0.0.1:7443`.
-    pub fn url(&self) -> String {
-        local_url(self.bound)
+    fn url(&self) -> String {
+        self.settings.url_from_here(self.bound)
     }
 
     /// Answers agents and operators until `stop` completes.
-    pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), ServeError> {
+    async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), ServeError> {
         let connections = Connections::default();
         let site = self.page.as_ref().map(|page| page.site(&self.keeper));
         let (health, router) =
@@ -230,7 +249,7 @@ impl Coordinator {
             });
         files::write(&self.settings.state_dir.join("operator/coordinator"), &format!("{url}\n"))?;
         tracing::info!(address = %self.bound, state_dir = %self.settings.state_dir.display(), "the coordinator is ready");
-        let _ = sd_notify::notify(&[NotifyState::Ready]);
+        let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("the coordinator is ready")]);
         let mut background = JoinSet::new();
         background.spawn(report_failure(Arc::clone(&self.keeper), health));
         background.spawn(connections.close_revoked(Arc::clone(&self.keeper)));
@@ -241,13 +260,6 @@ impl Coordinator {
         background.spawn(hook_runner::call(Arc::clone(&self.keeper), self.settings.hooks));
         let notifications = Arc::clone(&self.notifier).run(Arc::clone(&self.keeper), site.clone());
         background.spawn(optional("the notification sender", notifications));
-        let metrics = metrics::serve(
-            self.settings.metrics_listen,
-            Arc::clone(&self.keeper),
-            self.notifier,
-            self.settings.state_dir,
-        );
-        background.spawn(optional("the server for metrics", metrics));
         if let (Some(page), Some(site)) = (self.page, site) {
             background.spawn(optional("the web page", page.serve(site)));
         }
@@ -258,11 +270,11 @@ impl Coordinator {
             error = broken(&mut background) => return Err(ServeError::Broken(error)),
             () = stop => {}
         }
-        tracing::info!("the coordinator is stopping");
-        let _ = sd_notify::notify(&[NotifyState::Stopping]);
         background.abort_all();
         let _ = stopping.send(());
-        self.keeper.stop();
+        blocking(move || self.keeper.stop()).await;
+        // The next term needs the port of the web page.
+        background.shutdown().await;
         // Wait for the open connections to end, but no longer than the grace period.
         tokio::time::timeout(GRACE, server).await.unwrap_or(Ok(()))?;
         Ok(())
@@ -293,22 +305,20 @@ async fn follow(keeper: Arc<Keeper>, source: Option<PlansSource>) {
     }
 }
 
-/// Opens everything in the state directory. Opens the store first, because its lock prevents two
-/// coordinators from using the same directory.
-fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerTlsConfig), ServeError> {
+/// Opens the CA and the keeper.
+fn open_state(
+    settings: &Settings,
+    store: Database,
+    bound: SocketAddr,
+) -> Result<(Keeper, ServerTlsConfig), ServeError> {
     let clock = SystemClock;
     let state_dir = &settings.state_dir;
-    files::make_folder(state_dir)?;
-    let store = SledStore::open(&state_dir.join("store"))?;
-    install_ca(state_dir)?;
-    let ca = state_dir.join("ca");
-    // If the store has records, the CA must already exist, because the coordinator creates the CA
-    // before its first record. So never create a new CA in this case.
-    if !store.load()?.is_empty() {
-        Authority::require(&ca)?;
-    }
+    let (ca, etcd) = (state_dir.join("ca"), store.shared());
     let replaces_ca = rotation::is_finished(&ca)?;
     let authority = Authority::open(&ca, &clock)?;
+    if replaces_ca && let Some(etcd) = &etcd {
+        etcd.share_ca(&ca, &clock)?;
+    }
     let own = authority.server(&state_dir.join("server"), &settings.names(bound), &clock)?;
     authority.local_operator(&state_dir.join("operator"), &clock)?;
     // Clients with a join token know only the hash of the CA, so the server sends the CA's
@@ -327,7 +337,7 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     let keeper = keeper.with_lease_ttl(settings.lease_ttl).with_catalogue(settings.catalogue.clone());
     let machine = settings.on_node.clone().map(CoordinatorHost::Node).or_else(this_machine);
     let keeper = keeper.with_host(machine).with_gate_recheck().with_taints(settings.taint_not_raised);
-    let installation = Installation { state_dir: state_dir.clone(), config: settings.config.clone() };
+    let installation = Installation { state_dir: state_dir.clone(), config: settings.config.clone(), etcd };
     let keeper =
         keeper.with_hooks(settings.hooks.targets.names()).with_hook_urls(settings.hooks.urls.clone());
     let keeper = keeper.with_installation(installation);

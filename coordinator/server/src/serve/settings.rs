@@ -13,6 +13,7 @@ use liftlock_keeper::{CatalogueSource, Fetched, LEASE_TTL_MS};
 use liftlock_proto::address::{DEFAULT_PORT, listen_address, listen_setting};
 use liftlock_proto::lists::list;
 use liftlock_proto::name::NodeName;
+use liftlock_store::etcd::EtcdUrl;
 use serde::{Deserialize, Deserializer};
 
 use super::ServeError;
@@ -41,6 +42,12 @@ pub struct ServeOptions {
     /// /var/lib/liftlock-coordinator]
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
+    /// Keep the database in this etcd, so that several coordinators can stand in for each other:
+    /// `etcd://HOST:PORT,HOST:PORT`. The credentials are in the folder `etcd` beside the
+    /// configuration file. New agents then use every --name. See docs/high-availability.md [default:
+    /// none; the database is in the state folder]
+    #[arg(long, value_name = "URL")]
+    pub store: Option<EtcdUrl>,
     /// DNS name or IP address at which agents and operators reach the coordinator. You can repeat
     /// this option; new agents use the first name [default: the host name of the coordinator's
     /// machine]
@@ -110,6 +117,17 @@ impl StateArgs {
     }
 }
 
+/// The folder with the credentials for the coordinators' etcd. `config` is the configuration file.
+pub fn etcd_credentials(config: &Path) -> PathBuf {
+    config.with_file_name("etcd")
+}
+
+/// Returns the coordinators' etcd. `configuration` is the content of the configuration file.
+/// Returns `None` if this content names no etcd, or is invalid.
+pub fn store_of(configuration: &str) -> Option<EtcdUrl> {
+    toml::from_str::<ConfigFile>(configuration).ok()?.store
+}
+
 /// Returns the coordinator's state folder. `configuration` is the content of the configuration
 /// file. Returns `None` if this content is invalid.
 pub fn state_dir_of(configuration: &str) -> Option<PathBuf> {
@@ -126,6 +144,7 @@ struct ConfigFile {
     #[serde(deserialize_with = "listen_setting")]
     listen: Option<SocketAddr>,
     state_dir: Option<PathBuf>,
+    store: Option<EtcdUrl>,
     names: Names,
     plans: Option<PathBuf>,
     plans_kubeconfig: Option<PathBuf>,
@@ -168,6 +187,8 @@ pub(super) struct Settings {
     pub(super) config: PathBuf,
     pub(super) listen: SocketAddr,
     pub(super) state_dir: PathBuf,
+    /// The etcd that the coordinators share; `None` if the store is in the state folder.
+    pub(super) store: Option<EtcdUrl>,
     /// The time for which a lease lasts without renewal, in milliseconds.
     pub(super) lease_ttl: u32,
     /// The source of `UpgradePlan`s; `None` if no source is configured.
@@ -225,6 +246,7 @@ impl Settings {
             config: path,
             listen: options.listen.or(file.listen).unwrap_or(DEFAULT_LISTEN),
             state_dir,
+            store: options.store.or(file.store),
             lease_ttl: options.lease_ttl.map_or(LEASE_TTL_MS, |seconds| seconds.saturating_mul(1000)),
             plans,
             catalogue,
@@ -261,17 +283,32 @@ impl Settings {
 
     /// Returns the URL at which agents reach the coordinator. Its host is the first name in the
     /// server's certificate. Its port comes from `bound`, the address on which the coordinator
-    /// listens.
+    /// listens. With etcd, any of the configured names may lead, so the URL lists them all.
     pub(super) fn url(&self, bound: SocketAddr) -> String {
-        let name = self.names(bound).into_iter().next().unwrap_or_default();
-        let host = if name.parse::<Ipv6Addr>().is_ok() { format!("[{name}]") } else { name };
-        format!("https://{host}:{}", bound.port())
+        let listed = |(position, name): &(usize, String)| {
+            *position == 0 || (self.store.is_some() && self.names.contains(name))
+        };
+        let urls = self.names(bound).into_iter().enumerate().filter(listed).map(|(_, name)| {
+            let host = if name.parse::<Ipv6Addr>().is_ok() { format!("[{name}]") } else { name };
+            format!("https://{host}:{}", bound.port())
+        });
+        urls.collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the URL at which commands on this machine reach the coordinator that leads.
+    pub(super) fn url_from_here(&self, bound: SocketAddr) -> String {
+        let (local, all) = (local_url(bound), self.url(bound));
+        match self.store {
+            None => local,
+            Some(_) if all.split(',').any(|url| url == local) => all,
+            Some(_) => format!("{local},{all}"),
+        }
     }
 }
 
 /// Returns the URL at which clients on this machine reach the coordinator. `bound` is the address
 /// on which the coordinator listens.
-pub(super) fn local_url(bound: SocketAddr) -> String {
+fn local_url(bound: SocketAddr) -> String {
     let address = match bound.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),

@@ -33,6 +33,15 @@ fn options(state_dir: &Path) -> ServeOptions {
     }
 }
 
+impl Coordinator {
+    /// Begins a single term on sled.
+    async fn open(options: ServeOptions) -> Result<Self, ServeError> {
+        let settings = Settings::of(options)?;
+        let database = Database::sled(&settings.state_dir)?;
+        Self::with(settings, database).await
+    }
+}
+
 async fn open(state_dir: &Path) -> Coordinator {
     Coordinator::open(options(state_dir)).await.unwrap()
 }

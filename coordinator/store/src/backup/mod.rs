@@ -7,10 +7,12 @@ use liftlock_identity::files::FileError;
 use crate::StoreError;
 
 mod file;
+mod into_etcd;
 mod restore;
 mod settle;
 
 pub use file::Backup;
+pub use into_etcd::restore_into_etcd;
 pub use restore::{Restored, install_ca, restore};
 pub use settle::Stopped;
 
@@ -76,6 +78,18 @@ pub enum BackupError {
         .0.display()
     )]
     Running(PathBuf),
+    /// The coordinator with this name uses the etcd.
+    #[error(
+        "the coordinator {0} is running on this etcd, so nothing was changed. Hint: Stop every coordinator \
+         with `systemctl stop liftlock`, then restore the backup. After a crash, wait 10 s"
+    )]
+    Led(String),
+    /// The etcd is not empty.
+    #[error(
+        "this etcd already contains the state of a coordinator, so nothing was changed. Hint: To restore \
+         the backup anyway, add --replace. Liftlock then saves the current state in the state folder"
+    )]
+    EtcdOccupied,
     /// The state folder is not empty.
     #[error(
         "{} already contains the state of a coordinator, so nothing was changed. Hint: To restore the \
@@ -105,6 +119,9 @@ impl BackupError {
     /// Returns whether the command was refused for a reason that the user can fix, such as a
     /// running coordinator.
     pub fn is_refusal(&self) -> bool {
-        matches!(self, Self::NotOwner(_) | Self::Running(_) | Self::Occupied(_))
+        matches!(
+            self,
+            Self::NotOwner(_) | Self::Running(_) | Self::Led(_) | Self::Occupied(_) | Self::EtcdOccupied
+        )
     }
 }

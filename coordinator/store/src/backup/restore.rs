@@ -17,12 +17,12 @@ use liftlock_identity::rotation;
 
 use super::settle::{Stopped, settle};
 use super::{Backup, BackupError};
-use crate::{Batch, SledStore, Store as _, StoreError, StoreSwap};
+use crate::{Batch, SledStore, Store, StoreError, StoreSwap};
 
 /// The names of two subfolders of the state folder: `STORE` holds the store, and `CA` holds the
 /// CA's files.
-const STORE: &str = "store";
-const CA: &str = "ca";
+pub(super) const STORE: &str = "store";
+pub(super) const CA: &str = "ca";
 
 /// The number of records that are written in one batch.
 const RECORDS_A_BATCH: usize = 500;
@@ -71,15 +71,10 @@ fn exchange_state(
     replace: bool,
     clock: &dyn Clock,
 ) -> Result<Restored, BackupError> {
-    files::make_folder(state_dir)?;
-    if !files::act_as_owner(state_dir)? {
-        return Err(BackupError::NotOwner(state_dir.to_owned()));
-    }
+    become_owner(state_dir)?;
     let (store, now_ms) = (state_dir.join(STORE), clock.unix_ms());
-    let exchange = StoreSwap::begin(&store, state_dir.join(name(clock))).map_err(|error| match error {
-        StoreError::Locked { .. } => BackupError::Running(state_dir.to_owned()),
-        error => BackupError::NotRestored(error),
-    })?;
+    let exchange = StoreSwap::begin(&store, state_dir.join(name(clock)))
+        .map_err(|error| refused_lock(error, state_dir))?;
     // A restore puts the CA in the store's folder. The CA stays there until the coordinator starts.
     let present_folder = if read_ca(&store)?.is_some() { store.clone() } else { state_dir.join(CA) };
     let (present, present_next) = (read_ca(&present_folder)?, rotation::next_ca(&present_folder)?);
@@ -89,7 +84,9 @@ fn exchange_state(
     if occupied && !replace {
         return Err(BackupError::Occupied(state_dir.to_owned()));
     }
-    let stopped = fill(exchange.folder(), backup, now_ms).map_err(BackupError::NotRestored)?;
+    let stopped = SledStore::open(exchange.folder())
+        .and_then(|new| fill(&new, backup, now_ms))
+        .map_err(BackupError::NotRestored)?;
     rotation::set_next(exchange.folder(), next.as_ref())?;
     write_ca(exchange.folder(), &ca)?;
     if occupied {
@@ -101,13 +98,27 @@ fn exchange_state(
     Ok(Restored { earlier: exchange.finish()?, stopped, dropped_ca })
 }
 
+/// Creates the state folder if it is missing, and makes this process run as its owner.
+pub(super) fn become_owner(state_dir: &Path) -> Result<(), BackupError> {
+    files::make_folder(state_dir)?;
+    if files::act_as_owner(state_dir)? { Ok(()) } else { Err(BackupError::NotOwner(state_dir.to_owned())) }
+}
+
+/// Explains why the store in the state folder could not be locked.
+pub(super) fn refused_lock(error: StoreError, state_dir: &Path) -> BackupError {
+    match error {
+        StoreError::Locked { .. } => BackupError::Running(state_dir.to_owned()),
+        error => BackupError::NotRestored(error),
+    }
+}
+
 /// The certificate authorities that the coordinator has after the restore.
-struct Authorities {
-    ca: KeyAndCertificate,
-    next: Option<KeyAndCertificate>,
+pub(super) struct Authorities {
+    pub(super) ca: KeyAndCertificate,
+    pub(super) next: Option<KeyAndCertificate>,
     /// Whether the restore discards one of the coordinator's current CAs. Only the CAs in the
     /// fields `ca` and `next` are kept.
-    dropped_ca: bool,
+    pub(super) dropped_ca: bool,
 }
 
 impl Authorities {
@@ -118,7 +129,7 @@ impl Authorities {
     /// restore does not undo a rotation. The coordinator then also keeps its next CA, or takes the
     /// backup's if it has none. If the active CA is not in the backup, both CAs come from the
     /// backup.
-    fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
+    pub(super) fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];
         let mut saved = [Some(backup.ca()), backup.next_ca()].into_iter().flatten();
@@ -135,13 +146,12 @@ impl Authorities {
 
 /// Returns the name of a restore's working folder. The restore builds the new store in this folder.
 /// Then the old and the new store swap places, so the folder ends up with the old store.
-fn name(clock: &dyn Clock) -> String {
+pub(super) fn name(clock: &dyn Clock) -> String {
     format!("before-restore-{}", clock.now().strftime("%Y%m%dT%H%M%SZ"))
 }
 
-/// Makes a store with the records of a backup.
-fn fill(folder: &Path, backup: &Backup, now_ms: u64) -> Result<Option<Stopped>, StoreError> {
-    let store = SledStore::open(folder)?;
+/// Fills an empty store with the records of a backup.
+pub(super) fn fill(store: &dyn Store, backup: &Backup, now_ms: u64) -> Result<Option<Stopped>, StoreError> {
     let records: Vec<_> = backup.records().iter().collect();
     for records in records.chunks(RECORDS_A_BATCH) {
         let mut batch = Batch::default();
@@ -150,7 +160,7 @@ fn fill(folder: &Path, backup: &Backup, now_ms: u64) -> Result<Option<Stopped>, 
         }
         store.commit(&batch)?;
     }
-    settle(&store, now_ms)
+    settle(store, now_ms)
 }
 
 /// Installs the CA that a restore has left in the store's folder. Does nothing if that folder
@@ -209,7 +219,7 @@ mod tests {
         let old = coordinator(7);
         let backup = backup_of(old.path());
         let new = tempfile::tempdir().unwrap();
-        let restored = restore(&backup, &new.path().join("state"), false, &SystemClock).unwrap();
+        let restored = restore(&backup, &new.path().join("state"), false, &At(1_000)).unwrap();
         assert_eq!((restored.earlier, restored.stopped), (None, None));
         assert_eq!(started(&new.path().join("state")), (started(old.path()).0, 1_000_007));
     }
@@ -227,13 +237,24 @@ mod tests {
         assert_fails(restore(&backup, new.path(), false, &SystemClock), &["--replace"]);
         assert_eq!((started(new.path()), names()), (before.clone(), found));
 
-        let restored = restore(&backup, new.path(), true, &SystemClock).unwrap();
+        let restored = restore(&backup, new.path(), true, &At(1_000)).unwrap();
         assert_eq!(started(new.path()), (started(old.path()).0, 1_000_007));
 
         // An operator can undo the restore by moving the earlier store back.
         let (earlier, store) = (restored.earlier.unwrap(), new.path().join(STORE));
         swap(&earlier, &store);
         assert_eq!(started(new.path()), before);
+    }
+
+    // Invariant: LEASE-2
+    #[test]
+    fn second_restore_of_a_backup_does_not_repeat_the_tokens_of_the_first() {
+        let state = coordinator(7);
+        let backup = backup_of(state.path());
+        for at_ms in [1_800_000_000_000, 1_800_000_060_000] {
+            restore(&backup, state.path(), true, &At(at_ms)).unwrap();
+            assert_eq!(started(state.path()).1, at_ms);
+        }
     }
 
     // Invariant: ACCESS-11

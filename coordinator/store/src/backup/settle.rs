@@ -13,8 +13,8 @@ use liftlock_proto::version::KubernetesVersion;
 use crate::records::{Change, Saved};
 use crate::{Store, StoreError};
 
-/// A restored coordinator skips this many fencing tokens, so that it uses no token twice. In
-/// practice, far fewer leases are granted between a backup and its restore.
+/// If its clock is of no use, a restored coordinator skips this many fencing tokens. In practice,
+/// far fewer leases are granted between a backup and its restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
 /// How a restore has stopped the unfinished rollout that was in the backup. Each variant contains
@@ -49,7 +49,11 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
         operator: None,
         text: format!("{text}, because the coordinator was restored from a backup"),
     };
-    let fence = FencingToken(saved.fence.0.saturating_add(SKIPPED_TOKENS));
+    // Leases are rarer than milliseconds, so the time is ahead of every token. That includes the
+    // tokens of an earlier restore of the same backup, which a fixed step would issue again.
+    let is_clock_ahead = now_ms > saved.fence.0.max(SKIPPED_TOKENS);
+    let fence =
+        FencingToken(if is_clock_ahead { now_ms } else { saved.fence.0.saturating_add(SKIPPED_TOKENS) });
     let skipped = format!("new leases are now numbered above {fence}");
     let history = vec![record(HistoryKind::FenceRaised, &skipped)];
     let mut change = Change { fence: Some(fence), history, ..Change::default() };
