@@ -42,6 +42,12 @@ install_tools() {
         # Stop the service that the package has started, because the tests start their own Prometheus.
         service prometheus stop || true
     fi
+    install_for etcdctl etcd-client
+    if ! command -v etcd >/dev/null; then
+        install_for etcd etcd-server
+        # The tests start their own etcd too.
+        service etcd stop || true
+    fi
     command -v cargo-deny >/dev/null || cargo install --quiet --debug --locked cargo-deny@0.20.2
 }
 

@@ -134,3 +134,13 @@ cluster_up() {
   logged cluster-ready cluster_ready
   cluster_remember
 }
+
+# etcd_program: extracts the etcd binary from the image that kubeadm would use, and writes it to
+# stdout
+etcd_program() {
+  local archive layer
+  archive=$(image_archive "$FROM")
+  # etcd is in the second layer; the first layer contains only busybox.
+  layer=$(tar -xOf "$archive" ./manifest.json | jq --raw-output 'first(.[] | select(.RepoTags[0] | test("/etcd:"))).Layers[1]')
+  tar -xOf "$archive" "./$layer" | tar -xO ./usr/local/bin/etcd
+}

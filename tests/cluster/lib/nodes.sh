@@ -9,6 +9,7 @@ node_number() {
     cp*) echo $((10 + ${1#cp})) ;;
     w*) echo $((20 + ${1#w})) ;;
     coordinator) echo 2 ;;
+    coordinator?) echo $((200 + ${1#coordinator})) ;;
     client) echo 3 ;;
     operator) echo 4 ;;
     next) echo 5 ;;

@@ -14,16 +14,6 @@ before_kubeadm() {
     --trusted-ca-file=/srv/pki/etcd/ca.crt --cert-file=/srv/pki/etcd/server.crt --key-file=/srv/pki/etcd/server.key
 }
 
-# etcd_program: extracts the etcd binary from the image that kubeadm would use, and writes it to
-# stdout
-etcd_program() {
-  local archive layer
-  archive=$(image_archive "$FROM")
-  # etcd is in the second layer; the first layer contains only busybox.
-  layer=$(tar -xOf "$archive" ./manifest.json | jq --raw-output 'first(.[] | select(.RepoTags[0] | test("/etcd:"))).Layers[1]')
-  tar -xOf "$archive" "./$layer" | tar -xO ./usr/local/bin/etcd
-}
-
 # certificates_make: makes a CA for etcd, a certificate for etcd, and a certificate for the API
 # server. The API server's files get the names that kubeadm normally uses.
 certificates_make() {

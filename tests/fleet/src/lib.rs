@@ -73,6 +73,8 @@ pub struct Fleet {
     pub cluster: Cluster,
     binaries: &'static Binaries,
     port: u16,
+    /// The address that agents get instead of that of the fleet's own coordinator.
+    elsewhere: Option<String>,
     folder: TempDir,
 }
 
@@ -174,6 +176,7 @@ impl Fleet {
             cluster,
             binaries,
             port: free_port()?,
+            elsewhere: None,
             folder,
         };
         if terms.follow_objects {
@@ -220,6 +223,11 @@ impl Fleet {
     /// The coordinator's address.
     pub fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.port)
+    }
+
+    /// Makes the agents that start from now on use coordinators that the test runs itself.
+    pub fn send_agents_to(&mut self, url: String) {
+        self.elsewhere = Some(url);
     }
 
     /// The folder with the local operator's identity.
@@ -335,7 +343,7 @@ impl Fleet {
         let text = format!(
             "coordinator = \"{}\"\nnode = \"{node}\"\nstate-dir = \"{}\"\nroot = \"{}\"\npath = [\"{}\"]\n\
              runtime-endpoint = \"unix://{}\"\netcd-endpoint = \"https://{}:2379\"\napi-timeout = \"{}s\"\n",
-            self.url(),
+            self.elsewhere.clone().unwrap_or_else(|| self.url()),
             machine.tree.agent_state(),
             machine.tree.root(),
             machine.tree.programs(),
@@ -493,11 +501,12 @@ impl Fleet {
 
     /// Limits the size of every file that a node's agent writes.
     pub fn limit_file_size(&mut self, node: &str, bytes: u64) -> Result<()> {
-        let pid =
-            rustix::process::Pid::from_raw(i32::try_from(self.agent(node)?.id())?).context("no process")?;
-        let limit = rustix::process::Rlimit { current: Some(bytes), maximum: Some(bytes) };
-        rustix::process::prlimit(Some(pid), rustix::process::Resource::Fsize, limit)?;
-        Ok(())
+        self.agent(node)?.limit_file_size(Some(bytes))
+    }
+
+    /// Limits the size of every file that the coordinator writes, or lifts the limit.
+    pub fn limit_coordinators_files(&self, bytes: Option<u64>) -> Result<()> {
+        self.coordinator.as_ref().context("the coordinator does not run")?.limit_file_size(bytes)
     }
 
     /// The process IDs of the coordinator, of the agents, and of the systemd units on the nodes.

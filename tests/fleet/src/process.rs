@@ -77,6 +77,14 @@ impl Process {
         Ok(kill(self.pid()?, signal)?)
     }
 
+    /// Limits the size of every file that the process writes, or lifts the limit.
+    pub(crate) fn limit_file_size(&self, bytes: Option<u64>) -> Result<()> {
+        let pid = rustix::process::Pid::from_child(&self.child);
+        let limit = rustix::process::Rlimit { current: bytes, maximum: None };
+        rustix::process::prlimit(Some(pid), rustix::process::Resource::Fsize, limit)?;
+        Ok(())
+    }
+
     /// Kills the process, but not the rest of its process group. Waits until the process has
     /// exited.
     pub fn kill(mut self) -> Result<()> {
