@@ -84,3 +84,27 @@ tests:
           `systemctl status liftlock` on the coordinator's machine shows whether it runs.
           `metrics-listen` in /etc/liftlock/coordinator.toml must be an address that Prometheus
           reaches.
+- interval: 1m
+  input_series:
+  - {series: 'liftlock_leader{instance="a"}', values: 1+0x9 stale}
+  - {series: 'liftlock_leader{instance="b"}', values: 0+0x9 1+0x29 0+0x20}
+  - {series: 'liftlock_coordinators{instance="b"}', values: 2+0x9 1+0x29 0+0x20}
+  - {series: 'liftlock_coordinators{instance="single"}', values: 1+0x60}
+  alert_rule_test:
+  - {eval_time: 8m, alertname: LiftlockNoLeader}
+  - eval_time: 30m
+    alertname: LiftlockNoStandby
+    exp_alerts:
+    - exp_labels: {severity: warning, component: liftlock, instance: b}
+      exp_annotations:
+        summary: No coordinator stands by any more
+        description: "`systemctl status liftlock` on the other coordinators' machines says why."
+  - eval_time: 45m
+    alertname: LiftlockNoLeader
+    exp_alerts:
+    - exp_labels: {severity: critical, component: liftlock}
+      exp_annotations:
+        summary: No coordinator leads, so no node is upgraded
+        description: >-
+          `systemctl status liftlock` on a coordinator's machine says why. Often the coordinators'
+          etcd has no quorum.

@@ -62,6 +62,24 @@ groups:
         `liftlock status` on the coordinator {{ $labels.instance }} says why. Often the disk is
         full.
 
+  - alert: LiftlockNoLeader
+    expr: max without (instance) (liftlock_leader) == 0
+    for: 2m
+    labels: {severity: critical, component: liftlock}
+    annotations:
+      summary: No coordinator leads, so no node is upgraded
+      description: >-
+        `systemctl status liftlock` on a coordinator's machine says why. Often the coordinators'
+        etcd has no quorum.
+
+  - alert: LiftlockNoStandby
+    expr: liftlock_coordinators == 1 and max_over_time(liftlock_coordinators[7d]) > 1
+    for: 15m
+    labels: {severity: warning, component: liftlock}
+    annotations:
+      summary: No coordinator stands by any more
+      description: "`systemctl status liftlock` on the other coordinators' machines says why."
+
   - alert: LiftlockNotificationsFail
     expr: liftlock_notifications_waiting > 0
     for: 30m
