@@ -22,8 +22,9 @@ use super::sessions::clipped;
 use super::{Keeper, KeeperError, Result, State};
 
 /// The maximum amount by which an agent's fencing token may exceed the highest token that the
-/// coordinator knows. If the difference is larger, the agent's data is damaged.
-const MAX_FENCING_TOKEN_GAP: u64 = 1 << 32;
+/// coordinator knows. If the difference is larger, the agent's data is damaged. A restore and a new
+/// leader raise the tokens to the time in milliseconds, which an empty store must still accept.
+const MAX_FENCING_TOKEN_GAP: u64 = 1 << 44;
 
 impl Keeper {
     /// Makes sure that the coordinator never reuses a fencing token that an agent has seen, even if
