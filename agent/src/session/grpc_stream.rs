@@ -9,7 +9,6 @@ use futures::{FutureExt, TryStreamExt};
 use liftlock_agent_host::Clock;
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::causes;
-use liftlock_proto::changes::SentFacts;
 use liftlock_proto::name::FencingToken;
 use liftlock_proto::step::STEP_LIST_VERSION;
 use liftlock_proto::v1::agent_message::Message;
@@ -20,6 +19,7 @@ use tokio::sync::mpsc::{self, Permit, Sender};
 use tonic::Status;
 
 use crate::session::duties::{Done, EngineFailed, Finished};
+use crate::session::fitting::Receiver;
 use crate::session::order::{self, Unreadable};
 use crate::session::transport::{IncomingMessages, TransportError};
 use crate::session::{Agent, StartError};
@@ -80,8 +80,7 @@ enum Due {
 /// The state of one gRPC stream to the coordinator.
 struct StreamState {
     welcomed: bool,
-    /// `None` while the coordinator must get whole facts.
-    sent_facts: Option<SentFacts>,
+    receiver: Receiver,
     /// The unanswered requests to renew a lease, oldest first. Each entry has the lease's token and
     /// the time at which the request was sent.
     renewals: VecDeque<(FencingToken, Duration)>,
@@ -114,7 +113,7 @@ impl Agent {
         let greet_by = now.saturating_add(WELCOME);
         let mut talk = StreamState {
             welcomed: false,
-            sent_facts: None,
+            receiver: Receiver::Older,
             renewals: VecDeque::new(),
             renew_at: now,
             certificate_at: now.saturating_add(self.until_certificate_renewal()),
@@ -201,7 +200,7 @@ impl Agent {
         match order::known(message)? {
             Order::Welcome(welcome) => {
                 talk.welcomed = true;
-                talk.sent_facts = welcome.takes_changes.then(SentFacts::default);
+                talk.receiver = Receiver::of(&welcome);
                 self.duties.adviser.welcomed(welcome.gives_advice);
                 self.connected(&welcome.coordinator_version);
                 if self.take_authorities(welcome.ca_pem) {
@@ -261,12 +260,7 @@ impl Agent {
     fn send_due(&self, place: Permit<'_, AgentMessage>, due: Due, talk: &mut StreamState) {
         let now = self.place.host.clock.monotonic();
         let message = match due {
-            Due::Message(mut message) => {
-                if let (Message::Facts(facts), Some(sent)) = (&mut *message, &mut talk.sent_facts) {
-                    sent.reduce(facts);
-                }
-                *message
-            }
+            Due::Message(message) => talk.receiver.fit(*message),
             Due::Renewal => {
                 let Some((renew, ttl)) = self.duties.to_renew() else {
                     return;

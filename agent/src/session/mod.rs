@@ -18,6 +18,7 @@ mod connection_status;
 mod duties;
 pub mod enrolling;
 mod fact_requests;
+mod fitting;
 mod grpc_stream;
 pub(crate) mod join_credentials;
 mod lease_reporter;

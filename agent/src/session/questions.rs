@@ -30,7 +30,6 @@ use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::reply::Kind as ReplyKind;
 use liftlock_proto::v1::{Answer, Reply};
 use liftlock_proto::version::VersionError;
-use prost::Message;
 
 use crate::doctor;
 use crate::session::duties::AgentContext;
@@ -45,10 +44,6 @@ const MAX_CONCURRENT_QUESTIONS: usize = 4;
 /// How many questions for the drains of nodes the agent answers at the same time. They have a limit
 /// of their own, so that drains and operators never make each other wait.
 const MAX_CONCURRENT_DRAINS: usize = 8;
-
-/// The maximum size of a workload description, in bytes. The limit exists because a coordinator of
-/// Liftlock's first release accepts at most 1 MiB per agent message.
-const LARGEST_DESCRIPTION: usize = 1000 * 1024;
 
 /// The running tasks that answer questions.
 #[derive(Default)]
@@ -184,13 +179,11 @@ async fn reply(
             if wanted.manifests {
                 workloads.manifests = Some(manifests::read(&host.into(), &wanted.removed_apis).await);
             }
-            Ok(ReplyKind::Workloads(within_limit(workloads)?))
+            Ok(ReplyKind::Workloads(workloads))
         }
-        Kind::DescribeReplicas(wanted) => {
-            Ok(ReplyKind::Replicas(within_limit(host.kube.replicas(&wanted).await?)?))
-        }
+        Kind::DescribeReplicas(wanted) => Ok(ReplyKind::Replicas(host.kube.replicas(&wanted).await?)),
         Kind::StartNewPods(wanted) => {
-            Ok(ReplyKind::Replicas(within_limit(new_pod_first::start(host.kube.as_ref(), &wanted).await?)?))
+            Ok(ReplyKind::Replicas(new_pod_first::start(host.kube.as_ref(), &wanted).await?))
         }
         Kind::ListCommands(wanted) => commands(host, node, &wanted.step, lease).await,
         Kind::ReadOutput(wanted) => output(host, node, &wanted).await,
@@ -272,18 +265,6 @@ async fn output(host: &Host, node: &NodeName, wanted: &v1::ReadOutput) -> Result
             wanted.command
         ))
     })
-}
-
-/// Fails if a description of workloads does not fit into one message.
-fn within_limit<T: Message>(description: T) -> Result<T, NoReply> {
-    let bytes = description.encoded_len();
-    if bytes > LARGEST_DESCRIPTION {
-        return Err(NoReply::Refused(format!(
-            "the cluster has too many workloads: listing them takes {bytes} bytes, but the agent can send \
-             only {LARGEST_DESCRIPTION} bytes"
-        )));
-    }
-    Ok(description)
 }
 
 /// Previews what the add-ons of a version would change.

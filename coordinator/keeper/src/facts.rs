@@ -146,7 +146,7 @@ impl Facts {
                 return false;
             }
             Some(cluster) => {
-                self.inventories.entry(node.clone()).or_default().take_from(cluster, &self.nodes)
+                self.inventories.entry(node.clone()).or_default().take_from(cluster, &self.nodes);
             }
         }
         true
@@ -220,7 +220,7 @@ impl Facts {
     }
 
     fn update_cluster(&mut self) {
-        let (newest, none) = (self.cluster(), Nodes::new());
+        let (newest, empty) = (self.cluster(), Nodes::new());
         let cluster = newest.and_then(|newest| {
             // A control plane reports no etcd members in two cases: etcd is external, or the
             // control plane's own member is down. So etcd counts as external only if every
@@ -230,7 +230,7 @@ impl Facts {
                 self.newest(|cluster| cluster.connected && cluster.facts.etcd_members > 0).unwrap_or(newest);
             findings::control_plane_report(newest.facts, etcd.facts, self.certificates())
         });
-        let nodes = newest.map_or(&none, |newest| &newest.inventory.nodes);
+        let nodes = newest.map_or(&empty, |newest| &newest.inventory.nodes);
         let changed: Vec<_> = differences(&self.nodes, nodes)
             .into_iter()
             .map(|name| (nodes.get(&name).cloned(), name))

@@ -30,7 +30,7 @@ impl Keeper {
     pub fn turn<T>(&self, work: impl FnOnce(&mut Turn<'_>) -> T) -> T {
         let mut state = self.lock();
         let has_ended = |state: &State| state.rollout().is_some_and(|rollout| rollout.ended_at_ms.is_some());
-        let had_ended = has_ended(&state);
+        let before = has_ended(&state);
         let mut turn =
             Turn { keeper: self, state: &mut state, arrived: BTreeSet::new(), needs_decision: false };
         let result = work(&mut turn);
@@ -38,7 +38,7 @@ impl Keeper {
         if let Err(error) = self.flush(&mut state) {
             tracing::error!(%error, "could not store what the agents reported");
         }
-        if has_ended(&state) != had_ended {
+        if has_ended(&state) != before {
             self.advance(&mut state);
         } else if needs_decision {
             self.advance_for(&mut state, arrived);

@@ -169,8 +169,8 @@ impl DestinationQueue {
             (result, (*outbox != before).then(|| outbox.clone()))
         };
         if let Some(outbox) = changed {
-            let (shelf, name) = (self.shelf.clone(), self.to.name.clone());
-            let stored = blocking(move || shelf.store(&name, &outbox)).await;
+            let (place, name) = (self.shelf.clone(), self.to.name.clone());
+            let stored = blocking(move || place.store(&name, &outbox)).await;
             if let Err(error) = stored {
                 tracing::warn!(
                     "cannot record which notifications the destination {} has accepted. Cause: {error}. \

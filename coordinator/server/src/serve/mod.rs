@@ -194,6 +194,8 @@ pub async fn run(options: ServeOptions) -> Result<(), ServeError> {
 async fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), ServeError> {
     let failed = |source| ServeError::Listen { address, source };
     let listener = TcpListener::bind(address).await.map_err(failed)?;
+    // After a restart all agents connect at once. The default queue has room for 128.
+    socket2::SockRef::from(&listener).listen(i32::MAX).map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
     Ok((listener, bound))
 }

@@ -129,7 +129,7 @@ impl Agent {
             Order::AdviceAnswer(_) => self.go_on(send),
             Order::LeaseEndRecorded(_) => self.held = None,
             Order::MarkNodes(marks) => {
-                send(Report::NodesMarked(v1::NodesMarked { id: marks.id, ..Default::default() }))
+                send(Report::NodesMarked(v1::NodesMarked { id: marks.id, ..Default::default() }));
             }
             Order::Question(v1::Question { id, asked }) => {
                 let kind = Some(match asked.and_then(|asked| asked.kind) {

@@ -64,9 +64,9 @@ async fn main() -> ExitCode {
     let failed = |error| json!({"ok": false, "agents": options.agents, "error": format!("{error:#}")});
     let result = run(&options).await.unwrap_or_else(failed);
     if options.json {
-        println!("{result}")
+        println!("{result}");
     } else {
-        println!("{result:#}")
+        println!("{result:#}");
     }
     ExitCode::from(u8::from(result.get("ok") != Some(&true.into())))
 }
