@@ -8,6 +8,7 @@ use liftlock_proto::strategy::Part;
 use liftlock_proto::v1;
 
 use crate::history::HistoryRecord;
+use crate::lists::listed;
 use crate::plan::forecast::{Budget, Finding, FindingKind, Forbidden, Forecast};
 use crate::plan::gates::{Acceptable, Gate, Verdict, When};
 use crate::plan::membership::Membership;
@@ -149,7 +150,7 @@ pub fn accepted_orders(orders: AcceptedOrders) -> v1::AcceptedOrders {
 /// upgrade continues despite the pause. `None` if no node holds a lease.
 fn pause_note(rollout: &Rollout) -> Option<String> {
     let names: Vec<&str> = rollout.leased().map(|(planned, _)| planned.name.as_str()).collect();
-    let names = names.join(", ");
+    let names = listed(names);
     if names.is_empty() {
         None
     } else if rollout.finishes_despite_pause() {
@@ -330,7 +331,7 @@ fn unmeasured(machines: &[NodeName]) -> String {
     format!(
         "the coordinator does not know the CPU and memory capacity of {}. Hint: Check the output of \
          `liftlock-agent facts` there. Hint: Install the same version of Liftlock on all machines",
-        names.join(", ")
+        listed(names)
     )
 }
 

@@ -138,21 +138,20 @@ impl State {
                            too old. Hint: Run `liftlock upgrade-agents` before the next upgrade";
             return Ok(Next::Answer(Advice { warnings: vec![warning.to_owned()], ..plain }));
         }
-        let describe = |node: String| {
+        let describe = || {
             let workloads = asked.displaced.iter().filter_map(|one| one.workload.clone()).collect();
-            Next::Ask(Asked::DescribeReplicas(v1::DescribeReplicas { node, workloads }))
+            Next::Ask(Asked::DescribeReplicas(v1::DescribeReplicas { node: node.to_string(), workloads }))
         };
         let released = self.drains.0.get(&FencingToken(asked.fencing_token));
         let uncordons = planned.steps.contains(&Step::RestoreSchedulability {});
         Ok(match asked.phase() {
-            DrainPhase::Before => describe(node.to_string()),
             DrainPhase::Evicting => Next::Ask(Asked::StartNewPods(v1::StartNewPods {
                 node: node.to_string(),
                 by_plan: rollout.plan.policy.new_pod_first,
                 released: released.into_iter().flat_map(Released::values).flatten().cloned().collect(),
             })),
             DrainPhase::Drained if uncordons => Next::Answer(Advice::default()),
-            DrainPhase::Drained | DrainPhase::Upgraded => describe(String::new()),
+            DrainPhase::Before | DrainPhase::Drained | DrainPhase::Upgraded => describe(),
             DrainPhase::Recovered if is_last_drain(rollout, node) => {
                 Next::Ask(Asked::DescribeWorkloads(v1::DescribeWorkloads::default()))
             }

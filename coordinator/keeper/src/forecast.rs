@@ -24,6 +24,9 @@ use super::{Keeper, KeeperError, Result, State};
 /// The time limit for one control plane to read the cluster's pods.
 const LIMIT: Duration = Duration::from_secs(30);
 
+/// Each Node adds this to the limit.
+const LIMIT_PER_NODE: Duration = Duration::from_millis(50);
+
 impl Keeper {
     /// Returns the current workloads of the cluster, or the reason why they are unknown. Asks the
     /// control planes in turn until one of them answers. Changes nothing.
@@ -78,7 +81,8 @@ impl Keeper {
 
     async fn workloads_by(&self, node: &NodeName, wanted: v1::DescribeWorkloads) -> Result<Workloads> {
         let asked = v1::Asked { kind: Some(Asked::DescribeWorkloads(wanted)) };
-        match self.ask(node, asked, LIMIT).await?.kind {
+        let nodes = self.lock().facts.nodes().len().try_into().unwrap_or(u32::MAX);
+        match self.ask(node, asked, LIMIT + LIMIT_PER_NODE * nodes).await?.kind {
             Some(Kind::Workloads(description)) => Ok(workloads(description)),
             _ => Err(KeeperError::Agent(format!(
                 "the agent on {node} sent an unexpected answer when asked for the cluster's workloads. \

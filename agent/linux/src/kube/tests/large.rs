@@ -45,6 +45,7 @@ async fn second_read_watches_until_it_has_reached_the_current_version() {
     assert_eq!(server.asked()[5].line, "GET /api/v1/nodes?limit=1");
 }
 
+// Invariant: SIZE-6
 #[tokio::test]
 async fn copy_is_never_used_unless_it_is_proven_current() {
     let expired = events(&[("ERROR", json!({"kind": "Status", "code": 410, "metadata": {}}))]);
