@@ -550,8 +550,11 @@ fn not_offered(report: &ClusterReport, offers: &[Offer<'_>], minor: KubernetesVe
              kubectl{cause}. Hint: Add the repository of {minor_name} on {without}"
         );
     }
+    // One node is example enough for all that have the same releases.
+    let mut shown = BTreeSet::new();
+    let examples = offers.iter().filter(|(_, offered)| shown.insert(listed(offered)));
     let each: Vec<String> =
-        offers.iter().map(|(name, offered)| format!("{name} has {}", listed(offered))).collect();
+        examples.map(|(name, offered)| format!("{name} has {}", listed(offered))).collect();
     format!(
         "the nodes' package repositories have no release of {minor_name} in common ({}). Hint: Add the same \
          repository on every node",
