@@ -269,10 +269,10 @@ async fn coordinators_share_one_ca_through_a_rotation_and_a_restore() {
     let new = a.ca();
     assert!(new != old && b.ca() == new);
 
-    let restore = ["restore", backup.as_str(), "--replace"];
+    let restore = ["restore", backup.as_str(), "--state-dir", b.state.as_str(), "--replace"];
     assert_has(&b.run(3, &restore).await, &[&format!("{} is running", a.address)]);
     stop(on_a).await;
-    assert_has(&b.run(3, &restore[..2]).await, &["add --replace"]);
+    assert_has(&b.run(3, &restore[..4]).await, &["add --replace"]);
     fs::write(etcd.path("etcd/secret"), "another ".repeat(5)).unwrap();
     assert_has(&a.run(1, &["serve"]).await, &["does not decrypt the CA"]);
     assert_has(&b.run(0, &restore).await, &["before-restore"]);
