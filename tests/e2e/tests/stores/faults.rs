@@ -63,6 +63,7 @@ fn no_commit_fails_or_is_lost_while_a_member_is_killed_paused_or_cut_off() {
     }
 }
 
+// Invariant: LEASE-8
 #[test]
 #[ignore = "needs etcd"]
 fn leader_that_is_cut_off_gives_up_before_its_successor_leads() {
@@ -109,6 +110,7 @@ fn write_whose_answer_is_lost_happens_once() {
 
 /// The batch has 3 MB, and is sent twice: to be staged, and to be applied. The leader is deposed while
 /// its next transaction is on the way, so only etcd can refuse that transaction.
+// Invariant: LEASE-8
 #[test]
 #[ignore = "needs etcd"]
 fn next_leader_finds_all_or_nothing_of_an_interrupted_batch() {

@@ -12,6 +12,7 @@ use liftlock_testing::assert_has;
 use crate::coordinators::{ends_with_one_lease_each, upgrade_until_kubeadm};
 
 /// A limit on the size of files stands in for the full disk.
+// Invariant: LEASE-6
 #[tokio::test]
 async fn upgrade_continues_without_a_restart_when_the_disk_has_room_again() {
     let folder = tempfile::tempdir().unwrap();
