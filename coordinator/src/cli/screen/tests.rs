@@ -171,7 +171,7 @@ fn selected_node_stays_visible_in_a_long_list() {
     for _ in 0..40 {
         press(&mut model, KeyCode::Down);
     }
-    assert_shows(&shown(&model, 80, 24), &["> w41 ", "9 of 60 nodes"]);
+    assert_shows(&shown(&model, 80, 24), &["> w41 ", "60 prepared", "7 of 60 nodes"]);
     press(&mut model, KeyCode::Esc);
     assert_shows(&shown(&model, 80, 24), &["> w1 "]);
 }

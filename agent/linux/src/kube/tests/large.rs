@@ -75,7 +75,9 @@ async fn server_without_bookmarks_delays_only_one_read() {
 #[tokio::test]
 async fn reads_share_only_a_proof_that_began_after_them() {
     let (server, kube) = with_copy([now_at(10), now_at(11), events(&[("DELETED", node_at("w0", 11))])]).await;
-    let (first, second, third) = futures::join!(kube.nodes(), kube.nodes(), kube.nodes());
+    // `kube.nodes()` first looks for a file on another thread, so its reads begin in any order.
+    let read = async || kube.collections.nodes(|_| Some(())).await.ok();
+    let (first, second, third) = futures::join!(read(), read(), read());
     assert_eq!([first, second, third].map(|nodes| nodes.unwrap().len()), [SMALL + 1, SMALL, SMALL]);
     assert_eq!(server.asked().len(), 4);
 }
