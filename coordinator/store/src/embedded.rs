@@ -298,7 +298,8 @@ fn open_sled(folder: &Path) -> Result<sled::Db, StoreError> {
     let config = sled::Config::new()
         .path(folder)
         .flush_every_ms(None)
-        .cache_capacity(16 * 1024 * 1024)
+        // The coordinator reads the store only when it starts, and for a backup.
+        .cache_capacity(4 * 1024 * 1024)
         .mode(sled::Mode::LowSpace);
     match panic::catch_unwind(AssertUnwindSafe(|| config.open())) {
         Ok(opened) => opened.map_err(|error| store_error(folder, error)),

@@ -141,6 +141,9 @@ pub struct Approved {
     /// nodes.
     #[serde(skip)]
     tree: OnceLock<Tree>,
+    /// The position in the tree of each node's leaf, by the index of the plan and the node.
+    #[serde(skip)]
+    leaves: OnceLock<BTreeMap<(usize, NodeName), usize>>,
 }
 
 /// A signature that an operator has sent.
@@ -159,7 +162,13 @@ impl Approved {
     /// Creates the record for a proposal that has no signatures yet. `first_rollout` is the number
     /// of the rollout that runs the proposal's first plan.
     pub fn new(first_rollout: u64, proposal: Proposal) -> Self {
-        Self { first_rollout, proposal, signatures: Vec::new(), tree: OnceLock::new() }
+        Self {
+            first_rollout,
+            proposal,
+            signatures: Vec::new(),
+            tree: OnceLock::new(),
+            leaves: OnceLock::new(),
+        }
     }
 
     /// Returns a copy that has the same plans, the given [`Terms`] and no signatures.
@@ -192,9 +201,12 @@ impl Approved {
     /// Returns the proof that operators have signed this node's steps. `stop` is the index of the
     /// plan that contains the steps. The node's agent checks the proof.
     pub fn approval(&self, stop: usize, node: &NodeName) -> Option<v1::Approval> {
-        let mut nodes = self.proposal.nodes().enumerate();
-        let (index, (_, plan, planned)) =
-            nodes.find(|(_, (at, _, planned))| *at == stop && planned.name == *node)?;
+        let leaves = self.leaves.get_or_init(|| {
+            self.proposal.nodes().map(|(stop, _, planned)| (stop, planned.name.clone())).zip(0..).collect()
+        });
+        let (index, plan) = (*leaves.get(&(stop, node.clone()))?, self.proposal.plans.get(stop)?);
+        let earlier: usize = self.proposal.plans.iter().take(stop).map(|plan| plan.nodes.len()).sum();
+        let planned = plan.nodes.get(index.checked_sub(earlier)?)?;
         Some(v1::Approval {
             share: json(&self.proposal.share(stop, plan, planned)),
             proof: self.tree().proof(index),

@@ -21,6 +21,10 @@ use crate::tally::Tally;
 /// The first and the longest pause between attempts to connect, as in the real agent.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
+/// One agent in this many verifies the signature. All agents share a thread, and thousands of
+/// verifications in a row would make it miss the pings of the connections.
+const VERIFYING: usize = 49;
+
 /// What all agents share.
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
@@ -101,13 +105,15 @@ impl Agent {
                 send(Report::Facts(Box::new(v1::NodeFacts { answers: asked.number, ..facts })));
             }
             Order::Prepare(prepare) => {
-                let (share, signed) =
-                    approval::open(&prepare.approval.unwrap_or_default()).map_err(|why| anyhow!(why))?;
-                let is_signed = signed.iter().any(|signed| signed.key == *signer);
-                ensure!(
-                    is_signed && share.node.as_str() == name(self.node),
-                    "the plan is not signed for this node"
-                );
+                let approval = prepare.approval.context("the plan has no signatures")?;
+                if self.node.is_multiple_of(VERIFYING) {
+                    let (share, signed) = approval::open(&approval).map_err(|why| anyhow!(why))?;
+                    let is_signed = signed.iter().any(|signed| signed.key == *signer);
+                    ensure!(
+                        is_signed && share.node.as_str() == name(self.node),
+                        "the plan is not signed for this node"
+                    );
+                }
                 let rehearsal = Some(v1::UpgradeRehearsal::default());
                 send(Report::PrepareReport(v1::PrepareReport {
                     plan_id: prepare.plan_id,

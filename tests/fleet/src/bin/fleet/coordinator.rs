@@ -12,6 +12,9 @@ use tokio::process::{Child, Command};
 /// The unit of processor time in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
 
+/// The coordinator gets the environment that its package gives it.
+const UNIT: &str = include_str!("../../../../../deploy/systemd/liftlock.service");
+
 pub(crate) struct Liftlock {
     pub(crate) program: Utf8PathBuf,
     /// The folder for the state and the logs.
@@ -28,14 +31,13 @@ impl Liftlock {
     /// Starts the coordinator, and waits until it is ready.
     pub(crate) async fn serve(&self, address: &str) -> Result<Coordinator> {
         let ready = self.identity().join("coordinator");
-        if ready.exists() {
-            fs::remove_file(&ready)?;
-        }
+        let written = || fs::metadata(&ready).and_then(|file| file.modified()).ok();
+        let earlier = written();
         let arguments =
             ["--listen", address, "--name=127.0.0.1", "--state-dir=state", "--config=coordinator.toml"];
         fs::write(self.folder.join("coordinator.toml"), "")?;
         let mut process = self.start("serve", &arguments)?;
-        while !ready.exists() {
+        while written() == earlier {
             ensure!(
                 process.try_wait()?.is_none(),
                 "the coordinator has ended:\n{}",
@@ -66,6 +68,9 @@ impl Liftlock {
             .current_dir(&self.folder)
             .env_clear()
             .env("LIFTLOCK_IDENTITY", self.identity());
+        let variables =
+            UNIT.lines().filter_map(|line| line.strip_prefix("Environment=")).flat_map(str::split_whitespace);
+        command.envs(variables.filter_map(|variable| variable.split_once('=')));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
         command.spawn().with_context(|| format!("cannot start {}", self.program))
     }
