@@ -4,6 +4,7 @@
 //! ready: waiting for the others would delay the uncordon that they may need.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
@@ -157,7 +158,7 @@ impl Drain<'_> {
             let has_turn = released.contains(&pod.uid) || coming < (wanted / ONE_OF).max(1);
             if !has_turn || (ready == 1 && coming > 0) {
                 let why = format!("{name} must first get a ready replacement for another pod");
-                let turns = count(leaving.iter().copied().chain(released.iter()));
+                let turns = fingerprint(&leaving.iter().copied().chain(released.iter()).collect());
                 advice.spared.push(SparedPod { uid: pod.uid.clone(), why, finishing: false, turns });
                 continue;
             }
@@ -239,6 +240,13 @@ impl Workload<'_> {
         let refused = Some(self.replicas.cannot_create.as_str()).filter(|why| !why.is_empty());
         refused.or((self.count(ReplicaState::Unschedulable) > 0).then_some("no node can take a new pod"))
     }
+}
+
+/// Identifies the pods that have had their turns. Their number would not do: it starts again at zero
+/// when the coordinator restarts or another drain ends, so a new turn could look like an earlier one.
+fn fingerprint(uids: &BTreeSet<&String>) -> u32 {
+    let [a, b, c, d, ..] = BuildHasherDefault::<DefaultHasher>::default().hash_one(uids).to_le_bytes();
+    u32::from_le_bytes([a, b, c, d])
 }
 
 fn count<T>(items: impl Iterator<Item = T>) -> u32 {

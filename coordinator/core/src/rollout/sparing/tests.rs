@@ -130,13 +130,18 @@ fn parallel_drain_does_not_count_on_a_pod_that_may_leave() {
 #[test]
 fn waiting_pod_learns_of_the_turns_that_other_nodes_take() {
     let mut cluster = Cluster::default();
-    let mut turns = |pods: &[(&str, ReplicaState)]| {
+    let turns = |cluster: &mut Cluster, pods: &[(&str, ReplicaState)]| {
         cluster.evicting("w2", &cart(3, pods));
         cluster.evicting("w1", &cart(3, pods)).spared[0].turns
     };
-    assert_eq!(turns(&[("w1", Ready), ("w2", Ready), ("w2", Ready)]), 1);
-    assert_eq!(turns(&[("w1", Ready), ("w2", Terminating), ("w2", Ready), ("w3", Starting)]), 1);
-    assert_eq!(turns(&[("w1", Ready), ("w2", Terminating), ("w2", Ready), ("w3", Ready)]), 2);
+    let first = turns(&mut cluster, &[("w1", Ready), ("w2", Ready), ("w2", Ready)]);
+    assert_eq!(
+        turns(&mut cluster, &[("w1", Ready), ("w2", Terminating), ("w2", Ready), ("w3", Starting)]),
+        first
+    );
+    let second = [("w1", Ready), ("w2", Terminating), ("w2", Ready), ("w3", Ready)];
+    assert_ne!(turns(&mut cluster, &second), first);
+    assert_ne!(turns(&mut Cluster::default(), &second), first, "the coordinator has restarted");
 }
 
 #[test]
