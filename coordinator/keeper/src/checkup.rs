@@ -59,7 +59,14 @@ impl Keeper {
             checks.push(check_server_certificate(&state_dir.join("server/cert.pem"), now_s));
             let ca = check_ca(&state_dir.join("ca"), rotation.as_ref(), self.clock.as_ref());
             checks.push(ca.unwrap_or_else(|error| Check::failed("ca", error.to_string(), "")));
-            checks.extend(check_secrecy(config));
+            checks.extend(check_secrecy("configuration", config, "may contain secret URLs"));
+            let credentials = etcd
+                .iter()
+                .flat_map(|_| ["etcd/secret", "etcd/key.pem"])
+                .map(|name| config.with_file_name(name));
+            checks.extend(
+                credentials.filter_map(|file| check_secrecy("store-etcd", &file, "protects the CA in etcd")),
+            );
             configuration = describe(config);
         }
         checks.push(match self.catalogue() {
@@ -217,15 +224,14 @@ fn check_rotation(rotation: &v1::CaRotation) -> Check {
     )
 }
 
-/// Warns if every user of the coordinator's machine can read the configuration file. This file may
-/// contain secret URLs.
-fn check_secrecy(config: &Path) -> Option<Check> {
-    let is_public = files::metadata(config).ok()??.permissions().mode() & 0o004 != 0;
-    let path = config.display();
+/// Warns if every user of the coordinator's machine can read this file. `why` says why that matters.
+fn check_secrecy(name: &str, file: &Path, why: &str) -> Option<Check> {
+    let is_public = files::metadata(file).ok()??.permissions().mode() & 0o004 != 0;
+    let path = file.display();
     is_public.then(|| {
         Check::warning(
-            "configuration",
-            format!("every user of the coordinator's machine can read {path}, which may contain secret URLs"),
+            name,
+            format!("every user of the coordinator's machine can read {path}, which {why}"),
             format!("run `chgrp liftlock {path}` and `chmod 0640 {path}`"),
         )
     })

@@ -21,6 +21,10 @@ use tonic::{Code, Status};
 
 use crate::cli::exit::Exit;
 
+/// What to do if none of several coordinators answers.
+pub(super) const NO_LEADER: &str =
+    "If the coordinators run, none of them leads: wait 15 s, and then check their etcd";
+
 /// Why a subcommand failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
@@ -101,7 +105,8 @@ pub enum CliError {
     /// The coordinator does not answer.
     #[error(
         "cannot reach the coordinator at {coordinator}. Cause: {why}. Hint: Check that `liftlock serve` is \
-         running there. Hint: If the address is wrong, give the right one with --coordinator URL"
+         running there. Hint: If the address is wrong, give the right one with --coordinator URL{}",
+ if coordinator.each().count() > 1 { format!(". Hint: {NO_LEADER}") } else { String::new() }
     )]
     Unreachable {
         /// The address to which `liftlock` tried to connect.

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 pub mod backup;
+pub mod choice;
 pub mod embedded;
 pub mod etcd;
 mod exchange;
@@ -158,7 +159,7 @@ pub enum StoreError {
 fn hint(source: &std::io::Error) -> &'static str {
     match source.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-            "Make room on that file system"
+            "Make room on that file system, at least 10 MiB"
         }
         std::io::ErrorKind::PermissionDenied => {
             "Run the coordinator as the user that owns the database, or with another --state-dir"

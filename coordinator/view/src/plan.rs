@@ -576,7 +576,12 @@ fn summary_line(nodes: &[PlannedNodeView]) -> String {
         [first, .., last] => {
             let pool = first.pool.as_ref().map(|pool| format!(" of the pool {pool}")).unwrap_or_default();
             let up_to = if nodes.iter().all(|node| node.steps.len() == most) { "" } else { "up to " };
-            format!("{} to {}, {} workers{pool}, {up_to}{steps} each", first.name, last.name, nodes.len())
+            format!(
+                "{} workers{pool}, {up_to}{steps} each; first {}, last {}",
+                nodes.len(),
+                first.name,
+                last.name
+            )
         }
     }
 }

@@ -217,7 +217,7 @@ mod tests {
     fn plan_of_5000_nodes_has_a_line_for_each_pool() {
         let text = PlanView::from(large_plan()).summary(Paint::OFF);
         assert!(
-            text.contains("\n1001  w1000 to w4999, 4000 workers of the pool web, 0 steps each\n"),
+            text.contains("\n1001  4000 workers of the pool web, 0 steps each; first w1000, last w4999\n"),
             "{text}"
         );
         assert!(text.len() < 1500 && text.contains("   1  cp1, first control plane"), "{text}");

@@ -11,6 +11,7 @@ use liftlock_identity::authority::Authority;
 use liftlock_identity::clock::{Clock as _, SystemClock};
 use liftlock_identity::files;
 use liftlock_store::backup::install_ca;
+use liftlock_store::choice::choose_sled;
 use liftlock_store::etcd::{Candidate, EtcdStore};
 use liftlock_store::{Batch, SledStore, Store, StoreError};
 use tokio::time::sleep;
@@ -46,6 +47,7 @@ impl Database {
     /// Opens the store in the state folder. Its lock keeps other coordinators out of that folder.
     pub(super) fn sled(state_dir: &Path) -> Result<Self, ServeError> {
         files::make_folder(state_dir)?;
+        choose_sled(state_dir)?;
         let store = SledStore::open(&state_dir.join("store"))?;
         install_ca(state_dir)?;
         // If the store has records, the CA must already exist, because the coordinator creates the CA

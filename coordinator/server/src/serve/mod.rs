@@ -18,6 +18,7 @@ use liftlock_proto::machine::{MACHINE_ID, hash_machine_id};
 use liftlock_proto::v1;
 use liftlock_proto::v1::operator_service_server::OperatorServiceServer;
 use liftlock_store::StoreError;
+use liftlock_store::choice::ChoiceError;
 use liftlock_store::etcd::EtcdError;
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
@@ -121,6 +122,9 @@ pub enum ServeError {
     /// The CA or a certificate cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    /// The state folder belongs to the other kind of store.
+    #[error(transparent)]
+    Choice(#[from] ChoiceError),
     /// The store cannot be opened.
     #[error(transparent)]
     Store(#[from] StoreError),

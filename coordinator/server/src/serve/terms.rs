@@ -10,6 +10,7 @@ use futures::FutureExt as _;
 use futures::future::FusedFuture as _;
 use liftlock_identity::files;
 use liftlock_store::StoreError;
+use liftlock_store::choice::choose_etcd;
 use liftlock_store::etcd::{Candidate, Etcd, EtcdUrl};
 use sd_notify::NotifyState;
 use tokio::sync::watch;
@@ -105,6 +106,7 @@ async fn campaign(
     sources: &watch::Sender<Sources>,
 ) -> Result<Arc<Candidate>, ServeError> {
     files::make_folder(&settings.state_dir)?;
+    choose_etcd(&settings.state_dir)?;
     files::write(&standby::mark(&settings.state_dir), "")?;
     // Each campaign reads the credentials, so a renewed certificate needs no restart.
     let etcd = Etcd::new(url, &etcd_credentials(&settings.config))?;

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::cli::connect::{ConnectOptions, LoadedIdentity};
 use crate::cli::error::CliError;
+use crate::cli::error::NO_LEADER;
 
 /// How long a name server or the coordinator's machine may take to answer.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,6 +68,9 @@ pub(super) async fn explain(connect_options: &ConnectOptions, error: &CliError) 
         let open =
             each.iter().find(|checks| checks.iter().all(|check| check.result() != CheckResult::Failed));
         checks.extend(open.cloned().unwrap_or_else(|| each.concat()));
+        if open.is_none() && each.len() > 1 {
+            checks.push(Check::failed("leader", "no coordinator has its port open", NO_LEADER));
+        }
     }
     if checks.iter().all(|check| check.result() != CheckResult::Failed) {
         checks.push(Check::failed("connection", error.to_string(), ""));

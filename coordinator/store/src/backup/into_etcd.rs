@@ -13,6 +13,7 @@ use liftlock_identity::rotation::CaState;
 
 use super::restore::{Authorities, CA, STORE, become_owner, fill, name, refused_lock};
 use super::{Backup, BackupError, Restored};
+use crate::choice::mark_in_etcd;
 use crate::embedded::lock;
 use crate::etcd::{Candidate, Etcd, EtcdError, EtcdStore, Standing};
 use crate::memory::MemoryStore;
@@ -67,6 +68,7 @@ pub fn restore_into_etcd(
         files::write(&earlier.join("backup"), &as_backup(present, shared.unwrap_or(own), clock)?)?;
     }
     store.commit_with_ca(&batch, &ca)?;
+    mark_in_etcd(state_dir)?;
     ca.write(&folder)?;
     Ok(Restored { earlier, stopped, dropped_ca })
 }

@@ -1,5 +1,6 @@
 //! Sends requests to whichever member of etcd answers.
 
+use std::error::Error as _;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
@@ -156,7 +157,7 @@ impl Etcd {
                 Ok(Err(status)) if is_refusal(&status) => {
                     return Err(EtcdError::Refused(status.message().to_owned()));
                 }
-                Ok(Err(status)) => causes(&status),
+                Ok(Err(status)) => status.source().map_or_else(|| status.message().to_owned(), causes),
                 Err(_) => format!("no answer within {limit:?}"),
             };
             failures.push(format!("{}: {why}", member.uri()));

@@ -23,8 +23,8 @@ pub enum EtcdError {
     },
     /// No member has answered. A write may have happened all the same.
     #[error(
-        "the coordinators' etcd does not answer. Cause: {0}. Hint: Check that most of its members run, and \
-         that they accept this coordinator's certificate"
+        "the coordinators' etcd does not answer. Cause: {0}. Hint: Check that most of its members run, that \
+         ca.pem has their CA, and that they accept the certificate in cert.pem"
     )]
     Unreachable(String),
     /// etcd has refused a request.

@@ -115,7 +115,7 @@ async fn move_to_etcd(fleet: &mut Fleet, etcd: &Members, more: &str) -> [Machine
     own.run(0, &["backup", "--output", backup.as_str()]).await;
     assert_has(&own.run(3, &["restore", backup.as_str()]).await, &["is running"]);
     fleet.kill_coordinator().unwrap();
-    assert_has(&own.run(1, &["serve"]).await, &["does not know the CA", "liftlock restore"]);
+    assert_has(&own.run(1, &["serve"]).await, &["has a database of its own", "liftlock restore"]);
     own.run(0, &["restore", backup.as_str()]).await;
     machines
 }
@@ -236,6 +236,9 @@ async fn clients_with_one_address_follow_the_leader_through_a_balancer_and_back_
     let backup = etcd.path("later");
     own.run(0, &["backup", "--output", backup.as_str()]).await;
     stop(standby).await;
+    let on_sled = ["serve", "--listen=127.0.0.1:0", "--state-dir", own.state.as_str()];
+    let refused = process::run(&Binaries::find().unwrap().liftlock, &on_sled, &[]).await.unwrap();
+    assert_has(&refused.stderr, &["has its database in etcd"]);
     run(&fleet, &["restore", backup.as_str(), "--replace", "--state-dir", own.state.as_str()]).await;
     fleet.start_coordinator().await.unwrap();
     ends_with_one_lease_each(&fleet).await;

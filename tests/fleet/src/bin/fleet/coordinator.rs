@@ -1,12 +1,15 @@
 //! The real `liftlock`: as the coordinator, and as its operator.
 
 use std::fs::{self, File};
+use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_fleet::operator::Operator;
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::Signal;
 use tokio::process::{Child, Command};
 
 /// The unit of processor time in `/proc`.
@@ -14,6 +17,19 @@ const TICK: Duration = Duration::from_millis(10);
 
 /// The coordinator gets the environment that its package gives it.
 const UNIT: &str = include_str!("../../../../../deploy/systemd/liftlock.service");
+
+/// Under this name, the benchmark's program becomes the program in its arguments.
+const LAUNCHER: &str = "fleet-launcher";
+
+/// If this process is a launcher, becomes a program that dies with the benchmark, even after `kill -9`.
+pub(crate) fn launch() -> Result<()> {
+    let mut arguments = std::env::args_os();
+    if arguments.next().is_none_or(|name| name != LAUNCHER) {
+        return Ok(());
+    }
+    set_pdeathsig(Signal::SIGKILL)?;
+    Err(std::process::Command::new(arguments.next().context("no program")?).args(arguments).exec().into())
+}
 
 pub(crate) struct Liftlock {
     pub(crate) program: Utf8PathBuf,
@@ -61,7 +77,8 @@ impl Liftlock {
 
     fn start(&self, verb: &str, arguments: &[&str]) -> Result<Child> {
         let log = File::options().create(true).append(true).open(self.log(verb))?;
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg0(LAUNCHER).arg(&self.program);
         command
             .arg(verb)
             .args(arguments)

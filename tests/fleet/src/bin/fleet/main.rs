@@ -43,7 +43,7 @@ const LIMIT: Duration = Duration::from_mins(30);
 /// Upgrades an imagined cluster with a real coordinator, which is killed half way.
 #[derive(Parser)]
 struct Options {
-    /// The number of nodes. Three of them are control planes.
+    /// The number of nodes, from 20 to 10,000. Three of them are control planes.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u16).range(20..=10_000))]
     agents: u16,
     /// The number of labels on each Node.
@@ -59,7 +59,8 @@ struct Options {
 
 // One thread leaves the other processors to the coordinator.
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
+async fn main() -> Result<ExitCode> {
+    coordinator::launch()?;
     let options = Options::parse();
     let failed = |error| json!({"ok": false, "agents": options.agents, "error": format!("{error:#}")});
     let result = run(&options).await.unwrap_or_else(failed);
@@ -68,7 +69,7 @@ async fn main() -> ExitCode {
     } else {
         println!("{result:#}");
     }
-    ExitCode::from(u8::from(result.get("ok") != Some(&true.into())))
+    Ok(ExitCode::from(u8::from(result.get("ok") != Some(&true.into()))))
 }
 
 async fn run(options: &Options) -> Result<Value> {
