@@ -640,7 +640,11 @@ impl<'a> Simulation<'a> {
     /// Records the state of the nodes at the start of each stop except the first. If a stop is
     /// rolled back, the nodes must return to the state recorded for that stop.
     fn look_at_the_stop(&mut self) {
-        let Some(stop) = self.store.newest().filter(|number| *number > 1) else { return };
+        let Some(stop) =
+            self.store.newest().filter(|number| *number > 1 || self.at_stops.contains_key(number))
+        else {
+            return;
+        };
         let started = !self.store.leases().is_empty();
         if self.at_stops.get(&stop).is_some_and(|at_stop| at_stop.started) {
             return;
@@ -754,6 +758,11 @@ impl<'a> Simulation<'a> {
             ScheduledFault::CoordinatorEnds { away, .. } => self.end_coordinator(away),
             ScheduledFault::CoordinatorRestored { copy, away, .. } => {
                 if self.store.put_back(copy) {
+                    // The operator applies a new plan, and its rollback returns to the state at that time.
+                    if self.store.newest().is_none() {
+                        self.at_stops =
+                            [(1, AtStop { pictures: self.pictures.clone(), started: false })].into();
+                    }
                     self.end_coordinator(away);
                 }
             }

@@ -108,8 +108,12 @@ impl SimulatedStore {
 #[derive(Deserialize)]
 struct Head {
     intent: Intent,
-    #[serde(default)]
-    quarantined: BTreeMap<String, String>,
+}
+
+/// The part of a node's record that says why the node was skipped.
+#[derive(Deserialize)]
+struct Skipped {
+    quarantined: Option<String>,
 }
 
 impl State {
@@ -134,18 +138,23 @@ impl State {
         let Some(head) = &self.newest else { return written };
         for (key, value) in records {
             let Some(rest) = key.strip_prefix(head.as_str()) else { continue };
-            if rest.is_empty() {
-                written.rollout = serde_json::from_slice(value).ok().map(|head: Head| RolloutState {
-                    intent: head.intent,
-                    passed_over: head.quarantined.into_keys().collect::<BTreeSet<_>>(),
-                });
-            } else if let Some(index) = rest.strip_prefix("/node/")
+            if let Some(index) = rest.strip_prefix("/node/")
                 && let (Ok(index), Ok(state)) = (index.parse(), serde_json::from_slice(value))
             {
                 written.states.push((index, state));
             }
         }
+        let head = self.entries.get(head).and_then(|value| serde_json::from_slice(value).ok());
+        written.rollout =
+            head.map(|Head { intent }| RolloutState { intent, passed_over: self.passed_over() });
         written
+    }
+
+    fn passed_over(&self) -> BTreeSet<String> {
+        let skipped = self.nodes().filter(|(_, value)| {
+            matches!(serde_json::from_slice(value), Ok(Skipped { quarantined: Some(_) }))
+        });
+        skipped.filter_map(|(index, _)| self.names().into_iter().nth(index)).collect()
     }
 
     /// The node records of the newest rollout, each with the node's position in the plan.
