@@ -22,6 +22,7 @@ async fn pipeline_logs_in_and_signs_with_its_key_until_its_name_is_revoked() {
         .await
         .must_contain(&["already"]);
     restart_coordinator(&mut fleet).await;
+    fleet.operator().await.unwrap().wait_for_facts(&fleet.nodes(), crate::LIMIT).await.unwrap();
 
     // Each job starts on a new machine.
     let job = async |number: u8, key: &str, arguments: &[&str]| {
