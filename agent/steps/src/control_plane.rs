@@ -17,8 +17,9 @@ use super::kubeadm::{self, Command};
 use super::mark::Mark;
 use super::static_pods::OldContainers;
 use super::{
-    controllers, etcd_detour, etcd_folders, etcd_witness, failed_etcd, heartbeat, kubeadm_addons, kubelet,
-    late_edits, missing_manifests, missing_mirror_pods, out_of_service, pull_images, shortcuts, static_pods,
+    controllers, etcd_detour, etcd_folders, etcd_witness, failed_etcd, heartbeat, kube_proxy_last,
+    kubeadm_addons, kubelet, late_edits, missing_manifests, missing_mirror_pods, out_of_service, pull_images,
+    shortcuts, static_pods,
 };
 
 /// How long a control plane may take to become Ready after a power cut.
@@ -62,6 +63,7 @@ pub(super) async fn upgrade(
         wait_until_kubeadm_can_run(cx, &backup).await?;
         let patched = command.clone().patched(late_edits::patches(cx, &backup).await?.as_deref());
         let command = kubeadm_addons::skip_unowned(cx, version, patched).await?;
+        let command = kube_proxy_last::defer(cx, version, command).await?;
         let command = pull_images::unless_pause_is_missing(cx, version, command).await;
         etcd_folders::require_kept_by_kubeadm(cx, &backup).await?;
         // The API server restarts as it leaves service. All its connections to etcd then take the
@@ -77,6 +79,7 @@ pub(super) async fn upgrade(
     static_pods::wait_until_like_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await?;
     static_pods::wait_for_own_api_server(cx).await?;
     etcd_witness::verify(cx).await?;
+    kube_proxy_last::replace(cx, version, command).await?;
     warn_of_old_certificates(cx).await?;
     Ok(Mark { version, seen: [].into() }.write(cx).await?)
 }

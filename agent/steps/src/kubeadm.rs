@@ -75,6 +75,11 @@ impl Command {
             && !self.argv.iter().any(|word| word == "--force")
     }
 
+    /// Whether this is the whole `kubeadm upgrade node`, and not one of its phases.
+    pub(super) fn upgrades_further_node(&self) -> bool {
+        self.argv.get(2).is_some_and(|verb| verb == "node") && !self.argv.iter().any(|word| word == "phase")
+    }
+
     /// Returns true if an earlier agent process started this command, and no agent has read the
     /// command's result yet.
     pub(super) async fn is_there(&self, cx: &Context) -> HostResult<bool> {

@@ -22,7 +22,7 @@ use serde_json::Value;
 use super::api::retry_transient;
 use super::kubeadm::{Command, RETRY};
 use super::mark::Mark;
-use super::{control_plane, kubelet, late_edits, missing_manifests, shortcuts};
+use super::{control_plane, kube_proxy_last, kubelet, late_edits, missing_manifests, shortcuts};
 
 /// Returns the runner of the step `kubeadm-upgrade-node` for a node with this role.
 pub(super) fn runner(role: Role, version: KubernetesVersion, ignored: &[String]) -> Box<dyn StepRunner> {
@@ -88,6 +88,7 @@ impl StepRunner for ControlPlane {
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.0.command.settle(cx).await?;
+        kube_proxy_last::command().settle(cx).await?;
         Mark::remove(cx).await?;
         control_plane::restore(cx, &backup).await
     }

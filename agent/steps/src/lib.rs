@@ -29,6 +29,7 @@ mod fetch_packages;
 mod heartbeat;
 mod install_kubelet;
 mod install_packages;
+mod kube_proxy_last;
 mod kubeadm;
 mod kubeadm_addons;
 mod kubeadm_join;

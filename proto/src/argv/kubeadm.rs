@@ -81,6 +81,11 @@ pub fn kubeadm_upgrade_static_pods() -> Argv {
     argv(&["kubeadm", "upgrade", "node", "phase", "control-plane"])
 }
 
+/// `kubeadm upgrade node phase addon kube-proxy`: replaces only kube-proxy. Needs kubeadm 1.32.
+pub fn kubeadm_upgrade_kube_proxy() -> Argv {
+    argv(&["kubeadm", "upgrade", "node", "phase", "addon", "kube-proxy"])
+}
+
 /// `kubeadm join` with a configuration file. A file is used because secrets in arguments would
 /// appear in the list of processes. `ignored` lists the preflight checks whose errors kubeadm
 /// ignores.

@@ -9,7 +9,9 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::json;
 
-use super::every_step::{retry_after_faults, same, sample, struck_everywhere};
+use super::every_step::{
+    continue_after_faults, retry_after_faults, same, sample, struck_everywhere, undo_after_faults,
+};
 use super::harness::{End, Leased, shape, steps_of};
 
 const fn minor(minor: u16) -> KubernetesVersion {
@@ -221,4 +223,34 @@ fn worker_can_be_upgraded_to_1_34_again_after_a_rollback_to_1_33() {
     assert_eq!(worker.unwind_from(worker.steps.len() - 1), Ok(()));
     same(&worker, &before, "back to 1.33");
     leased(&twin, "w1", Role::Worker, minor(34)).carry_all();
+}
+
+fn last_of_three_control_planes() -> Leased {
+    let twin = Twin::new(Shape { control_planes: 3, workers: 1, version: minor(35), offered: minor(36) });
+    leased(&twin, "cp1", Role::FirstControlPlane, minor(36)).carry_all();
+    leased(&twin, "cp2", Role::ControlPlane, minor(36)).carry_all();
+    leased(&twin, "cp3", Role::ControlPlane, minor(36))
+}
+
+#[test]
+fn kube_proxy_waits_for_the_old_pods_of_coredns_but_not_for_ever() {
+    let mut last = last_of_three_control_planes();
+    last.carry_until("kubeadm-upgrade-node");
+    last.twin.world().cluster.add_pod("coredns", "w1", |pod| {
+        (pod.namespace, pod.controller) = ("kube-system".to_owned(), Some("Deployment".to_owned()));
+        pod.terminating = true;
+    });
+    assert_eq!(last.carry(&last.step("kubeadm-upgrade-node")), End::Done);
+    last.reported("waiting for the old pods of CoreDNS");
+    last.reported("kube-proxy is replaced anyway");
+    let changes = last.changes();
+    let order = ["set coredns", "phase addon kube-proxy", "set kube-proxy"];
+    assert!(order.map(|part| changes.iter().position(|change| change.contains(part)).unwrap()).is_sorted());
+}
+
+#[test]
+fn deferred_kube_proxy_survives_a_fault_at_any_point() {
+    let last = last_of_three_control_planes();
+    assert!(continue_after_faults("1.36", &last, sample()) > sample().share_of(100));
+    undo_after_faults("1.36", &last);
 }

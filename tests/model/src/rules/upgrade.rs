@@ -73,6 +73,10 @@ pub fn upgrade(arguments: &[&str], state: &State) -> Vec<Action> {
         ["upgrade", "node", "phase", "control-plane"] => {
             state.cluster_release().and_then(|release| run.static_pods(release))
         }
+        ["upgrade", "node", "phase", "addon", "kube-proxy"] if state.kubeadm.has_phases() => {
+            run.options.push("--skip-phases=addon/coredns");
+            state.cluster_release().and_then(|release| run.apply_addons(release))
+        }
         _ => Err(format!("unknown command \"{}\" for \"kubeadm\"", positional.join(" "))),
     };
     run.actions.extend(done.err().map(Action::Fail));
