@@ -29,8 +29,19 @@ impl Keeper {
     /// their package lists. During a rollout, the package lists are not updated, because a step may
     /// need the package manager's lock.
     pub async fn refresh_facts(&self, refresh_packages: bool) -> Vec<NodeName> {
-        let asked = self.lock().ask_for_facts(refresh_packages);
-        self.wait_for_facts(&asked, LIMIT).await;
+        let mut asked = Requests::new();
+        // The caller will use the facts of an agent that connects meanwhile, so it is asked too.
+        let everyone = async {
+            loop {
+                let more = self.lock().ask_for_facts(refresh_packages, &asked);
+                if more.is_empty() {
+                    break;
+                }
+                asked.extend(more);
+                self.wait_for_facts(&asked, LIMIT).await;
+            }
+        };
+        let _ = tokio::time::timeout(LIMIT, everyone).await;
         let silent = self.lock().unanswered(&asked);
         // If a lease ended during the wait, the agents' answers may be outdated. The end of a lease
         // triggers a new request for facts, so wait for those facts too.
@@ -69,7 +80,7 @@ impl Keeper {
 
     /// Asks the agents for new facts, and does not wait for their answers.
     pub fn request_facts(&self) {
-        self.lock().ask_for_facts(false);
+        self.lock().ask_for_facts(false, &Requests::new());
     }
 
     /// Asks every connected agent for new facts and waits for the answers
@@ -116,9 +127,10 @@ impl Keeper {
 }
 
 impl State {
-    fn ask_for_facts(&mut self, refresh_packages: bool) -> Requests {
+    fn ask_for_facts(&mut self, refresh_packages: bool, except: &Requests) -> Requests {
         let idle = self.rollout().is_none_or(Rollout::is_final);
-        self.ask(self.sessions.nodes(), refresh_packages && idle, 0)
+        let nodes = self.sessions.nodes().into_iter().filter(|node| !except.contains_key(node));
+        self.ask(nodes, refresh_packages && idle, 0)
     }
 
     /// Asks these agents for new facts. Each agent puts the request's number into its answer. Without
