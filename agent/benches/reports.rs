@@ -1,7 +1,8 @@
 //! Does what a control plane's agent does for its coordinator, for `tests/cluster/bare/scale`.
 //!
 //! The argument is the agent's configuration file. Each line of the standard input is a request,
-//! and gets one line of JSON: `facts`, `forecast`, `replicas NODE DAEMONSET` or `taint NODE…`.
+//! and gets one line of JSON: `facts`, `forecast`, `replicas NODE DAEMONSET`, `drains NODE…` or
+//! `taint NODE…`.
 
 use std::io::{self, Write as _};
 
@@ -54,6 +55,16 @@ async fn answer(host: &Host, config: &Config, request: &str) -> Result<Value> {
             let described = host.kube.replicas(&DescribeReplicas { node, workloads }).await?;
             let pods: usize = described.workloads.iter().map(|workload| workload.pods.len()).sum();
             json!({"message_bytes": described.encoded_len(), "pods": pods})
+        }
+        ["drains", ref nodes @ ..] => {
+            let ask = async |node: &&str| {
+                host.kube
+                    .replicas(&DescribeReplicas { node: (*node).to_owned(), workloads: Vec::new() })
+                    .await
+            };
+            let described = futures::future::try_join_all(nodes.iter().map(ask)).await?;
+            let workloads = described.iter().flat_map(|one| &one.workloads);
+            json!({"pods": workloads.map(|workload| workload.pods.len()).sum::<usize>()})
         }
         ["taint", ref nodes @ ..] => {
             let nodes = nodes.iter().map(|node| node.parse()).collect::<Result<_, _>>()?;

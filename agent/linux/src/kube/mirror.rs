@@ -44,6 +44,8 @@ pub(super) struct Mirrors<T> {
     access: Arc<Access>,
     page: u32,
     kept: Mutex<BTreeMap<String, Weak<Mirror<T>>>>,
+    /// Held while a large collection is listed for a copy.
+    copying: Mutex<()>,
 }
 
 /// Reduces an object's JSON to what is kept.
@@ -110,7 +112,7 @@ impl Identity {
 impl<T: Send + 'static> Mirrors<T> {
     /// `page` is the number of objects in the first page of a list.
     pub(super) fn new(access: &Arc<Access>, page: u32) -> Self {
-        Self { access: Arc::clone(access), page, kept: Mutex::default() }
+        Self { access: Arc::clone(access), page, kept: Mutex::default(), copying: Mutex::default() }
     }
 
     /// What `pick` takes from each object at `path`. The result includes every change that was
@@ -123,28 +125,42 @@ impl<T: Send + 'static> Mirrors<T> {
     ) -> Result<Vec<R>, Refusal> {
         // An operator's command reads only once, and may lack the right to watch.
         let mut may_keep = !self.access.is_given();
-        let known = self.kept.lock().await.get(path).and_then(Weak::upgrade);
-        if let Some(mirror) = known {
-            let earlier_reads = mirror.reads.fetch_add(1, SeqCst);
-            let mut content = mirror.content.lock().await;
-            if content.as_ref().is_ok_and(|content| content.serves <= earlier_reads) {
-                mirror.refresh(&mut content).await;
-            }
-            match &*content {
-                Ok(content) => {
-                    mirror.idle_rounds.store(0, SeqCst);
-                    return Ok(content.objects.values().filter_map(pick).collect());
+        let mut turn = None;
+        let (version, objects) = loop {
+            let known = self.kept.lock().await.get(path).and_then(Weak::upgrade);
+            if let Some(mirror) = known {
+                turn = None;
+                let earlier_reads = mirror.reads.fetch_add(1, SeqCst);
+                let mut content = mirror.content.lock().await;
+                if content.as_ref().is_ok_and(|content| content.serves <= earlier_reads) {
+                    mirror.refresh(&mut content).await;
                 }
-                Err(Loss::Unconfirmed) => may_keep = false,
-                Err(Loss::Broken) => {}
+                match &*content {
+                    Ok(content) => {
+                        mirror.idle_rounds.store(0, SeqCst);
+                        return Ok(content.objects.values().filter_map(pick).collect());
+                    }
+                    Err(Loss::Unconfirmed) => may_keep = false,
+                    Err(Loss::Broken) => {}
+                }
             }
-        }
-        let mut objects = Vec::new();
-        let listing = each_json(&self.access, path, self.page, |json, _| {
-            objects.push((Identity::of(json)?.key(), slim(json)?));
-            Ok(true)
-        });
-        let version = listing.await?;
+            let mut objects = Vec::new();
+            let mut must_wait = false;
+            let listing = each_json(&self.access, path, self.page, |json, at_least| {
+                if may_keep && at_least > SMALL && turn.is_none() {
+                    turn = self.copying.try_lock().ok();
+                    must_wait = turn.is_none();
+                }
+                objects.push((Identity::of(json)?.key(), slim(json)?));
+                Ok(!must_wait)
+            });
+            let version = listing.await?;
+            if !must_wait {
+                break (version, objects);
+            }
+            // The other read may be making the very copy that this one needs.
+            turn = Some(self.copying.lock().await);
+        };
         if may_keep
             && objects.len() > SMALL
             && let Ok(version) = version.parse()

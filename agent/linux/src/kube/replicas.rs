@@ -52,6 +52,7 @@ pub(super) async fn describe(
     names.retain(|name, _| is_path_segment(&name.namespace) && is_path_segment(&name.name));
     let reading = stream::iter(names).map(|(name, here)| replicas_of(kube, name, here)).buffered(CONCURRENT);
     let mut workloads: Vec<WorkloadReplicas> = reading.try_collect().await?;
+    add_pods_without_selector(kube, &mut workloads).await?;
     workloads.extend(jobs.into_iter().map(|(job, pods)| WorkloadReplicas {
         workload: Some(job.into()),
         pods,
@@ -65,33 +66,54 @@ fn is_path_segment(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
 }
 
+/// If the workload's object is not known, the result has no pods and no wanted number.
 async fn replicas_of(
     kube: &RealKube,
     name: WorkloadName,
     here: Vec<Replica>,
 ) -> Result<WorkloadReplicas, Refusal> {
-    let owner = owner(&kube.admin, &name).await?;
-    let selector = owner.as_ref().map(|owner| owner.selector().as_query()).unwrap_or_default();
-    let path = format!("/api/v1/namespaces/{}/pods?labelSelector={selector}", name.namespace);
-    let cannot_create = owner.as_ref().and_then(Workload::cannot_create).unwrap_or_default().to_owned();
-    let new_pod_first = owner.as_ref().map(Workload::new_pod_first).unwrap_or_default().into();
-    let health = owner.map(|owner| owner.health(&name.kind));
-    let is_large = health.as_ref().is_some_and(|health| health.wanted as usize > SMALL);
+    let Some(owner) = owner(&kube.admin, &name).await? else {
+        return Ok(WorkloadReplicas { workload: Some(name.into()), ..WorkloadReplicas::default() });
+    };
+    let health = owner.health(&name.kind);
     // A drain needs the other pods of a `DaemonSet` only to tell whether the node lacks one.
-    let pods = if is_large && name.is_daemon_set() && !here.is_empty() {
+    let pods = if health.wanted as usize > SMALL && name.is_daemon_set() && !here.is_empty() {
         here
     } else {
+        let path = format!(
+            "/api/v1/namespaces/{}/pods?labelSelector={}",
+            name.namespace,
+            owner.selector().as_query()
+        );
         kube.collections.pods(&path, |pod| (pod.workload == name).then(|| pod.replica())).await?
     };
     Ok(WorkloadReplicas {
         workload: Some(name.into()),
-        wanted: health.as_ref().map(|health| health.wanted),
-        revision: health.map(|health| health.revision).unwrap_or_default(),
-        cannot_create,
-        new_pod_first,
+        wanted: Some(health.wanted),
+        revision: health.revision,
+        cannot_create: owner.cannot_create().unwrap_or_default().to_owned(),
+        new_pod_first: owner.new_pod_first().into(),
         cannot_detach: String::new(),
         pods,
     })
+}
+
+/// Finds the pods of the workloads whose object is not known, such as those of an operator. The API
+/// server cannot select pods by owner, so all such workloads of a namespace share one read of it.
+async fn add_pods_without_selector(
+    kube: &RealKube,
+    workloads: &mut [WorkloadReplicas],
+) -> Result<(), Refusal> {
+    let mut namespaces: BTreeMap<String, BTreeMap<WorkloadName, &mut Vec<Replica>>> = BTreeMap::new();
+    for one in workloads.iter_mut().filter(|one| one.wanted.is_none()) {
+        let name = WorkloadName::from(one.workload.clone());
+        namespaces.entry(name.namespace.clone()).or_default().insert(name, &mut one.pods);
+    }
+    for (namespace, mut found) in namespaces {
+        let add = |pod: &RunningPod| found.get_mut(&pod.workload).map(|pods| pods.push(pod.replica()));
+        kube.collections.pods(&format!("/api/v1/namespaces/{namespace}/pods"), add).await?;
+    }
+    Ok(())
 }
 
 /// The object of a workload; `None` if it is gone, or if its kind is not in the group `apps`.

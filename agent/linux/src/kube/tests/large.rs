@@ -124,3 +124,15 @@ async fn large_daemon_set_is_described_by_its_pod_on_the_node() {
     let [set] = server.kube().replicas(&wanted).await.unwrap().workloads.try_into().unwrap();
     assert_eq!((set.wanted, set.pods.len()), (Some(5000), 1));
 }
+
+#[tokio::test]
+async fn workloads_of_an_operator_share_one_read_of_their_namespace() {
+    let pod = |owner: &str| {
+        let owner = json!({"kind": "Database", "name": owner, "controller": true});
+        json!({"metadata": {"namespace": "a", "ownerReferences": [owner]}})
+    };
+    let server = Server::of_admin([list(&["x", "y"].map(pod)), list(&["x", "x", "y", "z"].map(pod))]).await;
+    let wanted = DescribeReplicas { node: "w1".to_owned(), workloads: Vec::new() };
+    let [x, y] = server.kube().replicas(&wanted).await.unwrap().workloads.try_into().unwrap();
+    assert_eq!((x.pods.len(), y.pods.len(), server.asked().len()), (2, 1, 2));
+}
