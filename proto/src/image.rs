@@ -20,6 +20,11 @@ fn split(image: &str) -> (&str, Option<&str>) {
     }
 }
 
+/// The image of the same repository that has another tag.
+pub fn with_tag(image: &str, tag: &str) -> String {
+    format!("{}:{tag}", repository(image))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -129,6 +129,14 @@ macro_rules! general_options {
                     stored(skip_serializing_if = "is_default"),
                     document(Vec<String>, skip_serializing_if = "is_default"),
                     flag(long, value_name = "NODE,…", value_delimiter = ',');
+
+                /// For how many days after its end `liftlock undo` can undo this upgrade. Without
+                /// this option, the time is seven days.
+                undo_days: Option<u32> = None,
+                    stored(skip_serializing_if = "is_default"),
+                    document(Option<Count>: option, skip_serializing_if = "is_default"),
+                    flag(long, value_name = "DAYS"),
+                    output(skip_serializing_if = "is_default");
             }
         }
     };

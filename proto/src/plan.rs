@@ -81,6 +81,13 @@ macro_rules! define_policy {
             /// The hooks that each node calls before and after its upgrade.
             #[serde(skip_serializing_if = "is_default")]
             pub node_hooks: NodeHooks,
+            /// Set if the plan is part of an undo: the version that the cluster leaves.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub undoes: Option<KubernetesVersion>,
+            /// The coordinator raises this number when finished work may have to be done again, as
+            /// after an undo. The new plan then has its own ID, and so its own backups and journals.
+            #[serde(skip_serializing_if = "is_default")]
+            pub generation: u32,
         }
 
         impl Default for Policy {
@@ -92,6 +99,8 @@ macro_rules! define_policy {
                     replacement: None,
                     on_blocked: OnBlocked::default(),
                     node_hooks: NodeHooks::default(),
+                    undoes: None,
+                    generation: 0,
                 }
             }
         }
@@ -99,7 +108,8 @@ macro_rules! define_policy {
         same_fields! {
             Policy {
                 $($($name,)+)+
-                workers: nested, control_planes: nested, replacement: option, on_blocked, node_hooks: nested
+                workers: nested, control_planes: nested, replacement: option, on_blocked, node_hooks: nested,
+                undoes: option, generation
             }
         }
     };
@@ -167,6 +177,11 @@ impl Policy {
     /// names are compared case-insensitively.
     pub fn accepts(&self, gate: &str) -> bool {
         self.accepted.iter().any(|accepted| accepted.eq_ignore_ascii_case(gate))
+    }
+
+    /// What a node is once a plan with this policy has changed it in place, such as `upgraded`.
+    pub fn done_as(&self) -> &'static str {
+        if self.undoes.is_some() { "downgraded" } else { "upgraded" }
     }
 
     /// Whether the operator wants this node to be upgraded without a drain.

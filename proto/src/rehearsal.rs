@@ -10,6 +10,8 @@ use crate::version::KubernetesVersion;
 pub const ALL: &str = "all";
 /// The subject of the API server's check.
 pub const API_SERVER: &str = "kube-apiserver";
+/// The subject of the check that reads a copy of etcd's data.
+pub const STORED_OBJECTS: &str = "stored-objects";
 /// The subject of the kubelet's check.
 pub const KUBELET: &str = "kubelet";
 

@@ -205,6 +205,36 @@ pub enum Step {
         /// different hash.
         digest: String,
     },
+    /// Takes this node's control plane to an earlier version with `kubeadm upgrade apply --force`.
+    /// etcd and the certificates stay as they are.
+    KubeadmDowngrade {
+        /// The earlier version.
+        version: KubernetesVersion,
+        /// Names of preflight checks whose errors are ignored.
+        ignore_preflight_errors: Vec<String>,
+    },
+    /// Gives kube-proxy the image of an earlier version, and waits until every node runs it.
+    DowngradeKubeProxy {
+        /// The earlier version.
+        version: KubernetesVersion,
+    },
+    /// Gives `CoreDNS` the image that an earlier kubeadm uses, and waits until its pods run it.
+    DowngradeCoredns {
+        /// The version of that kubeadm.
+        version: KubernetesVersion,
+    },
+    /// Takes this node's etcd member to the previous minor version, with etcd's own downgrade.
+    DowngradeEtcd {
+        /// A release of that minor version.
+        release: EtcdRelease,
+    },
+    /// Records the container runtime's socket where kubeadm before 1.34 looks for it.
+    RestoreCriSocket {},
+    /// Like [`Step::VerifyNode`], but the static pods may have another version than the kubelet.
+    VerifyKubelet {
+        /// The kubelet's version.
+        version: KubernetesVersion,
+    },
     /// Calls hooks one after the other. Their commands come from the agent's configuration on the
     /// node. An interrupted hook is called again.
     RunHooks {
@@ -267,6 +297,12 @@ impl Step {
             Self::RestoreSchedulability {} => "restore-schedulability",
             Self::VerifyProtectedPaths {} => "verify-protected-paths",
             Self::ApplyAddons { .. } => "apply-addons",
+            Self::KubeadmDowngrade { .. } => "kubeadm-downgrade",
+            Self::DowngradeKubeProxy { .. } => "downgrade-kube-proxy",
+            Self::DowngradeCoredns { .. } => "downgrade-coredns",
+            Self::DowngradeEtcd { .. } => "downgrade-etcd",
+            Self::RestoreCriSocket {} => "restore-cri-socket",
+            Self::VerifyKubelet { .. } => "verify-kubelet",
             Self::RunHooks { moment: NodeMoment::BeforeNode, .. } => "run-hooks-before",
             Self::RunHooks { moment: NodeMoment::AfterNode, .. } => "run-hooks-after",
         }
@@ -284,8 +320,12 @@ impl Step {
             | Self::RestartKubelet { .. }
             | Self::KubeadmUpgradeNode { .. }
             | Self::UpgradeEtcd { .. }
+            | Self::DowngradeKubeProxy { .. }
+            | Self::DowngradeCoredns { .. }
+            | Self::DowngradeEtcd { .. }
+            | Self::RestoreCriSocket {}
             | Self::ApplyAddons { .. } => Reversal::Automatic,
-            Self::KubeadmUpgradeApply { .. } => Reversal::KubeadmForce,
+            Self::KubeadmUpgradeApply { .. } | Self::KubeadmDowngrade { .. } => Reversal::KubeadmForce,
             Self::Redeploy { .. }
             | Self::KubeadmReset { .. }
             | Self::RemoveEtcdMember { .. }
@@ -301,6 +341,7 @@ impl Step {
             | Self::SealProtectedPaths {}
             | Self::VerifyControlPlane { .. }
             | Self::VerifyNode { .. }
+            | Self::VerifyKubelet { .. }
             | Self::RestoreSchedulability {}
             | Self::VerifyProtectedPaths {}
             | Self::RunHooks { .. } => Reversal::Nothing,
@@ -371,5 +412,11 @@ same_steps! {
     RestoreSchedulability {}
     VerifyProtectedPaths {}
     ApplyAddons { version, digest }
+    KubeadmDowngrade { version, ignore_preflight_errors }
+    DowngradeKubeProxy { version }
+    DowngradeCoredns { version }
+    DowngradeEtcd { release }
+    RestoreCriSocket {}
+    VerifyKubelet { version }
     RunHooks { moment, hooks: list, from_version, version }
 }

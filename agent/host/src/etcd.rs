@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use async_trait::async_trait;
+use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::v1::EtcdMemberEntry;
 
 use crate::lease::Permit;
@@ -32,6 +33,9 @@ pub trait Etcd: Send + Sync {
     async fn remove_member(&self, permit: &Permit, id: u64) -> HostResult<()>;
     /// Makes the member with this id the leader. Fails unless this node's member is the leader.
     async fn move_leader(&self, permit: &Permit, id: u64) -> HostResult<()>;
+    /// Makes all members convert their data for the minor version of `to`. With `None`, cancels
+    /// this. etcd refuses either request if it has been carried out already.
+    async fn downgrade(&self, permit: &Permit, to: Option<EtcdRelease>) -> HostResult<()>;
     /// Streams a snapshot of this node's etcd member to `sink`. The stream contains the bbolt
     /// database file, followed by the file's SHA-256 (32 bytes).
     async fn snapshot(&self, sink: &mut dyn ChunkSink) -> HostResult<()>;
@@ -75,7 +79,7 @@ pub struct EtcdHead {
 }
 
 /// An etcd member's answer to a status request.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EtcdStatus {
     /// The member's version: `3.4.13`.
     pub version: String,
@@ -85,6 +89,10 @@ pub struct EtcdStatus {
     pub leader: u64,
     /// Errors that the member reports about itself.
     pub errors: Vec<String>,
+    /// The oldest version that can read the member's data. `None` before etcd 3.6.
+    pub storage_version: Option<EtcdRelease>,
+    /// Whether a downgrade is under way. Always false before etcd 3.6.
+    pub is_downgrading: bool,
 }
 
 impl From<EtcdMember> for EtcdMemberEntry {

@@ -20,12 +20,15 @@ use liftlock_proto::argv::NO_DETOUR;
 use liftlock_proto::causes::causes;
 use liftlock_proto::etcd::alarm_request::AlarmAction;
 use liftlock_proto::etcd::cluster_client::ClusterClient;
+use liftlock_proto::etcd::downgrade_request::DowngradeAction;
 use liftlock_proto::etcd::kv_client::KvClient;
 use liftlock_proto::etcd::maintenance_client::MaintenanceClient;
 use liftlock_proto::etcd::{
-    AlarmRequest, AlarmType, Member, MemberListRequest, MemberListResponse, MemberRemoveRequest,
-    MoveLeaderRequest, PutRequest, RangeRequest, SnapshotRequest, StatusRequest, StatusResponse,
+    AlarmRequest, AlarmType, DowngradeRequest, Member, MemberListRequest, MemberListResponse,
+    MemberRemoveRequest, MoveLeaderRequest, PutRequest, RangeRequest, SnapshotRequest, StatusRequest,
+    StatusResponse,
 };
+use liftlock_proto::etcd_release::EtcdRelease;
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tonic::Code;
@@ -273,6 +276,19 @@ impl Etcd for RealEtcd {
         etcd.within(REQUEST_TIMEOUT, removal).await
     }
 
+    async fn downgrade(&self, _: &Permit, to: Option<EtcdRelease>) -> HostResult<()> {
+        let (what, action) = match to {
+            Some(_) => ("cannot start etcd's downgrade", DowngradeAction::Enable),
+            None => ("cannot cancel etcd's downgrade", DowngradeAction::Cancel),
+        };
+        let etcd = self.local(what).await?;
+        let version = to.map(|to| format!("{}.{}", to.major, to.minor)).unwrap_or_default();
+        let mut client = MaintenanceClient::new(etcd.channel.clone());
+        etcd.within(REQUEST_TIMEOUT, client.downgrade(DowngradeRequest { action: action.into(), version }))
+            .await
+            .map(drop)
+    }
+
     async fn move_leader(&self, _: &Permit, id: u64) -> HostResult<()> {
         let etcd = self.local("cannot move etcd's leadership to another member").await?;
         let mut client = MaintenanceClient::new(etcd.channel.clone());
@@ -361,6 +377,8 @@ fn to_etcd_member(member: Member, local: u64, status: Result<StatusResponse, Str
         learner: member.is_learner,
         local: member.id == local,
         status: status.map(|status| EtcdStatus {
+            storage_version: status.storage_version.parse().ok(),
+            is_downgrading: status.downgrade_info.is_some_and(|info| info.enabled),
             version: status.version,
             db_size: u64::try_from(status.db_size).unwrap_or_default(),
             leader: status.leader,

@@ -42,6 +42,8 @@ impl Files {
 /// The node's files, as the target's kubeadm and as today's kubeadm render them.
 pub(crate) struct Rendered {
     pub(crate) version: KubernetesVersion,
+    /// Whether this is an undo. kubeadm then rewrites neither the kubelet's files nor the add-ons.
+    pub(crate) goes_back: bool,
     /// The target's files, with the patches that the upgrade will use.
     pub(crate) future: Files,
     /// The files of the installed kubeadm without patches; `None` if it has failed.
@@ -74,6 +76,7 @@ pub(crate) async fn render(
     let input = Input::read(host, node, target).await?;
     let running = StaticPod::read(host.files.as_ref(), &host.layout, API_SERVER).await?;
     let running = running.and_then(|pod| tag(&pod.image)?.parse::<KubernetesVersion>().ok());
+    let goes_back = running.max(host.packages.binary_version("kubelet").await.ok()) > Some(target.version);
     let running = running.filter(|running| diff::uncheckable_reason(installed, *running).is_none());
     let manifests = match running {
         Some(running) => Some(diff::find(host, running).await?),
@@ -89,6 +92,7 @@ pub(crate) async fn render(
     Ok(match future.await {
         Ok(future) => Ok(Rendered {
             version: target.version,
+            goes_back,
             future,
             baseline: baseline.ok(),
             is_baseline_current: running.is_some(),

@@ -41,7 +41,9 @@ async fn try_check(stage: &Stage<'_>, rendered: &Rendered) -> Attempt<RehearsalC
     suspects.add_own_flags(&own);
     settings.layers.iter().for_each(|layer| suspects.add_fields(&layer.fields, "", layer.source.as_str()));
     settings.flags().for_each(|(flag, file)| suspects.add_flag(&flag, file.as_str()));
-    if let Some(present) = now.layers.first().filter(|layer| layer.source == KUBELET_CONFIGURATION) {
+    if let Some(present) = now.layers.first().filter(|layer| layer.source == KUBELET_CONFIGURATION)
+        && !rendered.goes_back
+    {
         let (text, copy) = (rendered.future.read(stage, "config.yaml").await?, in_sandbox("kubelet.yaml"));
         let text =
             text.ok_or_else(|| Trouble::Hindered("kubeadm has rendered no configuration".to_owned()))?;

@@ -8,12 +8,14 @@
 //! | `changes` | compares them with the present ones |
 //! | `kubelet`, `static_pods`, `addons` | try the programs that read these files |
 //! | `servers`, `stored_objects` | start etcd and the API server on a copy of the data, and read it |
+//! | `dropped_fields` | finds the fields that an earlier API server does not know |
 //! | `stage` | runs a program, and decides what its failure means |
 //! | `complaint` | finds a program's complaint in its output, and the setting that it is about |
 
 mod addons;
 mod changes;
 mod complaint;
+mod dropped_fields;
 mod kubeadm;
 mod kubelet;
 mod servers;
@@ -24,6 +26,7 @@ mod stored_objects;
 mod tests;
 
 use liftlock_agent_host::{Host, HostResult, Lines};
+use liftlock_agent_node::backup::Folder;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Role;
 use liftlock_proto::rehearsal::Target;
@@ -35,9 +38,30 @@ use crate::static_pods::Component;
 /// Rehearses the node's upgrade to `target`, whose packages and images must be on the node.
 /// Changes nothing, and never fails: what cannot be rehearsed is reported as such.
 pub async fn rehearse(host: &Host, node: &NodeName, target: Target, lines: &dyn Lines) -> UpgradeRehearsal {
+    staged(host, lines, |stage| async move { run(&stage, node, target).await }).await
+}
+
+/// Lets the API server in a control plane's `backup` read a copy of today's data. Like [`rehearse`],
+/// it changes nothing and never fails.
+pub async fn rehearse_rollback(host: &Host, backup: &Folder, lines: &dyn Lines) -> UpgradeRehearsal {
+    let checks = |stage| async move {
+        let (etcd, api_server) = Component::from_backup(host, backup).await?;
+        Ok(servers::check(&stage, etcd.as_ref(), &api_server, true).await)
+    };
+    staged(host, lines, checks).await
+}
+
+async fn staged<'a, Checks>(
+    host: &'a Host,
+    lines: &'a dyn Lines,
+    run: impl FnOnce(Stage<'a>) -> Checks,
+) -> UpgradeRehearsal
+where
+    Checks: Future<Output = HostResult<Vec<RehearsalCheck>>>,
+{
     let began = host.clock.monotonic();
     let checks = match Stage::open(host, lines).await {
-        Ok(stage) => run(&stage, node, target).await.map_err(|error| error.to_string()),
+        Ok(stage) => run(stage).await.map_err(|error| error.to_string()),
         Err(why) => Err(why),
     };
     let took = host.clock.monotonic().saturating_sub(began);
@@ -50,7 +74,8 @@ async fn run(stage: &Stage<'_>, node: &NodeName, target: Target) -> HostResult<V
     let is_first = target.role == Role::FirstControlPlane;
     if let Some(release) = target.only_etcd {
         let (etcd, api_server) = Component::with_etcd_release(stage.host, release).await?;
-        return Ok(servers::check(stage, etcd.as_ref(), &api_server, is_first).await);
+        let on_data = is_first && !etcd.as_ref().is_some_and(Component::loses_a_minor);
+        return Ok(servers::check(stage, etcd.as_ref(), &api_server, on_data).await);
     }
     let rendered = match kubeadm::render(stage, node, target).await? {
         Ok(rendered) => rendered,
@@ -64,7 +89,7 @@ async fn run(stage: &Stage<'_>, node: &NodeName, target: Target) -> HostResult<V
     if target.role.is_control_plane() {
         checks.extend(static_pods::check(stage, &rendered, is_first).await?);
     }
-    if is_first {
+    if is_first && !rendered.goes_back {
         checks.extend(addons::check(stage, &rendered).await);
     }
     Ok(checks)

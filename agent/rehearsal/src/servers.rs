@@ -7,12 +7,13 @@ use liftlock_agent_host::{ChunkSink, HostResult};
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_agent_node::yaml;
 use liftlock_proto::argv;
+use liftlock_proto::rehearsal::STORED_OBJECTS;
 use liftlock_proto::v1::RehearsalCheck;
 use serde_json::Value;
 
 use crate::stage::{Attempt, MIB, Stage, Trouble, in_sandbox, not_rehearsed, too_little_memory};
 use crate::static_pods::{Component, ETCD, program};
-use crate::stored_objects::{self, STORED_OBJECTS};
+use crate::stored_objects;
 
 /// The address of the API server in the sandbox.
 pub(crate) const API: &str = "https://127.0.0.1:6443";
@@ -184,7 +185,7 @@ async fn check_api_server(
         (_, Err(_), _) | (.., Err(Trouble::Exited(_))) => {
             not_rehearsed(STORED_OBJECTS, "the API server has not started")
         }
-        (Ok(()), Ok(_), _) => stored_objects::check(stage).await,
+        (Ok(()), Ok(_), _) => stored_objects::check(stage, server.goes_back()).await,
     };
     let control = async { ready(start(&server.now).await).await };
     (server.verdict(tried.map(|()| shown), &own, control).await, objects)

@@ -2,6 +2,8 @@
 
 use liftlock_agent_host::sandbox::{Mount, Program};
 use liftlock_agent_host::{Host, HostError, HostResult};
+use liftlock_agent_node::backup::Folder;
+use liftlock_agent_node::etcd::downgrade;
 use liftlock_agent_node::kubeadm_config::{self, ClusterConfiguration};
 use liftlock_agent_node::static_pod::{self, StaticPod};
 use liftlock_agent_node::{flags, yaml};
@@ -9,6 +11,7 @@ use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::image::tag;
 use liftlock_proto::rehearsal::API_SERVER;
 use liftlock_proto::v1::{RehearsalCheck, SettingChange};
+use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
 use crate::complaint::Suspects;
@@ -123,16 +126,40 @@ impl Component {
         host: &Host,
         release: EtcdRelease,
     ) -> HostResult<(Option<Self>, Self)> {
-        let cluster = ClusterConfiguration::read(host).await?;
-        let read = async |name| -> HostResult<Self> {
-            let now = StaticPod::read(host.files.as_ref(), &host.layout, name)
-                .await?
-                .ok_or_else(|| missing(name))?;
-            Ok(Self::unchanged(name, now, &cluster))
-        };
-        let mut etcd = read(ETCD).await?;
+        let mut etcd = Self::present(host, ETCD).await?.ok_or_else(|| missing(ETCD))?;
         etcd.future.image = host.kube.etcd_pin().await?.image(release);
-        Ok((Some(etcd), read(API_SERVER).await?))
+        if etcd.loses_a_minor() {
+            let present =
+                host.files.read(&host.layout.at(&static_pod::path(ETCD))).await?.unwrap_or_default();
+            etcd.future = StaticPod::parse(ETCD, downgrade::manifest(&present, release)?.as_bytes())?;
+        }
+        Ok((Some(etcd), Self::present(host, API_SERVER).await?.ok_or_else(|| missing(API_SERVER))?))
+    }
+
+    /// Today's etcd, and the API server that a rollback restores from `backup`.
+    pub(crate) async fn from_backup(host: &Host, backup: &Folder) -> HostResult<(Option<Self>, Self)> {
+        let server = Self::present(host, API_SERVER).await?.ok_or_else(|| missing(API_SERVER))?;
+        let manifest = host.files.read(&backup.copy_of(&static_pod::path(API_SERVER))).await?;
+        let future = StaticPod::parse(API_SERVER, &manifest.unwrap_or_default())?;
+        Ok((Self::present(host, ETCD).await?, Self { future, ..server }))
+    }
+
+    async fn present(host: &Host, name: &'static str) -> HostResult<Option<Self>> {
+        let cluster = ClusterConfiguration::read(host).await?;
+        let now = StaticPod::read(host.files.as_ref(), &host.layout, name).await?;
+        Ok(now.map(|now| Self::unchanged(name, now, &cluster)))
+    }
+
+    /// Whether this component of Kubernetes gets an earlier version.
+    pub(crate) fn goes_back(&self) -> bool {
+        let version = |pod: &StaticPod| tag(&pod.image)?.parse::<KubernetesVersion>().ok();
+        version(&self.future).zip(version(&self.now)).is_some_and(|(future, now)| future < now)
+    }
+
+    /// Whether this etcd gets an earlier minor version, which cannot read a snapshot of today's.
+    pub(crate) fn loses_a_minor(&self) -> bool {
+        let minor = |pod: &StaticPod| Some(tag(&pod.image)?.parse::<EtcdRelease>().ok()?.minor);
+        minor(&self.future).zip(minor(&self.now)).is_some_and(|(future, now)| future < now)
     }
 
     fn unchanged(name: &'static str, now: StaticPod, cluster: &ClusterConfiguration) -> Self {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use liftlock_agent_host::HostResult;
 use liftlock_agent_host::sandbox::Denial;
+use liftlock_proto::rehearsal::STORED_OBJECTS;
 use liftlock_proto::v1::{RehearsalCheck, RehearsalVerdict};
 use serde_json::Value;
 
+use crate::dropped_fields::Earlier;
 use crate::servers::API;
 use crate::stage::{Stage, not_rehearsed, passed};
-
-pub(crate) const STORED_OBJECTS: &str = "stored-objects";
 
 /// The label that has the value `onstart` on the `APIService` of a built-in API.
 const AUTOMANAGED: &str = "/metadata/labels/kube-aggregator.kubernetes.io~1automanaged";
@@ -18,8 +18,8 @@ const AUTOMANAGED: &str = "/metadata/labels/kube-aggregator.kubernetes.io~1autom
 /// The objects of one request. An object can have a megabyte.
 const PAGE: usize = 100;
 
-/// A message names at most this many kinds.
-const MAX_KINDS: usize = 5;
+/// A message names at most this many kinds, and this many objects of each.
+const MAX_NAMES: usize = 20;
 
 /// A server's message about one kind is cut after this many characters.
 const MAX_WHY_CHARS: usize = 400;
@@ -27,12 +27,13 @@ const MAX_WHY_CHARS: usize = 400;
 /// The paths under which a server offers each kind, by a name such as `deployments.apps`.
 type Kinds = BTreeMap<String, Vec<String>>;
 
-pub(crate) async fn check(stage: &Stage<'_>) -> RehearsalCheck {
+/// `is_earlier` says that the server in the sandbox is older than today's, so it may drop fields.
+pub(crate) async fn check(stage: &Stage<'_>, is_earlier: bool) -> RehearsalCheck {
     stage.announce("the stored objects");
-    read_all(stage).await.unwrap_or_else(|error| not_rehearsed(STORED_OBJECTS, error.to_string()))
+    read_all(stage, is_earlier).await.unwrap_or_else(|error| not_rehearsed(STORED_OBJECTS, error.to_string()))
 }
 
-async fn read_all(stage: &Stage<'_>) -> HostResult<RehearsalCheck> {
+async fn read_all(stage: &Stage<'_>, is_earlier: bool) -> HostResult<RehearsalCheck> {
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     let (mut today, mut future) = (Kinds::new(), Kinds::new());
     // No upgrade removes a custom kind, but one can be newer than the snapshot.
@@ -57,8 +58,15 @@ async fn read_all(stage: &Stage<'_>) -> HostResult<RehearsalCheck> {
             }
         }
     }
+    // A custom kind is stored as its definition says, whichever version the server has.
+    future.retain(|kind, _| !is_earlier || today.contains_key(kind));
     for (kind, paths) in &future {
-        match count(stage, paths).await? {
+        let served_today = today.get(kind).map_or(&[][..], Vec::as_slice);
+        let read = match paths.iter().find(|path| is_earlier && served_today.contains(path)) {
+            Some(path) => compare(stage, kind, path, &mut refused).await?,
+            None => count(stage, paths).await?,
+        };
+        match read {
             Ok(count) => objects += count,
             Err(Denial { why, .. }) if why.contains("conversion webhook") => {
                 unread.push(format!("{kind} needs a conversion webhook"));
@@ -70,21 +78,19 @@ async fn read_all(stage: &Stage<'_>) -> HostResult<RehearsalCheck> {
         }
     }
     for (kind, paths) in today.iter().filter(|(kind, _)| !future.contains_key(*kind)) {
-        let mut exists = false;
-        let mut note_one = |_| {
-            exists = true;
-            false
+        let mut names = Vec::new();
+        let mut note = |object: Value| {
+            names.extend((!is_bookkeeping(&object)).then(|| name_of(&object)));
+            true
         };
         if let Some(path) = paths.first() {
-            stage.host.objects.scan(path, &mut note_one).await?;
+            stage.host.objects.scan(path, &mut note).await?;
         }
-        refused.extend(exists.then(|| format!("{kind} has objects, but is no longer served")));
+        if !names.is_empty() {
+            refused.push(format!("{kind} has objects, but is no longer served ({})", some_of(&names, ", ")));
+        }
     }
-    let some = |kinds: &[String]| {
-        let more =
-            kinds.len().checked_sub(MAX_KINDS).filter(|more| *more > 0).map(|more| format!("{more} more"));
-        kinds.iter().take(MAX_KINDS).cloned().chain(more).collect::<Vec<_>>().join("; ")
-    };
+    let some = |kinds: &[String]| some_of(kinds, "; ");
     let read = format!("the API server reads {objects} objects of {} kinds", future.len() - unread.len());
     Ok(match (refused.is_empty(), unread.is_empty()) {
         (false, _) => RehearsalCheck::new(STORED_OBJECTS, RehearsalVerdict::Refused, some(&refused)),
@@ -93,6 +99,50 @@ async fn read_all(stage: &Stage<'_>) -> HostResult<RehearsalCheck> {
         }
         (true, true) => passed(STORED_OBJECTS, read),
     })
+}
+
+/// Reads a kind from both servers, and adds a text to `refused` for each field that is dropped.
+async fn compare(
+    stage: &Stage<'_>,
+    kind: &str,
+    path: &str,
+    refused: &mut Vec<String>,
+) -> HostResult<Result<usize, Denial>> {
+    let mut earlier = Earlier::default();
+    let read = read_at(stage, path, Some(&mut earlier)).await?;
+    let mut dropped = BTreeMap::<String, Vec<String>>::new();
+    let mut note = |object: Value| {
+        for field in earlier.dropped_from(&object) {
+            dropped.entry(field).or_default().push(name_of(&object));
+        }
+        true
+    };
+    if read.as_ref().is_ok_and(|count| *count > 0) {
+        stage.host.objects.scan(path, &mut note).await?;
+    }
+    refused.extend(
+        dropped
+            .iter()
+            .map(|(field, names)| format!("{kind} would lose the field {field} ({})", some_of(names, ", "))),
+    );
+    Ok(read)
+}
+
+/// Whether only the API server itself has written the object, as it does for each Service's address.
+fn is_bookkeeping(object: &Value) -> bool {
+    let writers = items(&object["metadata"], "managedFields");
+    !writers.is_empty() && writers.iter().all(|writer| writer["manager"] == "kube-apiserver")
+}
+
+fn name_of(object: &Value) -> String {
+    let parts =
+        ["/metadata/namespace", "/metadata/name"].map(|field| object.pointer(field).and_then(Value::as_str));
+    parts.into_iter().flatten().collect::<Vec<_>>().join("/")
+}
+
+fn some_of(names: &[String], separator: &str) -> String {
+    let more = (names.len() > MAX_NAMES).then(|| format!("{} more", names.len() - MAX_NAMES));
+    names.iter().take(MAX_NAMES).cloned().chain(more).collect::<Vec<_>>().join(separator)
 }
 
 fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {
@@ -127,7 +177,7 @@ fn add_kinds(kinds: &mut Kinds, version: &str, served: &Value) {
 async fn count(stage: &Stage<'_>, paths: &[String]) -> HostResult<Result<usize, Denial>> {
     let mut result = Ok(0);
     for path in paths {
-        result = count_at(stage, path).await?;
+        result = read_at(stage, path, None).await?;
         if result.is_ok() {
             break;
         }
@@ -135,14 +185,27 @@ async fn count(stage: &Stage<'_>, paths: &[String]) -> HostResult<Result<usize, 
     Ok(result)
 }
 
-async fn count_at(stage: &Stage<'_>, path: &str) -> HostResult<Result<usize, Denial>> {
+/// Counts the objects at `path`. Only with `earlier` does it fetch more than their metadata.
+async fn read_at(
+    stage: &Stage<'_>,
+    path: &str,
+    mut earlier: Option<&mut Earlier>,
+) -> HostResult<Result<usize, Denial>> {
     let (mut count, mut next) = (0, String::new());
     loop {
-        let page = match stage.sandbox.get(API, &format!("{path}?limit={PAGE}&continue={next}"), true).await?
+        let page = match stage
+            .sandbox
+            .get(API, &format!("{path}?limit={PAGE}&continue={next}"), earlier.is_none())
+            .await?
         {
             Ok(page) => page,
             Err(denial) => return Ok(Err(denial)),
         };
+        if let Some(earlier) = &mut earlier {
+            for object in items(&page, "items") {
+                earlier.add(object);
+            }
+        }
         count += items(&page, "items").len();
         let token = page.pointer("/metadata/continue").and_then(Value::as_str).unwrap_or_default();
         next = form_urlencoded::byte_serialize(token.as_bytes()).collect();

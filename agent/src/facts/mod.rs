@@ -154,6 +154,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         not_joined,
         spares_workloads: true,
         rehearses: host.sandboxes.is_some(),
+        downgrades: true,
         next_repository_unread: host.packages.refresh_errors().next_minor.unwrap_or_default(),
         room: Some(room),
     }

@@ -20,6 +20,7 @@ use liftlock_agent_node::etcd::description::describe;
 use liftlock_agent_node::invitation::{self, NotInvited};
 use liftlock_agent_node::new_pod_first;
 use liftlock_agent_node::protect::report;
+use liftlock_agent_rehearsal::rehearse_rollback;
 use liftlock_agent_survey::manifests;
 use liftlock_proto::frozen::UNKNOWN_QUESTION;
 use liftlock_proto::name::{FencingToken, NameError, NodeName};
@@ -157,6 +158,7 @@ fn needs_idleness(kind: &Kind) -> bool {
         Kind::PruneBackups(_)
             | Kind::RehearseSnapshot(_)
             | Kind::RehearseUpgrade(_)
+            | Kind::RehearseRollback(_)
             | Kind::Invite(_)
             | Kind::UpgradeAgent(_)
     )
@@ -202,6 +204,9 @@ async fn reply(
         Kind::Invite(wanted) => invitation(place, &idleness(idle)?, wanted).await,
         Kind::RehearseSnapshot(wanted) => rehearsed(host, node, &idleness(idle)?, &wanted.backup).await,
         Kind::RehearseUpgrade(wanted) => rehearsed_upgrade(place, &idleness(idle)?, wanted).await,
+        Kind::RehearseRollback(wanted) => {
+            rehearsed_rollback(host, node, &idleness(idle)?, &wanted.plan_id).await
+        }
         Kind::ShowProtectedPaths(_) => Ok(ReplyKind::ProtectedPaths(report::show(host, node).await?)),
         Kind::CompareProtectedPaths(_) => {
             let verdict = report::verify(host, node).await?.ok_or_else(|| {
@@ -364,6 +369,21 @@ async fn rehearsed_upgrade(
     let nothing =
         || NoReply::Refused("these steps upgrade nothing, so there is nothing to rehearse".to_owned());
     rehearsal.map(ReplyKind::UpgradeRehearsal).ok_or_else(nothing)
+}
+
+/// This needs no signature, because only programs run that the node itself has run.
+async fn rehearsed_rollback(
+    host: &Host,
+    node: &NodeName,
+    _: &Idle,
+    plan: &str,
+) -> Result<ReplyKind, NoReply> {
+    let backups = Inventory::take(host, node).await?.backups;
+    let backup = backups.iter().rfind(|backup| backup.name.plan.to_string() == plan && !backup.closed);
+    Ok(ReplyKind::UpgradeRehearsal(match backup {
+        Some(backup) => rehearse_rollback(host, &backup.folder, &liftlock_agent_host::Silent).await,
+        None => v1::UpgradeRehearsal::none(format!("{node} has no backup of this plan")),
+    }))
 }
 
 /// Verifies one backup, or all if the name is empty.

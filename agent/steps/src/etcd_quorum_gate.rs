@@ -209,7 +209,7 @@ pub(super) mod tests {
 
     fn member(id: u64) -> EtcdMember {
         let status =
-            EtcdStatus { version: "3.5.12".to_owned(), db_size: 4096, leader: 1, errors: Vec::new() };
+            EtcdStatus { version: "3.5.12".to_owned(), db_size: 4096, leader: 1, ..EtcdStatus::default() };
         EtcdMember {
             id,
             name: format!("cp{id}"),

@@ -41,7 +41,9 @@ pub(super) struct Command {
 
 /// The kubeadm commands that replace manifests. Each entry is a pair: the step that runs the
 /// command, and the suffix of the command's systemd unit name.
-const REPLACE_MANIFESTS: [(&str, &str); 5] = [
+const REPLACE_MANIFESTS: [(&str, &str); 7] = [
+    ("kubeadm-downgrade", "kubeadm-apply"),
+    ("kubeadm-downgrade", "kubeadm-apply-back"),
     ("kubeadm-upgrade-apply", "kubeadm-apply"),
     ("kubeadm-upgrade-apply", "kubeadm-apply-again"),
     ("kubeadm-upgrade-apply", "kubeadm-apply-back"),

@@ -113,7 +113,7 @@ pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Optio
 }
 
 /// From Kubernetes 1.34 on, kubeadm stores the path of the container runtime's socket in this file.
-const INSTANCE_CONFIGURATION: &str = "/var/lib/kubelet/instance-config.yaml";
+pub(super) const INSTANCE_CONFIGURATION: &str = "/var/lib/kubelet/instance-config.yaml";
 
 /// Writes the path of the container runtime's socket to the Node object. Does nothing if the path
 /// is already in the Node or in instance-config.yaml. Also does nothing if the machine has not
@@ -134,7 +134,7 @@ pub(super) async fn ensure_cri_socket(cx: &Context) -> Result<(), StepFailure> {
     set_cri_socket(cx, &url).await
 }
 
-async fn set_cri_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
+pub(super) async fn set_cri_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
     retry_transient(cx, || async { cx.host.kube.name_cri_socket(&cx.permit()?, socket).await }).await?;
     let line = format!(
         "recorded the CRI socket {socket} in the Node {}, because kubeadm reads it from there",

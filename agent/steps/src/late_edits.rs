@@ -16,7 +16,7 @@ use liftlock_agent_node::edits::{self, Edits, REWRITTEN, late_patches, not_kept}
 use liftlock_proto::v1::EditedFile;
 
 use super::api::retry_transient;
-use super::static_pods;
+use super::{kubeadm_downgrade, static_pods};
 
 /// The folder with the patches for kubeadm; `None` if there are none.
 pub(super) async fn existing(cx: &Context, backup: &Backup) -> HostResult<Option<Utf8PathBuf>> {
@@ -43,6 +43,9 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
         } else {
             let copy = files.read(&backup.folder.copy_of(path)).await?.unwrap_or_default();
             let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
+            // The earlier image that the agent itself has set is no edit of an operator.
+            let lowered = kubeadm_downgrade::lowered(path, &copy, kubeadm);
+            let copy = lowered.filter(|_| cx.step == kubeadm_downgrade::NAME).unwrap_or(copy);
             retry_transient(cx, || Edits::since(&cx.host, kubeadm, path, &copy)).await?
         };
         let Some(found) = found else { continue };

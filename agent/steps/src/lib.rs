@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use liftlock_agent_engine::step::{Preparation, StepRunner};
+use liftlock_agent_node::kubeadm_addons::{COREDNS, KUBE_PROXY};
 use liftlock_agent_node::resources::Resources;
 use liftlock_proto::step::Step;
 
@@ -18,6 +19,8 @@ mod control_plane;
 mod controllers;
 mod delete_node;
 mod displaced;
+mod downgrade_addon;
+mod downgrade_etcd;
 mod drain;
 mod etcd_detour;
 mod etcd_folders;
@@ -32,6 +35,7 @@ mod install_packages;
 mod kube_proxy_last;
 mod kubeadm;
 mod kubeadm_addons;
+mod kubeadm_downgrade;
 mod kubeadm_join;
 mod kubeadm_reset;
 mod kubeadm_upgrade_apply;
@@ -53,6 +57,7 @@ mod redeploy;
 mod refresh_packages;
 mod remove_etcd_member;
 mod restart_kubelet;
+mod restore_cri_socket;
 mod restore_schedulability;
 mod run_hooks;
 mod seal_protected_paths;
@@ -70,9 +75,12 @@ mod volumes;
 mod waiting;
 
 use displaced::Displaced;
+use downgrade_addon::DowngradeAddon;
 use etcd_quorum_gate::EtcdQuorumGate;
 use install_packages::InstallPackages;
+use kubeadm_upgrade_apply::KubeadmUpgradeApply;
 pub use measure_space::missing_space;
+use verify_node::VerifyNode;
 
 #[cfg(test)]
 mod tests;
@@ -97,7 +105,7 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
             Box::new(InstallPackages { names: &["kubeadm"], program: "kubeadm", version, digests })
         }
         Step::KubeadmUpgradeApply { version, ignore_preflight_errors } => {
-            Box::new(kubeadm_upgrade_apply::KubeadmUpgradeApply { version, ignore_preflight_errors })
+            Box::new(KubeadmUpgradeApply { version, ignore_preflight_errors })
         }
         Step::KubeadmUpgradeNode { version, ignore_preflight_errors, role } => {
             kubeadm_upgrade_node::runner(role, version, &ignore_preflight_errors)
@@ -141,7 +149,18 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
             Box::new(delete_node::DeleteNode { leavers: [vec![node], also].concat() })
         }
         Step::RestartKubelet { version } => Box::new(restart_kubelet::RestartKubelet { version }),
-        Step::VerifyNode { version } => Box::new(verify_node::VerifyNode { version }),
+        Step::VerifyNode { version } => Box::new(VerifyNode { version, only_kubelet: false }),
+        Step::VerifyKubelet { version } => Box::new(VerifyNode { version, only_kubelet: true }),
+        Step::KubeadmDowngrade { version, ignore_preflight_errors } => {
+            Box::new(kubeadm_downgrade::KubeadmDowngrade(KubeadmUpgradeApply {
+                version,
+                ignore_preflight_errors,
+            }))
+        }
+        Step::DowngradeKubeProxy { version } => Box::new(DowngradeAddon { addon: KUBE_PROXY, version }),
+        Step::DowngradeCoredns { version } => Box::new(DowngradeAddon { addon: COREDNS, version }),
+        Step::DowngradeEtcd { release } => Box::new(downgrade_etcd::DowngradeEtcd { release }),
+        Step::RestoreCriSocket {} => Box::new(restore_cri_socket::RestoreCriSocket),
         Step::RestoreSchedulability {} => Box::new(restore_schedulability::RestoreSchedulability {
             displaced: Displaced::new(&resources.adviser),
         }),
@@ -191,6 +210,12 @@ pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
         | Step::RestoreSchedulability {}
         | Step::VerifyProtectedPaths {}
         | Step::ApplyAddons { .. }
+        | Step::KubeadmDowngrade { .. }
+        | Step::DowngradeKubeProxy { .. }
+        | Step::DowngradeCoredns { .. }
+        | Step::DowngradeEtcd { .. }
+        | Step::RestoreCriSocket {}
+        | Step::VerifyKubelet { .. }
         | Step::RunHooks { .. } => return None,
     };
     Some(preparation)

@@ -19,11 +19,20 @@ use liftlock_agent_node::backup::Backup;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::api::retry_transient;
-use super::static_pods::{self, OldContainers};
+use super::static_pods::{self, Manifest, OldContainers};
 use super::{controllers, etcd_witness, heartbeat, kubelet, out_of_service, service_forwarder};
 
 pub(super) struct VerifyNode {
     pub(super) version: KubernetesVersion,
+    /// Whether the static pods keep their version, as in the step `verify-kubelet`.
+    pub(super) only_kubelet: bool,
+}
+
+impl VerifyNode {
+    async fn static_pod_version(&self, cx: &Context) -> HostResult<KubernetesVersion> {
+        let manifest = if self.only_kubelet { Manifest::read(cx, "kube-apiserver").await? } else { None };
+        Ok(manifest.and_then(|manifest| manifest.version()).unwrap_or(self.version))
+    }
 }
 
 /// The static pods that this node must have. A worker has none.
@@ -46,7 +55,7 @@ impl StepRunner for VerifyNode {
         let node = retry_transient(cx, || cx.host.kube.node()).await?;
         let raised = node.ready
             && node.kubelet_version == self.version.to_string()
-            && static_pods::are_settled(cx, &expected(cx).await?, self.version).await?
+            && static_pods::are_settled(cx, &expected(cx).await?, self.static_pod_version(cx).await?).await?
             && controllers::have_leaders(cx).await
             && service_forwarder::has_reconnected(cx).await?;
         if !raised {
@@ -66,7 +75,8 @@ impl StepRunner for VerifyNode {
         }
         let expected = expected(cx).await?;
         let version = Some(self.version);
-        let settled = static_pods::wait_until_like_manifests(cx, &expected, version, OldContainers::Gone);
+        let of_pods = Some(self.static_pod_version(cx).await?);
+        let settled = static_pods::wait_until_like_manifests(cx, &expected, of_pods, OldContainers::Gone);
         let (ready, settled) =
             join!(kubelet::wait_until_ready(cx, version), heartbeat::kept_during(cx, settled));
         etcd_witness::explain(cx, ready.map_err(Into::into).and(settled)).await?;

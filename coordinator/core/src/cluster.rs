@@ -372,6 +372,12 @@ pub struct NodeFindings {
     pub next_repository_unread: Option<String>,
     /// Whether the agent can rehearse an upgrade.
     pub rehearses: bool,
+    /// Whether the agent knows the steps of an undo.
+    pub downgrades: bool,
+    /// The version of the installed kubeadm.
+    pub installed_kubeadm: Option<KubernetesVersion>,
+    /// The version of the installed kubelet, which may not run yet.
+    pub installed_kubelet: Option<KubernetesVersion>,
 }
 
 impl Default for NodeFindings {
@@ -389,6 +395,9 @@ impl Default for NodeFindings {
             etcd_folder_refusal: None,
             next_repository_unread: None,
             rehearses: false,
+            downgrades: false,
+            installed_kubeadm: None,
+            installed_kubelet: None,
         }
     }
 }

@@ -107,6 +107,7 @@ pub fn rollout(
     };
     let reasons: Vec<String> = obstacle.map(str::to_owned).into_iter().chain(reason).collect();
     v1::Rollout {
+        undo_offer: None,
         plan: None,
         phase: phase.into(),
         reason: message::joined(&reasons),
@@ -182,6 +183,7 @@ fn node(plan: &Plan, planned: &PlannedNode, state: &NodeState, live: Live) -> v1
         NodeState::Prepared => v1::NodePhase::Prepared,
         NodeState::Leased { .. } => v1::NodePhase::Leased,
         NodeState::Raised { .. } => match planned.part() {
+            Part::Raise if plan.policy.undoes.is_some() => v1::NodePhase::Done,
             Part::Raise => v1::NodePhase::Raised,
             Part::Join => v1::NodePhase::Joined,
             Part::Empty => v1::NodePhase::Emptied,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::conduct::{AlertsSpec, HealthCheckSpec, WindowSpec};
 use super::control_planes::ControlPlanesSpec;
 use super::hooks_spec::HooksSpec;
-use super::values::{self, Boolean, GateName, OnFailureName, PreflightCheck, Seconds, SelectorText};
+use super::values::{self, Boolean, Count, GateName, OnFailureName, PreflightCheck, Seconds, SelectorText};
 use super::workers::WorkersSpec;
 
 /// The target version and the options of the upgrade.
@@ -74,7 +74,7 @@ macro_rules! define_policy_spec {
         same_fields! {
             PolicySpec = Policy {
                 $($($name $(: $mode)?,)+)+ on_blocked;
-                elsewhere replacement, workers, control_planes, node_hooks
+                elsewhere replacement, workers, control_planes, node_hooks, undoes, generation
             }
         }
     };

@@ -415,6 +415,9 @@ fn policies() -> impl Strategy<Value = Policy> {
             (on_blocked, workers, control_planes),
             [plain_drain, jobs, job_timeout, no_drain],
         )| Policy {
+            generation: 0,
+            undoes: None,
+            undo_days: Some(3),
             replacement: None,
             drain_timeout_seconds,
             delete_unmanaged_pods: pods,

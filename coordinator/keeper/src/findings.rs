@@ -46,6 +46,9 @@ fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
         rewritten: facts.rewritten.iter().map(rewritten).collect(),
         next_repository_unread: Some(facts.next_repository_unread.clone()).filter(|why| !why.is_empty()),
         rehearses: facts.rehearses,
+        downgrades: facts.downgrades,
+        installed_kubeadm: facts.kubeadm_version.parse().ok(),
+        installed_kubelet: facts.kubelet_version.parse().ok(),
         etcd_folder_refusal: Some(facts.etcd_folder_refusal.clone()).filter(|why| !why.is_empty()),
     }
 }

@@ -300,7 +300,9 @@ impl State {
         let planned = self.planned(node).map(|(planned, _)| planned);
         let ended: Vec<&str> = planned.into_iter().flat_map(removed_by).map(NodeName::as_str).collect();
         let done = match planned.map(PlannedNode::part).unwrap_or_default() {
-            Part::Raise => "is upgraded".to_owned(),
+            Part::Raise => {
+                format!("is {}", self.rollout().map_or("done", |rollout| rollout.plan.policy.done_as()))
+            }
             Part::Join => "has joined the cluster".to_owned(),
             Part::Empty => "is drained and stays cordoned".to_owned(),
             Part::Leave => "has left the cluster".to_owned(),

@@ -12,10 +12,12 @@ use liftlock_core::plan::gates::storage::DEGRADED;
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::path::{Path, make_path};
 use liftlock_core::plan::refusal::Refusal;
+use liftlock_core::plan::undo::Stage;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::health::described;
 use liftlock_core::rollout::hold::Hold;
 use liftlock_core::rollout::path_progress::{PathProgress, Stop};
+use liftlock_core::rollout::undo_offer::UndoOffer;
 use liftlock_core::rollout::{Event, NodeState, Rollout};
 use liftlock_document::ObjectName;
 use liftlock_identity::scope::Right;
@@ -98,7 +100,8 @@ impl Keeper {
             return Err(vec![Refusal::of(&ROLLOUT_ACTIVE, message)]);
         }
         let catalogue = self.catalogue().map_err(|unread| vec![unread.into()])?;
-        make_path(&self.report(), target, policy, &catalogue)
+        let policy = self.lock().in_turn(target, policy, self.clock.unix_ms())?;
+        make_path(&self.report(), target, &policy, &catalogue)
     }
 
     /// Starts the rollout of the first plan in `path`. First recomputes the plans from the current
@@ -207,7 +210,8 @@ impl Keeper {
                 reasons(&refusals)
             ))
         };
-        let now = make_path(state.facts.report(), target, &plan.policy, &catalogue).map_err(refused)?;
+        let policy = state.in_turn(target, &plan.policy, at_ms).map_err(refused)?;
+        let now = make_path(state.facts.report(), target, &policy, &catalogue).map_err(refused)?;
         let refusals = state.conduct_refusals(path, conduct, self.clock.as_ref());
         if !refusals.is_empty() {
             return Err(refused(refusals));
@@ -219,12 +223,7 @@ impl Keeper {
                 plan.id, now.first.id
             )));
         }
-        let way = |plan: &Plan| match (Membership::of(plan), etcd_minors::upgraded_by(plan)) {
-            (Some(membership), _) => membership.to_string(),
-            (None, Some(etcd)) => format!("to etcd {etcd}"),
-            (None, None) => format!("to {}", plan.to_version),
-        };
-        let way: Vec<String> = path.plans().map(way).collect();
+        let way: Vec<String> = path.plans().map(destination).collect();
         let named = name.map(|name| format!(", UpgradePlan {name}")).unwrap_or_default();
         let nodes = counted(plan.nodes.len(), "node");
         change.history.push(HistoryRecord {
@@ -312,7 +311,35 @@ impl Keeper {
     }
 }
 
+/// Where a plan leads, for the history.
+fn destination(plan: &Plan) -> String {
+    match (Membership::of(plan), etcd_minors::upgraded_by(plan), Stage::of(plan)) {
+        (Some(membership), ..) => membership.to_string(),
+        (_, Some(etcd), _) => format!("to etcd {etcd}"),
+        (.., Some(stage)) => format!("back to {} ({})", plan.to_version, stage.subject()),
+        _ => format!("to {}", plan.to_version),
+    }
+}
+
 impl State {
+    /// The upgrade that can be undone now.
+    pub(super) fn undo_offer(&self) -> Option<UndoOffer> {
+        UndoOffer::after(self.saved.rollouts.values().rev())
+    }
+
+    /// The policy for a plan that follows the stored rollouts. Refuses an undo that does not fit them.
+    fn in_turn(
+        &self,
+        target: KubernetesVersion,
+        policy: &Policy,
+        now_ms: u64,
+    ) -> Result<Policy, Vec<Refusal>> {
+        if let Some(refusal) = UndoOffer::refusal(self.undo_offer(), target, policy, now_ms) {
+            return Err(vec![refusal]);
+        }
+        Ok(Policy { generation: self.rollout().map_or(0, Rollout::next_generation), ..policy.clone() })
+    }
+
     /// Converts an operator's command to an event. Also returns the kind and the text of the
     /// history entry.
     ///

@@ -311,6 +311,7 @@ impl State {
         let expected_end_ms = if goes_on { self.expected_end_ms(rollout, progressed_at_ms) } else { 0 };
         let warnings = if newest { self.warnings(rollout) } else { Vec::new() };
         v1::Rollout {
+            undo_offer: self.undo_offer().filter(|_| newest).map(Into::into),
             run,
             plans,
             taint,

@@ -19,7 +19,7 @@ use crate::cli::exit::Exit;
 use crate::cli::halts::Remedy;
 use crate::cli::output::{self, OutputArgs};
 use crate::cli::upgrade_options::UpgradeSpecArgs;
-use crate::cli::{follow, older_coordinator, plan, progress, screen};
+use crate::cli::{follow, older_coordinator, plan, progress, rehearse, screen};
 
 /// Options of `apply`.
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ pub struct ApplyArgs {
 #[command(mut_args(|option| dry_run_help(option, "Show the plan and change nothing")))]
 pub(super) struct StartArgs {
     #[command(flatten)]
-    confirm: ConfirmArgs,
+    pub(super) confirm: ConfirmArgs,
     /// Also list the commands of each step.
     #[arg(long)]
     commands: bool,
@@ -49,7 +49,7 @@ pub(super) struct StartArgs {
     #[command(flatten)]
     pub(super) output: OutputArgs,
     #[command(flatten)]
-    signing: SignArgs,
+    pub(super) signing: SignArgs,
     #[command(flatten)]
     digests: DigestArgs,
 }
@@ -91,7 +91,8 @@ impl Planned {
             // A request to replace a node does not specify a version, because the cluster keeps its
             // version.
             let target = self.asked.to_version.parse().unwrap_or(plan.from_version);
-            plan.policy == policy && plan.to_version == target
+            plan.policy == Policy { generation: plan.policy.generation, ..policy.clone() }
+                && plan.to_version == target
         };
         if !proposal.plans.last().is_some_and(is_asked) {
             let why = "cannot sign the plan that the coordinator returned, because its target version or \
@@ -150,6 +151,23 @@ impl StartArgs {
             planned = Planned::ask(client, planned.asked, planned.order.document).await?;
         }
         Ok(planned)
+    }
+
+    /// Lets the first control plane rehearse, so that the operator decides with the result. If that
+    /// needs a signature which this command cannot give, only the rollout rehearses.
+    pub(super) async fn rehearse_on_data(
+        &self,
+        context: &CliContext,
+        client: &Client,
+        planned: &mut Planned,
+    ) -> Result<(), CliError> {
+        let signer =
+            self.signing.signer()?.or_else(|| self.signing.own_signer(context, &planned.signer_keys));
+        if planned.view.plan.is_none() || (signer.is_none() && !planned.signer_keys.is_empty()) {
+            return Ok(());
+        }
+        self.confirm.check()?;
+        rehearse::run(client, planned, rehearse::On::FirstControlPlane, signer.as_ref(), &self.digests).await
     }
 
     /// Shows the plan, asks for confirmation, applies the plan, and follows the rollout. With

@@ -190,7 +190,7 @@ mod tests {
     fn subcommands_familiar_from_other_tools_work_as_aliases_or_give_a_hint() {
         assert!(matches!(parsed(&["upgrade", "v1.31.2"]), Ok(Some(Verb::Operator(OperatorVerb::Apply(_))))));
         assert!(matches!(parsed(&["cancel"]), Ok(Some(Verb::Operator(OperatorVerb::Abort(_))))));
-        assert!(matches!(parsed(&["undo", "w1"]), Ok(Some(Verb::Operator(OperatorVerb::Rollback(_))))));
+        assert!(matches!(parsed(&["revert", "w1"]), Ok(Some(Verb::Operator(OperatorVerb::Rollback(_))))));
         assert!(matches!(parsed(&["events"]), Ok(Some(Verb::Operator(OperatorVerb::History(_))))));
         for (arguments, choices) in [
             (&["stop"][..], &["`liftlock pause`", "`liftlock abort`"][..]),

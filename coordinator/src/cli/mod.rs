@@ -56,6 +56,7 @@ mod signing_key;
 pub mod status;
 mod target;
 pub mod token;
+mod undo;
 pub mod upgrade_agents;
 pub mod upgrade_options;
 pub mod versions;
@@ -251,9 +252,14 @@ pub enum OperatorVerb {
     /// Roll back one node, or every node that the current rollout changed.
     ///
     /// This command is refused once all nodes have been upgraded. It is also refused after
-    /// `liftlock abort`.
-    #[command(aliases = ["undo", "revert"])]
+    /// `liftlock abort`. Use `liftlock undo` then.
+    #[command(alias = "revert")]
     Rollback(orders::RollbackArgs),
+    /// Take the cluster back to the version before the last upgrade, and keep today's data.
+    ///
+    /// The upgrade must be complete or aborted. `liftlock status` says until when it can be undone.
+    /// First, the earlier API server must read a copy of the data.
+    Undo(undo::UndoArgs),
     /// Replace a node with a machine that has not joined the cluster yet.
     ///
     /// This works for workers and control planes, even if the old node does not run any more.
@@ -417,6 +423,7 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
         OperatorVerb::Abort(args) => orders::abort(&context, args).await,
         OperatorVerb::Retry(args) => orders::retry(&context, args).await,
         OperatorVerb::Rollback(args) => orders::rollback(&context, args).await,
+        OperatorVerb::Undo(args) => Box::pin(undo::run(&context, args)).await,
         OperatorVerb::Replace(args) => Box::pin(replace::run(&context, args)).await,
         OperatorVerb::Backups(args) => backups::run(&context, args).await,
         OperatorVerb::Protect(args) => protect::run(&context, args).await,

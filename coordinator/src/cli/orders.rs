@@ -17,7 +17,7 @@ use liftlock_view::preview::{Preview, question};
 use liftlock_view::rollout::RolloutView;
 use tonic::{Code, Response, Status};
 
-use crate::cli::CliContext;
+use crate::cli::apply::StartArgs;
 use crate::cli::approve::SignArgs;
 use crate::cli::confirm::{can_ask, confirm};
 use crate::cli::connect::Client;
@@ -26,6 +26,7 @@ use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
+use crate::cli::{CliContext, rehearse};
 
 /// Options of `resume`, `abort`, `retry` and `rollback`.
 #[derive(Debug, Args)]
@@ -104,6 +105,34 @@ pub struct RollbackArgs {
     order: OrderArgs,
     #[command(flatten)]
     signing: SignArgs,
+    /// With `data-loss`, roll the cluster back even if the earlier API server cannot read all data.
+    #[arg(long, value_name = "NAME", value_parser = ["data-loss"], ignore_case = true)]
+    accept: Vec<String>,
+}
+
+/// With a node or `--cluster`, `undo` is another name for `rollback`, as in Liftlock 0.1.
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+pub(super) struct OldUndoArgs {
+    #[arg(hide = true)]
+    node: Option<NodeName>,
+    #[arg(hide = true, long = "node")]
+    named: Option<NodeName>,
+    #[arg(hide = true, long)]
+    cluster: bool,
+}
+
+impl OldUndoArgs {
+    pub(super) fn is_given(&self) -> bool {
+        self.cluster || self.node.is_some() || self.named.is_some()
+    }
+
+    pub(super) fn with(self, start: StartArgs, accept: Vec<String>) -> RollbackArgs {
+        let Self { node, named, cluster } = self;
+        let order =
+            OrderArgs { yes: start.confirm.yes, dry_run: start.confirm.dry_run, output: start.output };
+        RollbackArgs { scope: Scope { node, named, cluster }, order, signing: start.signing, accept }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -158,8 +187,14 @@ pub(crate) async fn retry(context: &CliContext, args: RetryArgs) -> Result<Exit,
 }
 
 pub(crate) async fn rollback(context: &CliContext, args: RollbackArgs) -> Result<Exit, CliError> {
-    let RollbackArgs { scope: Scope { node, named, cluster: _ }, order, signing } = args;
+    let RollbackArgs { scope: Scope { node, named, cluster }, order, signing, accept } = args;
     let request = RollbackRequest { node: node.or(named).map(String::from).unwrap_or_default() };
+    if cluster && !accept.iter().any(|gate| gate.eq_ignore_ascii_case("data-loss")) {
+        let mut client = context.connect_options.connect().await?;
+        // A rollback that the coordinator refuses needs no rehearsal.
+        preview(&mut client, &Order::Rollback(request.clone()), Paint::OFF).await?;
+        rehearse::before_rollback(&mut client).await?;
+    }
     order.carry_out(context, Order::Rollback(request), Some(&signing)).await?;
     if !order.dry_run {
         output::note("`liftlock status --watch` follows the rollback.");
@@ -227,8 +262,10 @@ const UNSIGNED: &str = "warning: this rollback will stop at the first upgraded n
 async fn keys_needed(client: &mut Client, node: &str) -> Result<Option<Vec<String>>, CliError> {
     let rollout = client.get(GetRequest::default()).await?.into_inner();
     let policy = Policy::try_from(rollout.plan.and_then(|plan| plan.policy).unwrap_or_default())?;
-    let is_undone =
-        |one: &RolloutNode| one.phase() == NodePhase::Raised && (node.is_empty() || one.name == node);
+    let is_undone = |one: &RolloutNode| {
+        (one.phase() == NodePhase::Raised || (one.phase() == NodePhase::Done && policy.undoes.is_some()))
+            && (node.is_empty() || one.name == node)
+    };
     if !rollout.nodes.iter().any(is_undone) {
         return Ok(None);
     }

@@ -47,7 +47,7 @@ pub(crate) async fn run(context: &CliContext, args: PlanArgs) -> Result<Exit, Cl
         args.digests.refuse_unsigned()?;
     }
     if args.rehearse {
-        rehearse::run(&client, &mut planned, signer.as_ref(), &args.digests).await?;
+        rehearse::run(&client, &mut planned, rehearse::On::AllNodes, signer.as_ref(), &args.digests).await?;
     }
     let view = PlanAnswerView { with_commands: args.commands, ..planned.view };
     if view.plan.is_none() {

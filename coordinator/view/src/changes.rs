@@ -202,6 +202,12 @@ fn phase(now: &RolloutView) -> Change {
         _ if now.etcd.is_some() && (is_intermediate_stop_done(now) || now.phase == RolloutPhase::Raised) => {
             format!("done: etcd {} runs on every control plane", now.etcd.as_deref().unwrap_or_default())
         }
+        _ if let Some(stage) = now.undo.filter(|_| is_intermediate_stop_done(now)) => {
+            format!("downgraded {}", stage.subject())
+        }
+        (RolloutPhase::Raised, _) if now.undo.is_some() => {
+            format!("undone: the cluster runs {} again", now.to_version)
+        }
         _ if is_intermediate_stop_done(now) => {
             format!("reached an intermediate version: the control planes run {}", now.to_version)
         }

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use liftlock_core::lists::{LONGEST_LIST, listed};
 use liftlock_core::plan::etcd_minors::{EtcdMinor, upgraded_by};
 use liftlock_core::plan::membership::Membership;
+use liftlock_core::plan::undo::Stage;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::point_of_no_return::{
     Cause, PointOfNoReturn, changes_etcd_minor, point_of_no_return,
@@ -112,6 +113,9 @@ pub struct PlanView {
     /// The new release of etcd, if the plan upgrades only etcd; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdRelease>,
+    /// What the plan downgrades, if it is part of an undo.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo: Option<Stage>,
 }
 
 /// The steps that the plan has for one node.
@@ -199,6 +203,7 @@ impl From<Plan> for PlanView {
             PointOfNoReturn::Nowhere | PointOfNoReturn::Behind => None,
         };
         Self {
+            undo: Stage::of(&plan),
             risks: policy::risks(&plan),
             unknown_minor: liftlock_core::plan::rehearsal::opens_unknown_minor(&plan),
             id: plan.id.into(),
@@ -331,7 +336,8 @@ impl PlanAnswerView {
     /// The heading of a stop, such as `Stop 1 of 2: v1.36.2`.
     fn heading(&self, number: usize, plan: &PlanView, paint: Paint) -> String {
         let etcd = plan.etcd.map(|etcd| format!("etcd {etcd}"));
-        let what = plan.membership.clone().or(etcd).unwrap_or_else(|| plan.to_version.to_string());
+        let undo = plan.undo.map(|stage| stage.subject().to_owned());
+        let what = plan.membership.clone().or(etcd).or(undo).unwrap_or_else(|| plan.to_version.to_string());
         paint.paint(Tone::Strong, &format!("Stop {number} of {}: {what}", self.onward.len() + 1))
     }
 
@@ -355,7 +361,7 @@ impl PlanAnswerView {
         );
         for (number, plan) in (1..).zip(self.plans()) {
             let _ = write!(text, "\n{}\n{}", self.heading(number, plan, paint), plan.summary(paint));
-            if number > 1 && plan.membership.is_none() && plan.etcd.is_none() {
+            if number > 1 && plan.membership.is_none() && plan.etcd.is_none() && plan.undo.is_none() {
                 let _ = writeln!(
                     text,
                     "Earlier stops cannot be rolled back. A rollback of this stop returns the nodes to {}.",
@@ -538,7 +544,7 @@ impl PlanView {
                 // long as some node is not upgraded yet.
                 let until = match way_back {
                     PointOfNoReturn::At { cause: Cause::ApiMinor, .. } => {
-                        " After the last node is upgraded, nothing can be rolled back."
+                        " After the last node is upgraded, only `liftlock undo` leads back."
                     }
                     _ => "",
                 };
@@ -550,6 +556,12 @@ impl PlanView {
                 paint.paint(Tone::Notice, "The cluster cannot be rolled back as a whole."),
                 self.to_version
             ),
+            _ if self.undo.is_some() => {
+                format!(
+                    "No backup is restored, so today's data stays. `liftlock rollback` returns this stop to {}.",
+                    self.from_version
+                )
+            }
             _ if self.membership.is_some() => {
                 "Until the old nodes leave the cluster, this plan can be rolled back with `liftlock \
                  rollback --cluster`."
@@ -608,8 +620,8 @@ fn point_of_no_return_text(cause: Cause, to: KubernetesVersion) -> String {
     match cause {
         Cause::EtcdMinor => format!(
             "This step upgrades etcd to a new minor version. The old version cannot read the data that the \
-             new version writes. After this step, you must finish the upgrade to {minor}. The only way back \
-             is to restore the etcd snapshot, which loses all later writes"
+             new version writes. After this step, no rollback is possible. Finish the upgrade to {minor}, \
+             or abort it and run `liftlock undo`, which also downgrades etcd"
         ),
         Cause::Membership => {
             "From this step on, the old nodes are removed from the cluster, and `liftlock rollback \
@@ -703,6 +715,11 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         | Step::KubeadmUpgradeNode { .. }
         | Step::InstallKubelet { .. }
         | Step::RestartKubelet { .. } => return None,
+        Step::KubeadmDowngrade { version, .. } => format!("first gives the controller manager and the scheduler the images of {version}"),
+        Step::DowngradeKubeProxy { version } => format!("sets kube-proxy's image to {version}, and waits for its pods"),
+        Step::DowngradeCoredns { version } => format!("sets the image of CoreDNS that {version} has, and waits for its pods"),
+        Step::DowngradeEtcd { release } => format!("lets etcd convert its data, and then starts this node's member with {release}"),
+        Step::RestoreCriSocket {} => "moves the container runtime's socket back to the Node and to the kubelet's flags".to_owned(),
         Step::PullImages { version, .. } => {
             format!("pulls the images of {version} for this node with the container runtime")
         }
@@ -789,7 +806,7 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             let also: Vec<&str> = also.iter().map(NodeName::as_str).collect();
             format!("deletes the Nodes {node}, {}", also.join(", "))
         }
-        Step::VerifyNode { version } => format!("waits until the Node is Ready and its kubelet runs {version}"),
+        Step::VerifyNode { version } | Step::VerifyKubelet { version } => format!("waits until the Node is Ready and its kubelet runs {version}"),
         Step::RestoreSchedulability {} => "uncordons the node, unless it was cordoned before the upgrade".to_owned(),
         Step::RunHooks { hooks, .. } => {
             let names: Vec<&str> = hooks.iter().map(|hook| hook.name.as_str()).collect();

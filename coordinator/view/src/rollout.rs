@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use jiff::Timestamp;
 use liftlock_core::lists::{EXAMPLES, LONGEST_LIST, listed_if_any};
+use liftlock_core::plan::undo::Stage;
 use liftlock_core::rollout::absent::enrol_again;
 use liftlock_core::rollout::cause::Cause;
 use liftlock_core::rollout::window::minutes;
@@ -68,6 +69,15 @@ pub struct RolloutView {
     /// The new release of etcd, if the plan upgrades only etcd; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<String>,
+    /// What the rollout downgrades, if it is part of an undo.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo: Option<Stage>,
+    /// The version that `liftlock undo` would return to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo_to: Option<String>,
+    /// Until when `liftlock undo` does so.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo_until: Option<Timestamp>,
     /// The name of the document that was applied; omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
@@ -222,6 +232,9 @@ impl From<v1::Rollout> for RolloutView {
             plans: non_empty(message.plans),
             membership: non_empty(message.membership),
             etcd: etcd(&plan),
+            undo: undo(&plan),
+            undo_until: message.undo_offer.as_ref().and_then(|offer| from_unix_ms(offer.until_ms)),
+            undo_to: message.undo_offer.map(|offer| offer.to_version),
             document: non_empty(message.document),
             taint: non_empty(message.taint),
             left_behind: message.left_behind,
@@ -264,6 +277,11 @@ fn etcd(plan: &v1::Plan) -> Option<String> {
         Some(v1::step::Kind::UpgradeEtcd(upgrade)) => Some(upgrade.release.clone()),
         _ => None,
     })
+}
+
+fn undo(plan: &v1::Plan) -> Option<Stage> {
+    plan.policy.as_ref()?.undoes.as_ref()?;
+    Some(Stage::of_steps(&liftlock_proto::plan::steps(plan.nodes.first()?.steps.clone()).ok()?))
 }
 
 impl From<v1::Stop> for StopView {
@@ -318,6 +336,15 @@ impl From<v1::Timings> for LeaseTime {
 }
 
 impl RolloutView {
+    /// A few words for each later stop.
+    pub fn next_stops(&self) -> Vec<&str> {
+        if let Some(present) = self.undo {
+            let later = Stage::ALL.into_iter().filter(|stage| *stage > present);
+            return later.take(self.onward.len()).map(Stage::subject).collect();
+        }
+        self.onward.iter().map(|stop| stop.membership.as_ref().unwrap_or(&stop.to_version).as_str()).collect()
+    }
+
     /// The colour in which the phase is shown.
     pub fn tone(&self) -> Tone {
         match self.phase {
@@ -387,7 +414,11 @@ impl RolloutView {
     /// `upgraded`. It is called `done` if its plan replaces machines or upgrades only etcd.
     pub fn phase_name(&self) -> String {
         match self.phase {
-            RolloutPhase::Raised if self.membership.is_some() || self.etcd.is_some() => "done".to_owned(),
+            RolloutPhase::Raised
+                if self.membership.is_some() || self.etcd.is_some() || self.undo.is_some() =>
+            {
+                "done".to_owned()
+            }
             phase => phase.shown(),
         }
     }
@@ -398,6 +429,9 @@ impl RolloutView {
             (Some(membership), _) => (format!("{membership} ({})", self.to_version), "done"),
             (None, Some(etcd)) => {
                 (format!("etcd upgrade to {etcd} on Kubernetes {}", self.to_version), "done")
+            }
+            (None, None) if let Some(stage) = self.undo => {
+                (format!("undo {} → {} ({})", self.from_version, self.to_version, stage.subject()), "done")
             }
             (None, None) => (format!("{} → {}", self.from_version, self.to_version), "upgraded"),
         };
@@ -479,6 +513,10 @@ impl RolloutView {
         match self.phase {
             RolloutPhase::Halted => self.advice_on_halt(),
             RolloutPhase::Paused => "`liftlock resume` continues the rollout.".to_owned(),
+            RolloutPhase::Aborted | RolloutPhase::RolledBack if self.undo.is_some() => format!(
+                "The undo is not complete. `liftlock undo` continues it, and `liftlock apply {}` upgrades again.",
+                self.from_version
+            ),
             RolloutPhase::Aborted if self.membership.is_some() => {
                 "New nodes stay in the cluster, and removed nodes do not return: `liftlock nodes` shows the current nodes."
                     .to_owned()
@@ -721,11 +759,14 @@ impl RolloutView {
             let _ = write!(text, ", {end}");
         }
         text.push('\n');
+        if let Some((to, until)) =
+            self.undo_to.as_ref().zip(self.undo_until).filter(|(_, until)| now < *until)
+        {
+            let _ =
+                writeln!(text, "`liftlock undo` can return to {to} until {}", format_timestamp(Some(until)));
+        }
         if !self.onward.is_empty() {
-            let then =
-                self.onward.iter().map(|stop| stop.membership.as_ref().unwrap_or(&stop.to_version).as_str());
-            let then: Vec<&str> = then.collect();
-            let _ = writeln!(text, "Next stops: {}", then.join(" → "));
+            let _ = writeln!(text, "Next stops: {}", self.next_stops().join(" → "));
         }
         // If the rollout has halted because a node failed, do not print the reason here. The node's
         // failure is printed below the table.

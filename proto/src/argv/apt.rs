@@ -44,6 +44,12 @@ pub fn apt_install_exact(packages: &[(&str, &str)]) -> Argv {
     argv
 }
 
+/// Lets an `apt-get install` replace a package with an earlier version.
+pub fn apt_downgrading(mut install: Argv) -> Argv {
+    install.push("--allow-downgrades".to_owned());
+    install
+}
+
 /// `apt-get install` of a newer version of one package. Fails if the package is on hold, or if apt
 /// would have to remove another package.
 pub fn apt_upgrade(package: &str, version: &str) -> Argv {

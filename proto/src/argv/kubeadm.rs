@@ -55,6 +55,20 @@ pub fn kubeadm_upgrade_apply_rollback(version: KubernetesVersion, ignored: &[Str
     argv
 }
 
+/// The command that takes a control plane to an earlier version, with the kubeadm of that version.
+/// It leaves etcd and the certificates alone. From 1.32 on, it also leaves the add-ons and the
+/// kubelets' configuration alone, from which it would drop the settings that it does not know.
+pub fn kubeadm_downgrade(version: KubernetesVersion, ignored: &[String]) -> Argv {
+    let mut command = without_coredns_checks(kubeadm_upgrade_apply_force(version, ignored));
+    command.extend(argv(&["--etcd-upgrade=false", "--certificate-renewal=false"]));
+    if version.minor >= SKIP_PHASES_MIN_MINOR {
+        command.push(
+            "--skip-phases=upload-config/kubelet,kubelet-config,addon/coredns,addon/kube-proxy".to_owned(),
+        );
+    }
+    command
+}
+
 /// The kubeadm command to run after etcd is restored. It updates kubeadm-config, kubelet-config and
 /// kube-proxy to the version that the nodes run. From Kubernetes 1.32 on, the command does not
 /// change `CoreDNS` or the files on the node, so the operator's settings there are kept. kubeadm

@@ -115,6 +115,9 @@ pub fn commands(step: &Step, source: &PackageSource) -> Vec<Argv> {
         Step::KubeadmUpgradeNode { ignore_preflight_errors, .. } => {
             vec![kubeadm_upgrade_node(ignore_preflight_errors)]
         }
+        Step::KubeadmDowngrade { version, ignore_preflight_errors } => {
+            vec![kubeadm_downgrade(*version, ignore_preflight_errors)]
+        }
         Step::UpgradeEtcd { .. } => vec![kubeadm_upgrade_static_pods()],
         Step::Redeploy { command, .. } => vec![systemctl_stop_kubelet(), command.clone()],
         Step::KubeadmJoin { ignore_preflight_errors, .. } => {
@@ -138,6 +141,11 @@ pub fn commands(step: &Step, source: &PackageSource) -> Vec<Argv> {
         | Step::RestoreSchedulability {}
         | Step::VerifyProtectedPaths {}
         | Step::ApplyAddons { .. }
+        | Step::DowngradeKubeProxy { .. }
+        | Step::DowngradeCoredns { .. }
+        | Step::DowngradeEtcd { .. }
+        | Step::RestoreCriSocket {}
+        | Step::VerifyKubelet { .. }
         | Step::RunHooks { .. } => Vec::new(),
     }
 }

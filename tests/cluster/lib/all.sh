@@ -24,6 +24,7 @@
 . "$HERE/lib/restoration.sh"
 . "$HERE/lib/replacement.sh"
 . "$HERE/lib/membership.sh"
+. "$HERE/lib/undo.sh"
 
 # prepare: builds everything that is cached between runs; takes only seconds if the cache is
 # complete

@@ -16,7 +16,7 @@ artifact() {
 # adds --sign to the verbs that need a signature.
 liftlock() {
   local sign=()
-  [[ -z ${SIGNED:-} || ! $1 =~ ^(apply|replace|rollback)$ ]] || sign=(--sign /root/signing-key)
+  [[ -z ${SIGNED:-} || ! $1 =~ ^(apply|replace|rollback|undo)$ ]] || sign=(--sign /root/signing-key)
   on coordinator liftlock "$@" "${sign[@]}"
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use liftlock_agent_host::{NodeState, PodState, Replicas};
+use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::objects::Stored;
@@ -94,6 +95,8 @@ pub struct Cluster {
     pub etcd_members: Vec<String>,
     /// The id of etcd's leader: its position among the members, counted from 1.
     pub etcd_leader: u64,
+    /// The target of etcd's downgrade, and the time by which the members have converted their data.
+    pub etcd_downgrade: Option<(EtcdRelease, Duration)>,
     /// The etcd image tag that is set in kubeadm-config.
     pub etcd_pin: Pin,
     /// The replicas of `CoreDNS`.
@@ -120,6 +123,7 @@ impl Cluster {
             budgets: BTreeMap::new(),
             etcd_members: Vec::new(),
             etcd_leader: 1,
+            etcd_downgrade: None,
             etcd_pin: Pin::default(),
             dns: Some(Replicas { wanted: 2, ready: 2 }),
             stored: Stored::default(),

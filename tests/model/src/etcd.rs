@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
@@ -11,6 +12,7 @@ use liftlock_agent_host::{
 };
 use liftlock_agent_node::control_plane_folders::EtcdFolders;
 use liftlock_agent_node::static_pod::StaticPod;
+use liftlock_proto::etcd_release::EtcdRelease;
 
 use super::bolt;
 use super::fault::SnapshotFault;
@@ -125,6 +127,10 @@ impl Etcd for NodeTwin {
         if alive <= names.len() / 2 {
             return Err(self.etcd_error("cannot list etcd's members", "etcdserver: no leader"));
         }
+        let (downgrade, now) = self.world(|world| (world.cluster.etcd_downgrade, world.now()));
+        let converted = downgrade.filter(|(_, at)| *at <= now).map(|(release, _)| release);
+        // While the members have different versions, all use the format of the earliest.
+        let earliest = versions.iter().flatten().flat_map(|version| version.parse()).chain(converted).min();
         let ids = 1..;
         Ok(ids
             .zip(names.into_iter().zip(versions))
@@ -139,6 +145,8 @@ impl Etcd for NodeTwin {
                     db_size: 4096,
                     leader: self.world(|world| world.cluster.etcd_leader),
                     errors: Vec::new(),
+                    storage_version: earliest,
+                    is_downgrading: downgrade.is_some(),
                 }),
             })
             .collect())
@@ -168,6 +176,21 @@ impl Etcd for NodeTwin {
         let others =
             self.members().await?.into_iter().filter(|member| !member.local && member.status.is_ok());
         Ok((2..).zip(others).map(|(number, _)| ([192, 0, 2, number], 2379).into()).collect())
+    }
+
+    async fn downgrade(&self, _: &Permit, to: Option<EtcdRelease>) -> HostResult<()> {
+        let refused = |why| self.etcd_error("cannot change etcd's downgrade", why);
+        if self.world(|world| world.cluster.etcd_downgrade.is_some()) == to.is_some() {
+            return Err(refused(if to.is_some() {
+                "cluster has a downgrade job in progress"
+            } else {
+                "no inflight downgrade job"
+            }));
+        }
+        let set = |world: &mut World| {
+            world.cluster.etcd_downgrade = to.map(|to| (to, world.now() + Duration::from_secs(8)));
+        };
+        self.change("change etcd's downgrade", || refused("etcdserver: request timed out"), set).await
     }
 
     async fn move_leader(&self, _: &Permit, id: u64) -> HostResult<()> {

@@ -12,10 +12,11 @@ use liftlock_proto::etcd::cluster_server::{Cluster, ClusterServer};
 use liftlock_proto::etcd::kv_server::{Kv, KvServer};
 use liftlock_proto::etcd::maintenance_server::{Maintenance, MaintenanceServer};
 use liftlock_proto::etcd::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, KeyValue, Member as MemberMessage, MemberAddRequest,
-    MemberAddResponse, MemberListRequest, MemberListResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MoveLeaderRequest, MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeRequest, DowngradeResponse, KeyValue,
+    Member as MemberMessage, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest, MoveLeaderResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse,
 };
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
@@ -245,6 +246,10 @@ impl Maintenance for Service {
             errors: if leader == 0 { vec!["etcdserver: no leader".to_owned()] } else { Vec::new() },
             ..StatusResponse::default()
         }))
+    }
+
+    async fn downgrade(&self, _: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {
+        Err(Status::unimplemented("the simulated etcd cannot downgrade"))
     }
 
     async fn move_leader(

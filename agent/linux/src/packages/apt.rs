@@ -98,6 +98,19 @@ impl Apt {
         Ok(output::offered(&self.machine.ask(argv).await?, &KUBERNETES_PACKAGES))
     }
 
+    /// Lets an `apt-get install` downgrade if the node has a package that is newer than `version`,
+    /// also a half installed one.
+    async fn towards(&self, version: KubernetesVersion, install: Argv) -> Argv {
+        // dpkg-query fails on a machine that has none of these packages yet.
+        let rows = self.machine.ask(&argv::dpkg_query("kube*")).await.unwrap_or_default();
+        let is_newer = |row: &str| {
+            let mut columns = row.split('\t');
+            columns.next().is_some_and(|name| KUBERNETES_PACKAGES.contains(&name))
+                && columns.next().and_then(output::kubernetes_version) > Some(version)
+        };
+        if rows.lines().any(is_newer) { argv::apt_downgrading(install) } else { install }
+    }
+
     /// Changes an apt command so that it finds the packages of `version`, even if the node's
     /// package sources still point to another minor version.
     async fn with_sources_for(&self, version: KubernetesVersion, argv: Argv) -> HostResult<Argv> {
@@ -172,7 +185,9 @@ impl Manager for Apt {
             // Hold the lock only inside this block, so that package queries do not have to wait for
             // the download.
             let _nobody_else = self.machine.scratch.lock().await;
-            self.with_sources_for(version, argv::Apt.fetch(&KUBERNETES_PACKAGES, version, "")).await?
+            self.ahead.look_back(version.minor, lines).await?;
+            let fetch = self.towards(version, argv::Apt.fetch(&KUBERNETES_PACKAGES, version, "")).await;
+            self.with_sources_for(version, fetch).await?
         };
         self.machine.commands.run_undisturbing(&unit, &argv, DOWNLOAD, lines).await
     }
@@ -227,7 +242,7 @@ impl Manager for Apt {
         let (token, all) = (cx.permit.token(), names.join("-"));
         let unit = format!("liftlock-{token}-apt-install-{all}-{}", version.bare());
         let argv = match &self.directory {
-            None => argv::Apt.install(names, version),
+            None => self.towards(version, argv::Apt.install(names, version)).await,
             Some(directory) => argv::apt_install_files(&directory.at_version(names, version).await?),
         };
         self.change(cx, &unit, &argv).await

@@ -77,22 +77,40 @@ impl LaterRepositories {
             folder.renew()?;
         }
         for minor in (newest + 1)..=(newest + MAX_MINORS_AHEAD) {
-            let named = |file: PerMinorSource| {
-                let name = file.path.file_name().unwrap_or_default();
-                (format!("v1.{minor}-{name}"), file.content)
-            };
-            let led: Vec<(String, String)> =
-                switched_to_minor(&found, minor).into_iter().map(named).collect();
-            for (number, (name, content)) in led.iter().enumerate() {
-                let view = self.view_of(offers.write(name, content)?);
-                let unit = format!("liftlock-apt-update-{minor}-{number}");
-                if !self.machine.finds_minor(minor, &unit, &view.apply_to(argv::Apt.refresh()), lines).await?
-                {
-                    return led.iter().try_for_each(|(name, _)| offers.forget(name));
-                }
+            if !self.fetch_lists(&found, minor, lines).await? {
+                break;
             }
         }
         Ok(())
+    }
+
+    /// Fetches the package lists of `minor` if the node's own sources have left it behind. An undo
+    /// needs them.
+    pub(super) async fn look_back(&self, minor: u16, lines: &dyn Lines) -> HostResult<()> {
+        let found = self.machine.per_minor_sources().await?;
+        if minors_of(&found).last().is_some_and(|newest| minor < *newest) {
+            self.fetch_lists(&found, minor, lines).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns false if the repository of `minor` does not answer.
+    async fn fetch_lists(&self, found: &[PerMinorSource], minor: u16, lines: &dyn Lines) -> HostResult<bool> {
+        let offers = self.offers();
+        let named = |file: PerMinorSource| {
+            let name = file.path.file_name().unwrap_or_default();
+            (format!("v1.{minor}-{name}"), file.content)
+        };
+        let led: Vec<(String, String)> = switched_to_minor(found, minor).into_iter().map(named).collect();
+        for (number, (name, content)) in led.iter().enumerate() {
+            let view = self.view_of(offers.write(name, content)?);
+            let unit = format!("liftlock-apt-update-{minor}-{number}");
+            if !self.machine.finds_minor(minor, &unit, &view.apply_to(argv::Apt.refresh()), lines).await? {
+                led.iter().try_for_each(|(name, _)| offers.forget(name))?;
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns the package sources that `discover()` has found for later Kubernetes minor versions,

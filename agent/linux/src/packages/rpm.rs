@@ -189,6 +189,13 @@ impl Manager for Rpm {
             .await?
         };
         if let Some(folder) = led {
+            // `look_ahead` has fetched only the lists of later minor versions.
+            if minors_of(&self.machine.per_minor_sources().await?).last() > Some(&version.minor) {
+                let refresh =
+                    self.with_sources_for(self.installer.commands.refresh(), &folder, version.minor);
+                let unit = format!("liftlock-{}-refresh-{}", self.name().name(), version.minor);
+                self.machine.refresh(&unit, &refresh, lines).await?;
+            }
             argv = self.with_sources_for(argv, &folder, version.minor);
         }
         let unit = format!("liftlock-{}-download-{}", self.name().name(), version.bare());

@@ -35,6 +35,7 @@ const FENCE: &str = "/var/lib/liftlock/fence";
 pub(super) struct Leased {
     pub(super) twin: Twin,
     pub(super) node: &'static str,
+    pub(super) plan: &'static str,
     pub(super) steps: Vec<Step>,
     pub(super) captured: Captured,
     pub(super) lease: Arc<Lease>,
@@ -134,6 +135,7 @@ impl Leased {
         Self {
             twin: twin.clone(),
             node,
+            plan: "p-0123456789ab",
             steps: steps_of(role, TO),
             captured: Captured::new(),
             lease: Arc::new(Lease::new(FencingToken(7), Duration::MAX)),
@@ -151,7 +153,7 @@ impl Leased {
         Context {
             host: self.twin.host(self.node),
             node: self.node.parse().unwrap(),
-            plan: "p-0123456789ab".parse().unwrap(),
+            plan: self.plan.parse().unwrap(),
             step: step.name(),
             lease: Arc::clone(&self.lease),
             captured: Arc::new(self.captured.clone()),
@@ -414,7 +416,7 @@ impl Leased {
         let cx = PrepareContext {
             host: self.twin.host(self.node),
             node: self.node.parse().unwrap(),
-            plan: "p-0123456789ab".parse().unwrap(),
+            plan: self.plan.parse().unwrap(),
             step: step.name(),
             reporter: Arc::clone(&self.log) as Arc<dyn Reporter>,
         };

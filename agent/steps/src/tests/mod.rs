@@ -20,3 +20,4 @@ mod releases;
 mod run_hooks;
 mod shortcuts;
 mod sparing;
+mod undo;

@@ -15,6 +15,7 @@ use liftlock_trust::encryption::Recipient;
 use super::Proposal;
 use crate::plan::planning::is_sealed;
 use crate::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
+use crate::plan::undo;
 
 /// The advice if the coordinator has sent an inconsistent plan.
 const NOT_TRUSTED: &str = "Hint: Check that this machine and the coordinator run the same version of \
@@ -38,7 +39,11 @@ impl Proposal {
                     first.id, plan.id
                 ));
             }
-            if !(plan.from_version..=last.to_version).contains(&plan.to_version) {
+            let is_on_the_way = match plan.policy.undoes {
+                Some(from) => plan.to_version == last.to_version && undo::is_possible(from, plan.to_version),
+                None => (plan.from_version..=last.to_version).contains(&plan.to_version),
+            };
+            if !is_on_the_way {
                 return Some(format!(
                     "plan {} would install {}, but the upgrade goes from {} to {}. {NOT_TRUSTED}",
                     plan.id, plan.to_version, plan.from_version, last.to_version
@@ -83,6 +88,7 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
     let comes_after =
         |wanted: fn(&Step) -> bool| planned.steps.iter().take_while(|own| *own != step).any(wanted);
     let is_backed_up = || comes_after(|step| matches!(step, Step::BackUpNode { .. }));
+    let may_go_back = || policy.undoes.is_some() && is_backed_up();
     let is_target = |version| version == &plan.to_version;
     match step {
         Step::RefreshPackages {}
@@ -97,6 +103,7 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
         | Step::PullEtcdImage { version, .. }
         | Step::VerifyControlPlane { version }
         | Step::VerifyNode { version }
+        | Step::VerifyKubelet { version }
         | Step::RestartKubelet { version }
         | Step::ApplyAddons { version, .. } => is_target(version),
         Step::SwitchRepository { version }
@@ -107,6 +114,13 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
         | Step::KubeadmUpgradeNode { version, ignore_preflight_errors, .. } => {
             is_target(version) && is_backed_up() && *ignore_preflight_errors == policy.ignore_preflight_errors
         }
+        Step::KubeadmDowngrade { version, ignore_preflight_errors } => {
+            may_go_back() && is_target(version) && *ignore_preflight_errors == policy.ignore_preflight_errors
+        }
+        Step::DowngradeKubeProxy { version } | Step::DowngradeCoredns { version } => {
+            may_go_back() && is_target(version)
+        }
+        Step::DowngradeEtcd { .. } | Step::RestoreCriSocket {} => may_go_back(),
         Step::EtcdQuorumGate { allow_api_outage } => outage(allow_api_outage),
         Step::Drain {
             delete_unmanaged_pods,

@@ -172,6 +172,21 @@ pub fn upgraded_by(plan: &Plan) -> Option<EtcdRelease> {
     })
 }
 
+/// The release that etcd returns to if the upgrade from `to` to `from` is undone. `None` unless that
+/// upgrade has brought a minor version of etcd, and a member runs it.
+pub(super) fn downgrade_due(
+    cluster: &ControlPlaneReport,
+    from: KubernetesVersion,
+    to: KubernetesVersion,
+    catalogue: &Catalogue,
+) -> Option<EtcdRelease> {
+    let minor =
+        EtcdMinor::of(from).filter(|minor| to.minor < minor.comes_with && pinned(cluster).is_none())?;
+    let has_it =
+        |member: &EtcdMember| member.version.parse().is_ok_and(|release| minor.first.has_same_minor(release));
+    cluster.findings.etcd.as_ref().ok()?.members.iter().any(has_it).then(|| catalogue.etcd_before(minor))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

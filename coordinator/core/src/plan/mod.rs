@@ -29,5 +29,6 @@ pub mod selector;
 pub mod sequence;
 pub mod situation;
 mod strategy;
+pub mod undo;
 
 pub use gates::refusal;

@@ -40,7 +40,7 @@ use crate::plan::refusal::Refusal;
 use crate::plan::replace::replacement;
 use crate::plan::replace::surge;
 use crate::plan::situation::Situation;
-use crate::plan::strategy;
+use crate::plan::{strategy, undo};
 
 /// The plans that lead to a target, one for each stop.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,7 +83,10 @@ impl Path {
         let upgrades = |step: &Step| {
             matches!(
                 step,
-                Step::KubeadmUpgradeApply { .. } | Step::KubeadmUpgradeNode { .. } | Step::UpgradeEtcd { .. }
+                Step::KubeadmUpgradeApply { .. }
+                    | Step::KubeadmUpgradeNode { .. }
+                    | Step::UpgradeEtcd { .. }
+                    | Step::KubeadmDowngrade { .. }
             )
         };
         let nodes = self.plans().flat_map(|plan| &plan.nodes).filter(|node| node.role.is_control_plane());
@@ -128,6 +131,9 @@ pub fn make_path(
              Hint: Remove workers from the cluster for the time of the upgrade"
         );
         return Err(vec![Refusal::of(&gates::request::CLUSTER_SIZE, why)]);
+    }
+    if let Some(from) = policy.undoes {
+        return undo::path(report, from, target, policy, catalogue);
     }
     if let Some(replacement) = &policy.replacement {
         let plan = replacement::plan(report, target, replacement, policy);
@@ -197,6 +203,9 @@ pub fn make_stop(
     policy: &Policy,
     catalogue: &Catalogue,
 ) -> Result<Plan, Vec<Refusal>> {
+    if let Some(from) = policy.undoes {
+        return undo::path(report, from, version, policy, catalogue).map(|rest| rest.first);
+    }
     let all = catalogue.requires(version) && !strategy::replaces_workers(policy);
     let spared = if all { BTreeSet::new() } else { spared(report, after, policy) };
     plan_for(&Situation::new(report, version).sparing(&spared).with_catalogue(catalogue), policy)

@@ -57,9 +57,7 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
     };
 
     let mut refused = |gate: &Gate| gate.refusals(situation, policy, &mut causes);
-    let mut refusals = policy_rules(policy);
-    refusals.extend(pools::cluster_rules(situation, policy));
-    refusals.extend(blocked::refusals(situation, policy));
+    let mut refusals = policy_rules(situation, policy);
     refusals.extend(version_rules(cluster, situation));
     refusals.extend(hook_steps::refusals(situation, policy));
     // The gates advise how to prepare for the target version. That advice cannot help a downgrade.
@@ -96,12 +94,8 @@ pub(super) fn arranged(
     let nodes = in_order(situation, &arrangement).into_iter().filter(|(node, _)| situation.raises(node));
     let planned = nodes.map(|(node, role)| {
         let replacement = replacement(node).ok().filter(|_| policy.redeploy);
-        let on_blocked = blocked::on_blocked(policy, arrangement.on_blocked(node.name), node);
-        let mut steps = blocked::with_on_blocked(under_lease(role, target, policy, replacement), on_blocked);
-        if policy.skips_drain(node.name) {
-            steps.retain(|step| !matches!(step, Step::Drain { .. } | Step::RestoreSchedulability {}));
-        }
-        let steps = if gates::has_external_etcd(cluster) { without_etcd(steps) } else { steps };
+        let steps =
+            fitted(under_lease(role, target, policy, replacement), node, cluster, &arrangement, policy);
         let planned = planned_node(node.name, node.agent(), role, target, prepare(role, target), steps);
         PlannedNode { place: arrangement.place(node.name), ..planned }
     });
@@ -112,10 +106,26 @@ pub(super) fn arranged(
     seal(from_version, target, planned, policy, arrangement.pools)
 }
 
+/// Fits the steps to the node's own settings for drains, and to an external etcd.
+pub(super) fn fitted(
+    steps: Vec<Step>,
+    node: &Candidate<'_>,
+    cluster: &ControlPlaneReport,
+    arrangement: &Arrangement<'_>,
+    policy: &Policy,
+) -> Vec<Step> {
+    let on_blocked = blocked::on_blocked(policy, arrangement.on_blocked(node.name), node);
+    let mut steps = blocked::with_on_blocked(steps, on_blocked);
+    if policy.skips_drain(node.name) {
+        steps.retain(|step| !matches!(step, Step::Drain { .. } | Step::RestoreSchedulability {}));
+    }
+    if gates::has_external_etcd(cluster) { without_etcd(steps) } else { steps }
+}
+
 /// All nodes with their roles, in upgrade order. Control planes come first. Workers follow, grouped
 /// by pool. The first control plane gets the role `FirstControlPlane`, even if it is already
 /// upgraded.
-fn in_order<'s, 'a>(
+pub(super) fn in_order<'s, 'a>(
     situation: &'s Situation<'a>,
     arrangement: &Arrangement<'_>,
 ) -> Vec<(&'s Candidate<'a>, Role)> {
@@ -241,11 +251,14 @@ fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
     }
 }
 
-fn policy_rules(policy: &Policy) -> Vec<Refusal> {
+/// Refuses options that are invalid, or that do not fit the cluster.
+pub(super) fn policy_rules(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
     let mut refusals = shared_option_rules(policy);
     refusals.extend(refuse_unknown_gates(policy));
     refusals.extend(pools::policy_rules(policy));
     refusals.extend(strategy::policy_rules(policy));
+    refusals.extend(pools::cluster_rules(situation, policy));
+    refusals.extend(blocked::refusals(situation, policy));
     refusals
 }
 
@@ -297,7 +310,7 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
             &gates::DOWNGRADE,
             "{target} is older than {present}, the cluster's current version. Note: kubeadm does not \
              support downgrades. Hint: Use {present} or later. Hint: To undo a rollout that has not ended, \
-             run `liftlock rollback`"
+             run `liftlock rollback`. Hint: To undo the last upgrade after its end, run `liftlock undo`"
         ));
     } else if target.minor > present.minor + 1 {
         refusals.push(refusal!(

@@ -2,14 +2,16 @@
 
 use liftlock_proto::message;
 use liftlock_proto::plan::{Plan, PlannedNode, Role};
-use liftlock_proto::rehearsal::{ALL, API_SERVER, KUBELET, Target};
+use liftlock_proto::rehearsal::{ALL, API_SERVER, KUBELET, STORED_OBJECTS, Target};
 use liftlock_proto::v1::{RehearsalCheck, RehearsalVerdict, SettingChange, UpgradeRehearsal};
+use liftlock_proto::version::KubernetesVersion;
 
 use crate::lists::{listed, listed_if_any};
-use crate::plan::gates::request::REHEARSAL;
+use crate::plan::gates::request::{DATA_LOSS, REHEARSAL};
 use crate::plan::gates::{DRIFT, Gate, UNKNOWN_MINOR, unknown_minor_note};
 use crate::plan::minors::minors;
 use crate::plan::refusal::Refusal;
+use crate::plan::undo::Stage;
 
 /// Whether the node rehearses as part of its preparation.
 pub fn is_due(plan: &Plan, planned: &PlannedNode) -> bool {
@@ -30,9 +32,11 @@ pub fn opens_unknown_minor(plan: &Plan) -> Option<String> {
 pub fn refusals(plan: &Plan, planned: &PlannedNode, rehearsal: &UpgradeRehearsal) -> Vec<Refusal> {
     let (node, version) = (&planned.name, plan.to_version);
     let mut found: Vec<(&Gate, String)> = Vec::new();
+    let is_undo = plan.policy.undoes.is_some();
+    found.extend(data_loss(version, rehearsal).filter(|_| is_undo).map(|why| (&DATA_LOSS, why)));
     for check in &rehearsal.checks {
         let RehearsalCheck { subject, text, setting, file, changes, .. } = check;
-        if check.verdict() == RehearsalVerdict::Refused {
+        if check.verdict() == RehearsalVerdict::Refused && !(is_undo && subject == STORED_OBJECTS) {
             let hint = if setting.is_empty() {
                 String::new()
             } else {
@@ -55,6 +59,17 @@ pub fn refusals(plan: &Plan, planned: &PlannedNode, rehearsal: &UpgradeRehearsal
             .iter()
             .any(|check| check.subject == *subject && check.verdict() == RehearsalVerdict::Passed)
     };
+    let must_read = version.minor < plan.from_version.minor
+        && planned.role == Role::FirstControlPlane
+        && Stage::of(plan) != Some(Stage::Etcd);
+    if must_read && found.is_empty() && !has_passed(&STORED_OBJECTS) {
+        let why = message::joined(&gaps(rehearsal));
+        found.push((
+            &DATA_LOSS,
+            format!("it is unknown whether {version} can read today's data. Cause: {why}"),
+        ));
+    }
+    let again = if is_undo { "run `liftlock undo`" } else { "start a new upgrade" };
     let needed = if planned.role.is_control_plane() { &[KUBELET, API_SERVER][..] } else { &[KUBELET] };
     let missing = listed_if_any(needed.iter().filter(|subject| !has_passed(subject)));
     if let Some(missing) = missing.filter(|_| found.is_empty() && opens_unknown_minor(plan).is_some()) {
@@ -65,13 +80,23 @@ pub fn refusals(plan: &Plan, planned: &PlannedNode, rehearsal: &UpgradeRehearsal
     }
     found.retain(|(gate, _)| !plan.policy.accepts(gate.name));
     let refusal = |(gate, text): (&Gate, String)| {
-        Refusal::of(
-            gate,
-            format!("{text}. Hint: To continue anyway, start a new upgrade with --accept {}", gate.name),
-        )
-        .acceptable_if(true)
+        Refusal::of(gate, format!("{text}. Hint: To continue anyway, {again} with --accept {}", gate.name))
+            .acceptable_if(true)
     };
     found.into_iter().map(refusal).collect()
+}
+
+/// What the API server of the earlier `version` has failed to read in this rehearsal, if anything.
+pub fn data_loss(version: KubernetesVersion, rehearsal: &UpgradeRehearsal) -> Option<String> {
+    let check = rehearsal
+        .checks
+        .iter()
+        .find(|check| check.subject == STORED_OBJECTS && check.verdict() == RehearsalVerdict::Refused)?;
+    Some(format!(
+        "{version} cannot keep all of today's data. Cause: {}. Hint: Delete these objects, or remove these \
+         fields",
+        check.text
+    ))
 }
 
 /// One message for each check that was not rehearsed.

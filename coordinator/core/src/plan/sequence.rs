@@ -30,10 +30,12 @@ pub fn prepare(role: Role, version: KubernetesVersion) -> Vec<Step> {
 /// The switch is needed only if each minor release has its own repository. If no step installs a
 /// package, nothing is added.
 ///
-/// The new step comes right before `install-kubeadm`, the first step that needs the new repository
-/// to install a package.
+/// The new step comes right before the first step that installs a package.
 pub fn with_switched_repository(mut steps: Vec<Step>, version: KubernetesVersion) -> Vec<Step> {
-    if let Some(first) = steps.iter().position(|step| matches!(step, Step::InstallKubeadm { .. })) {
+    if let Some(first) = steps
+        .iter()
+        .position(|step| matches!(step, Step::InstallKubeadm { .. } | Step::InstallKubelet { .. }))
+    {
         steps.insert(first, Step::SwitchRepository { version });
     }
     steps
@@ -73,13 +75,7 @@ pub fn under_lease(
     replacement: Option<&[String]>,
 ) -> Vec<Step> {
     let ignore_preflight_errors = policy.ignore_preflight_errors.clone();
-    let mut steps = Vec::new();
-    if role.is_control_plane() {
-        steps.push(Step::EtcdQuorumGate { allow_api_outage: policy.accepts(API_OUTAGE) });
-        steps.push(Step::EtcdSnapshot {});
-    }
-    steps.push(Step::BackUpNode { role });
-    steps.push(Step::SealProtectedPaths {});
+    let mut steps = back_up(role, policy);
     steps.push(Step::InstallKubeadm { version });
     steps.push(match role {
         Role::FirstControlPlane => Step::KubeadmUpgradeApply { version, ignore_preflight_errors },
@@ -105,7 +101,18 @@ pub fn under_lease(
     steps
 }
 
-fn drain(policy: &Policy) -> Step {
+/// The steps before the first change of a node that stays in the cluster.
+pub(super) fn back_up(role: Role, policy: &Policy) -> Vec<Step> {
+    let mut steps = Vec::new();
+    if role.is_control_plane() {
+        steps.push(Step::EtcdQuorumGate { allow_api_outage: policy.accepts(API_OUTAGE) });
+        steps.push(Step::EtcdSnapshot {});
+    }
+    steps.extend([Step::BackUpNode { role }, Step::SealProtectedPaths {}]);
+    steps
+}
+
+pub(super) fn drain(policy: &Policy) -> Step {
     Step::Drain {
         timeout_seconds: policy.drain_timeout_seconds,
         delete_unmanaged_pods: policy.delete_unmanaged_pods,
@@ -129,15 +136,13 @@ pub fn upgrade_etcd(
     release: EtcdRelease,
     policy: &Policy,
 ) -> Vec<Step> {
-    vec![
-        Step::EtcdQuorumGate { allow_api_outage: policy.accepts(API_OUTAGE) },
-        Step::EtcdSnapshot {},
-        Step::BackUpNode { role },
-        Step::SealProtectedPaths {},
+    let mut steps = back_up(role, policy);
+    steps.extend([
         Step::UpgradeEtcd { version, release },
         Step::VerifyControlPlane { version },
         Step::VerifyProtectedPaths {},
-    ]
+    ]);
+    steps
 }
 
 /// The steps that prepare a machine before it gets the lease to join the cluster. They pull no

@@ -17,6 +17,8 @@ pub struct Situation<'a> {
     nodes: Vec<Candidate<'a>>,
     catalogue: &'a Catalogue,
     ahead: bool,
+    /// Whether the plan also changes nodes that run the target version.
+    changes_all: bool,
 }
 
 /// A node that can be upgraded.
@@ -40,7 +42,7 @@ impl<'a> Situation<'a> {
             Candidate { name, spared, excused: false, node }
         });
         let nodes = nodes.collect();
-        Self { report, target, nodes, catalogue: &OPEN, ahead: false }
+        Self { report, target, nodes, catalogue: &OPEN, ahead: false, changes_all: false }
     }
 
     /// Marks the nodes in `spared` as nodes that keep their current version.
@@ -50,6 +52,12 @@ impl<'a> Situation<'a> {
             node.spared = node.raised_by_hand() || spared.contains(node.name);
         }
         self
+    }
+
+    /// Like [`Self::sparing`], but the plan changes every other node, whichever version it runs.
+    #[must_use]
+    pub fn changing_all_but(self, spared: &BTreeSet<NodeName>) -> Self {
+        Self { changes_all: true, ..self.sparing(spared) }
     }
 
     /// Makes the gates ignore the state of these nodes, because the rollout itself may have made
@@ -121,7 +129,7 @@ impl<'a> Situation<'a> {
 
     /// Whether this node is to be upgraded.
     pub fn raises(&self, node: &Candidate<'_>) -> bool {
-        !node.spared && !node.runs(self.target)
+        !node.spared && (self.changes_all || !node.runs(self.target))
     }
 
     /// Whether the coordinator runs on this node.

@@ -63,12 +63,16 @@ impl Rollout {
                 UnfinishedWork::Emptied => format!("{were} being drained"),
                 UnfinishedWork::NotDrained => format!("could not be drained and {were} not rolled back yet"),
                 UnfinishedWork::GoingBack => format!("{were} not completely rolled back"),
-                UnfinishedWork::PartlyUpgraded => format!("{were} only partly upgraded"),
+                UnfinishedWork::PartlyUpgraded => {
+                    format!("{were} only partly {}", self.plan.policy.done_as())
+                }
             };
             let has_control_plane = nodes.iter().any(|planned| planned.role.is_control_plane());
             let drift = ". If the gate `drift` reports the half-upgraded manifests, add `--accept drift`";
             let goes_on = if half == UnfinishedWork::Emptied {
                 String::new()
+            } else if self.plan.policy.undoes.is_some() {
+                ". Hint: To finish the undo, run `liftlock undo`".to_owned()
             } else {
                 format!(
                     " and may already run some components of {target}. Hint: To finish the upgrade, run \

@@ -17,6 +17,7 @@ use liftlock_proto::name::NodeName;
 
 use super::Kind;
 use crate::plan::membership::Membership;
+use crate::plan::undo::Stage;
 use crate::rollout::path_progress::Stop;
 use crate::rollout::{NodeState, Phase, Rollout};
 
@@ -71,7 +72,7 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
         return still_to_go(rollout, membership);
     }
     // An upgrade of etcd alone moves no pods, so no node needs the taint.
-    if rollout.plan.upgrades_etcd() {
+    if rollout.plan.upgrades_etcd() || Stage::of(&rollout.plan) > Some(Stage::Kubelets) {
         return BTreeSet::new();
     }
     let has_ended = matches!(

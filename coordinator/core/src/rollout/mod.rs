@@ -36,6 +36,7 @@ mod state;
 mod storage;
 pub mod stuck;
 mod transition;
+pub mod undo_offer;
 mod waiting_nodes;
 pub mod window;
 

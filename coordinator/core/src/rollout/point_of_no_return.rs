@@ -55,7 +55,8 @@ pub enum Cause {
 
 /// Finds the step at which a rollback of the whole cluster becomes impossible.
 pub fn point_of_no_return(plan: &Plan) -> PointOfNoReturn {
-    let changes_minor = plan.from_version.minor != plan.to_version.minor;
+    // The newer version reads all that the earlier one writes, so an undo has no such point.
+    let changes_minor = plan.from_version.minor < plan.to_version.minor;
     let (cause, ends_it): (Cause, fn(&Step) -> bool) = if Membership::of(plan).is_some() {
         (Cause::Membership, is_final)
     } else if !changes_minor {
@@ -100,7 +101,7 @@ pub fn cluster_rollback_refusal(plan: &Plan) -> Option<String> {
 pub fn changes_etcd_minor(plan: &Plan) -> bool {
     let etcd = |version: KubernetesVersion| minors().of(version.minor).and_then(Minor::etcd_minor);
     let (from, to) = (etcd(plan.from_version), etcd(plan.to_version));
-    let differs = plan.from_version.minor != plan.to_version.minor && (from.is_none() || from != to);
+    let differs = plan.from_version.minor < plan.to_version.minor && (from.is_none() || from != to);
     differs && !is_for_external_etcd(plan)
 }
 

@@ -46,7 +46,8 @@ impl Rollout {
                 };
                 return refused(format!(
                     "the rollout to {to} is complete, and only an active rollout can be rolled back. \
-                     Note: The nodes stay at {to}{earlier_data}"
+                     Note: The nodes stay at {to}. Hint: `liftlock undo` undoes an upgrade that has \
+                     ended{earlier_data}"
                 ));
             }
             Phase::Aborted => {

@@ -220,7 +220,7 @@ impl Upgrade {
 
     /// Renders additional notes about the upgrade, each with a label.
     fn notes(&self) -> Markup {
-        let RolloutView { reason, document, plans, taint, onward, left_behind, warnings, .. } = &self.rollout;
+        let RolloutView { reason, document, plans, taint, left_behind, warnings, .. } = &self.rollout;
         let standstill = self.rollout.standstill(self.now);
         // Do not show the reason again if it already appears in the headline or in a node's failure
         // message.
@@ -228,8 +228,7 @@ impl Upgrade {
             standstill.as_ref().is_some_and(|standstill| standstill.why.starts_with(reason))
                 || self.rollout.phase == RolloutPhase::Halted && !self.rollout.is_raised()
         };
-        let stops: Vec<&str> =
-            onward.iter().map(|stop| stop.membership.as_ref().unwrap_or(&stop.to_version).as_str()).collect();
+        let stops = self.rollout.next_stops();
         let gone = self.rollout.nodes.iter().filter(|node| node.phase == NodePhase::Gone);
         let gone: Vec<&str> = gone.map(|node| node.name.as_str()).collect();
         let some = |text: String| Some(text).filter(|text| !text.is_empty());

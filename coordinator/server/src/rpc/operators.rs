@@ -516,8 +516,11 @@ impl OperatorService for Operators {
             let start = move |keeper: &Keeper| keeper.start_agent_upgrade(&node, &version, &operator);
             with_keeper(&self.keeper, start).await?;
         }
-        let limit =
-            if matches!(asked.kind, Some(Kind::RehearseUpgrade(_))) { REHEARSAL_LIMIT } else { ANSWER_LIMIT };
+        let limit = if matches!(asked.kind, Some(Kind::RehearseUpgrade(_) | Kind::RehearseRollback(_))) {
+            REHEARSAL_LIMIT
+        } else {
+            ANSWER_LIMIT
+        };
         let answered = self.keeper.ask(&node, asked, limit).await;
         let reply = answered.map_err(|error| status(&error))?;
         let done = reply.clone();
@@ -607,6 +610,7 @@ fn starts_work(asked: &Kind) -> bool {
         | Kind::CompareProtectedPaths(_)
         | Kind::RehearseSnapshot(_)
         | Kind::RehearseUpgrade(_)
+        | Kind::RehearseRollback(_)
         | Kind::StartNewPods(_)
         | Kind::Invite(_)
         | Kind::UpgradeAgent(_) => true,

@@ -55,6 +55,7 @@ fn questions() -> Vec<v1::Asked> {
         Asked::PruneBackups(v1::PruneBackups { dry_run: true, ..Default::default() }),
         Asked::RehearseSnapshot(v1::RehearseSnapshot::default()),
         Asked::RehearseUpgrade(v1::RehearseUpgrade::default()),
+        Asked::RehearseRollback(v1::RehearseRollback::default()),
         Asked::DescribeEtcd(v1::DescribeEtcd::default()),
         Asked::ShowProtectedPaths(v1::ShowProtectedPaths::default()),
         Asked::CompareProtectedPaths(v1::CompareProtectedPaths::default()),

@@ -41,6 +41,7 @@ mod screen;
 mod security;
 mod sparing;
 mod surge;
+mod undo;
 mod upgrade;
 mod upgrade_agents;
 mod workers;

@@ -20,7 +20,7 @@ const SOURCES: &str = "/etc/apt/sources.list.d/kubernetes.list";
 
 /// Gives every node a package repository that offers only one minor version, like the repositories
 /// of pkgs.k8s.io.
-fn split(fleet: &Fleet, minor: u16) {
+pub(crate) fn split(fleet: &Fleet, minor: u16) {
     for machine in fleet.cluster.machines() {
         let path = machine.tree.at(SOURCES);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -34,7 +34,7 @@ fn sources(minor: u16) -> String {
 
 /// Checks apt's sources on every node: they must name the repository of this minor version, and be
 /// otherwise unchanged.
-fn leads_to(fleet: &Fleet, minor: u16) {
+pub(crate) fn leads_to(fleet: &Fleet, minor: u16) {
     for machine in fleet.cluster.machines() {
         let found = fs::read_to_string(machine.tree.at(SOURCES)).unwrap();
         assert_eq!(found, sources(minor), "{}", machine.facts.name);

@@ -211,7 +211,9 @@ impl Run<'_> {
              cluster",
             release.kubelet_config_map()
         ));
-        self.configure_kubelet(release);
+        if !self.names("--skip-phases", "kubelet-config") {
+            self.configure_kubelet(release);
+        }
         self.say(
             "[bootstrap-token] configured RBAC rules to allow Node Bootstrap tokens to get nodes\n\
              [bootstrap-token] configured RBAC rules to allow Node Bootstrap tokens to post CSRs in order for nodes to get \
@@ -306,7 +308,8 @@ impl Run<'_> {
     /// moves the old manifest away, moves the new one in, and waits until the new pod runs.
     fn static_pods(&mut self, release: Release) -> Result<(), String> {
         let time = &self.state.time;
-        let own_etcd = setting(&self.state.configuration, "dataDir").is_some();
+        let own_etcd =
+            setting(&self.state.configuration, "dataDir").is_some() && !self.names("--etcd-upgrade", "false");
         self.actions.extend(STATIC_PODS.into_iter().skip(1).map(Action::ReadHash));
         let new = temporary("upgraded-manifests", time);
         let backup = temporary("backup-manifests", time);
@@ -346,12 +349,14 @@ impl Run<'_> {
             ));
             return Ok(());
         }
-        for certificate in certificates(component) {
-            self.say(&format!("[upgrade/staticpods] Renewing {certificate} certificate"));
+        if !self.names("--certificate-renewal", "false") {
+            for certificate in certificates(component) {
+                self.say(&format!("[upgrade/staticpods] Renewing {certificate} certificate"));
+            }
+            self.actions.push(Action::IssueCertificates(component));
         }
         let [new, kept] = [new, backup].map(|folder| folder.join(format!("{component}.yaml")));
         self.actions.extend([
-            Action::IssueCertificates(component),
             Action::WriteFile(new.clone(), manifest),
             Action::MoveManifest(live.clone(), kept.clone()),
             Action::MoveManifest(new, live.clone()),

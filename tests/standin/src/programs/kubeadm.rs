@@ -28,7 +28,9 @@ const CERTS: &str = "/api/v1/namespaces/kube-system/secrets/kubeadm-certs";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 const API_SERVERS: &str = "/api/v1/namespaces/kube-system/pods?labelSelector=component%3Dkube-apiserver";
 
-const FLAGS: [&str; 16] = [
+const FLAGS: [&str; 18] = [
+    "--etcd-upgrade",
+    "--certificate-renewal",
     "--rootfs",
     "--print-manifest",
     "--image-repository",

@@ -295,6 +295,21 @@ pub fn all() -> impl Iterator<Item = &'static Gate> {
     GATES.into_iter().chain([LAST])
 }
 
+/// The gates for a plan that installs no newer version. The others ask whether the cluster is fit
+/// for the target, or whether the target is on offer, and agents list only later minors.
+pub(super) fn without_upgrade() -> impl Iterator<Item = &'static Gate> {
+    let of_upgrades = [
+        &OFF_CATALOGUE,
+        &VERSION_NOT_OFFERED,
+        &kubelets::SKEW,
+        &kubelets::KUBEADM_SKEW,
+        &ETCD_VERSION,
+        &admission::JOB,
+        &UNKNOWN_MINOR,
+    ];
+    all().filter(move |gate| of_upgrades.iter().all(|other| other.name != gate.name))
+}
+
 /// Every gate that can refuse a plan or delay a node. The reference lists exactly these.
 pub fn listed() -> impl Iterator<Item = &'static Gate> {
     all().chain(request::ALL.iter().copied()).chain(request::OF_ROLLOUTS)

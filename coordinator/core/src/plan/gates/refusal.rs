@@ -42,7 +42,7 @@ impl Refusal {
         Self { rule, message: message.into(), acceptable: false, deferred: false, origin: FromGate }
     }
 
-    pub(in crate::plan) fn acceptable_if(self, acceptable: bool) -> Self {
+    pub(crate) fn acceptable_if(self, acceptable: bool) -> Self {
         Self { acceptable, ..self }
     }
 

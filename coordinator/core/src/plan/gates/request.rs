@@ -75,6 +75,14 @@ gates! {
         "the API server accepts the add-on manifests of the first stop";
     REHEARSAL = "rehearsal", Always,
         "the target's programs accept the settings and the data in a rehearsal. Accepting it skips the rehearsal";
+    UNDO = "undo", Never,
+        "an undo is for the last upgrade, and changes the nodes in place";
+    UNDO_EXPIRED = "undo-expired", Always,
+        "the time in which the last upgrade can be undone has not ended";
+    DATA_LOSS = "data-loss", Always,
+        "before an undo, the earlier API server reads every object and field in a copy of the data";
+    AGENT_TOO_OLD = "agent-too-old", Never,
+        "the agents know every step of the plan";
     REDEPLOY_NOT_CONFIGURED = "redeploy-not-configured", Never,
         "every node is configured for `--redeploy`";
     REDEPLOY_REFUSED = "redeploy-refused", Never,

@@ -1,0 +1,113 @@
+//! Tests the steps of an undo, from 1.34 back to 1.33. That undo has all of them.
+
+use liftlock_model::sequence::UndoSequence;
+use liftlock_model::{Shape, Twin};
+use liftlock_proto::etcd_release::EtcdRelease;
+use liftlock_proto::plan::{Policy, Role};
+use liftlock_proto::version::KubernetesVersion;
+use liftlock_testing::sample::Sample;
+
+use super::every_step::{continue_after_faults, run_twice, run_without_lease, sample, undo_after_faults};
+use super::harness::{Leased, steps_of};
+
+const OLD: KubernetesVersion = KubernetesVersion::new(1, 33, 4);
+const NEW: KubernetesVersion = KubernetesVersion::new(1, 34, 3);
+const NODES: [(&str, Role); 5] = [
+    ("cp1", Role::FirstControlPlane),
+    ("cp2", Role::ControlPlane),
+    ("cp3", Role::ControlPlane),
+    ("w1", Role::Worker),
+    ("w2", Role::Worker),
+];
+
+/// Upgrades a cluster and undoes this. Returns it, and each lease of the undo as it was at its start.
+fn undone() -> (Twin, Vec<(String, Leased)>) {
+    let twin = Twin::new(Shape { control_planes: 3, workers: 2, version: OLD, offered: NEW });
+    for (node, role) in NODES {
+        Leased { steps: steps_of(role, NEW), ..Leased::new(&twin, node, role) }.carry_all();
+    }
+    let sequence = UndoSequence { from: NEW, to: OLD, policy: &Policy::default() };
+    let mut starts = Vec::new();
+    let mut carry = |stage: &str, plan, (node, role), steps| {
+        let mut leased = Leased { plan, steps, ..Leased::new(&twin, node, role) };
+        starts.push((format!("{stage} of {node}"), leased.fork()));
+        leased.carry_all();
+    };
+    for node in NODES.into_iter().rev() {
+        carry("kubelet", "p-000000000001", node, sequence.kubelet(node.1, true));
+    }
+    for (position, node) in NODES.into_iter().take(3).enumerate() {
+        carry("control plane", "p-000000000002", node, sequence.control_plane(node.1, position, 3));
+    }
+    for node in NODES.into_iter().take(3) {
+        carry("etcd", "p-000000000003", node, sequence.etcd(node.1, EtcdRelease::new(3, 5, 32)));
+    }
+    starts.retain(|(_, leased)| !["cp2", "w2"].contains(&leased.node));
+    (twin, starts)
+}
+
+#[test]
+fn undo_takes_every_program_back_and_the_api_server_after_its_clients() {
+    let (twin, _) = undone();
+    let world = twin.world();
+    assert_eq!(world.cluster.version, OLD);
+    for (name, node) in &world.cluster.nodes {
+        let machine = world.machine(name).unwrap();
+        assert!(node.kubelet_version == OLD && !node.unschedulable && node.cri_socket.is_some(), "{node:?}");
+        assert!(
+            machine.packages.values().all(|package| package.held && package.version.starts_with("1.33.4"))
+        );
+        for (name, container) in &machine.containers {
+            assert!(
+                container.image.ends_with(if name == "etcd" { ":3.5.32-0" } else { ":v1.33.4" }),
+                "{}",
+                container.image
+            );
+        }
+    }
+    let changes: Vec<&str> = world.changes("cp1").collect();
+    let order =
+        ["replace DaemonSet", "manifests/kube-scheduler.yaml", "upgrade apply v1.33.4", "etcd's downgrade"];
+    let mut rest = changes.iter();
+    assert!(order.iter().all(|part| rest.any(|change| change.contains(part))), "{changes:#?}");
+}
+
+#[test]
+fn undo_completes_after_a_fault_at_any_point() {
+    for (kind, leased) in undone().1 {
+        assert!(continue_after_faults(&kind, &leased, sample()) > sample().share_of(50), "{kind}");
+    }
+}
+
+#[test]
+fn downgrade_of_etcd_completes_after_a_fault_at_each_of_its_points() {
+    for (kind, mut leased) in undone().1.into_iter().filter(|(kind, _)| kind.starts_with("etcd")) {
+        leased.carry_until("downgrade-etcd");
+        leased.steps.drain(..leased.position("downgrade-etcd"));
+        assert!(continue_after_faults(&kind, &leased, Sample::one_in(1)) >= 12, "{kind}");
+    }
+}
+
+#[test]
+fn interrupted_undo_can_be_rolled_back() {
+    for (kind, leased) in undone().1 {
+        // No rollback removes the annotation with the socket, so the Node has it from the start.
+        if let Some(step) = leased.steps.iter().find(|step| step.name() == "restore-cri-socket").cloned() {
+            let mut ahead = leased.fork();
+            ahead.carry_until(step.name());
+            ahead.carry(&step);
+            let socket = ahead.twin.world().cluster.nodes[leased.node].cri_socket.clone();
+
+            leased.twin.world().cluster.nodes.get_mut(leased.node).unwrap().cri_socket = socket;
+        }
+        undo_after_faults(&kind, &leased);
+    }
+}
+
+#[test]
+fn steps_of_an_undo_can_run_twice_and_need_their_lease() {
+    for (kind, leased) in undone().1 {
+        run_twice(&kind, leased.fork());
+        run_without_lease(&kind, &leased);
+    }
+}

@@ -1,0 +1,65 @@
+use super::*;
+use crate::fixtures::{cluster_at, order, rules, version};
+use crate::plan::catalogue::OPEN;
+use crate::plan::path::{make_path, make_stop};
+
+fn upgraded_to(minor: u16) -> (ClusterReport, Policy) {
+    let mut report = cluster_at(minor);
+    for node in ["cp1", "cp2", "cp3", "w1", "w2"] {
+        report.agent_mut(node).findings.downgrades = true;
+    }
+    (report, Policy { undoes: Some(version(minor)), ..Policy::default() })
+}
+
+fn stops(path: &Path) -> Vec<(Stage, String)> {
+    path.plans().map(|plan| (Stage::of(plan).unwrap(), order(plan).join(" "))).collect()
+}
+
+#[test]
+fn all_kubelets_go_back_before_the_first_api_server_and_etcd_comes_last() {
+    let (mut report, policy) = upgraded_to(34);
+    report.run_etcd("3.6.5");
+    let path = make_path(&report, version(33), &policy, &OPEN).unwrap();
+    let expected =
+        Stage::ALL.into_iter().zip(["w1 w2 cp1 cp2 cp3", "cp1 cp2 cp3", "cp1 cp2 cp3"].map(str::to_owned));
+    assert_eq!(stops(&path), expected.collect::<Vec<_>>());
+    let names = path.onward[0].nodes.iter().flat_map(|node| &node.steps).map(Step::name);
+    let downgrades: Vec<_> = names.filter(|name| name.contains("downgrade")).collect();
+    assert_eq!(
+        downgrades,
+        [&["downgrade-kube-proxy"][..], &["kubeadm-downgrade"; 3], &["downgrade-coredns"]].concat()
+    );
+
+    for node in ["cp1", "cp2", "cp3", "w1", "w2"] {
+        report.object_mut(node).kubelet_version = Some(version(33));
+    }
+    assert_eq!(make_stop(&report, version(33), None, &policy, &OPEN).unwrap(), path.onward[0]);
+    report.run(&["cp1", "cp2", "cp3"], version(33));
+    report.report_mut().kubeadm_config_version = version(33);
+    assert_eq!(make_stop(&report, version(33), None, &policy, &OPEN).unwrap(), path.onward[1]);
+    report.run_etcd("3.5.32");
+    assert_eq!(rules(&make_path(&report, version(33), &policy, &OPEN).unwrap_err()), ["nothing-to-do"]);
+}
+
+#[test]
+fn worker_that_an_aborted_upgrade_gave_only_kubeadm_is_not_drained() {
+    let (mut report, policy) = upgraded_to(33);
+    for worker in ["w1", "w2"] {
+        report.object_mut(worker).kubelet_version = Some(version(32));
+    }
+    report.agent_mut("w1").findings.installed_kubeadm = Some(version(33));
+    let path = make_path(&report, version(32), &policy, &OPEN).unwrap();
+    assert_eq!(order(&path.first), ["w1", "cp1", "cp2", "cp3"]);
+    assert!(path.first.nodes[0].steps.iter().all(|step| step.name() != "drain"));
+}
+
+#[test]
+fn undo_refuses_two_minors_new_systems_and_old_agents() {
+    let (mut report, policy) = upgraded_to(33);
+    let refused =
+        |report: &_, minor, policy: &_| rules(&make_path(report, version(minor), policy, &OPEN).unwrap_err());
+    assert_eq!(refused(&report, 31, &policy), ["undo"]);
+    assert_eq!(refused(&report, 32, &Policy { redeploy: true, ..policy.clone() }), ["undo"]);
+    report.agent_mut("w2").findings.downgrades = false;
+    assert_eq!(refused(&report, 32, &policy), ["agent-too-old"]);
+}

@@ -1,0 +1,46 @@
+# shellcheck shell=bash
+# What the scenarios of `liftlock undo` share.
+
+# with_consent VERB ARGUMENT...: runs a verb that starts a rollout, with what this cluster must accept
+with_consent() {
+  local name policy=()
+  for name in $(gates_to_accept); do policy+=(--accept "$name"); done
+  for name in $(passed_over "$TO"); do policy+=(--ignore-preflight-errors "$name"); done
+  liftlock "$@" --yes "${policy[@]}"
+}
+
+# day_after: writes objects, renews a certificate, and edits settings
+day_after() {
+  kubectl_ create namespace later
+  jq --null-input '{apiVersion: "v1", kind: "List", items: [range(50) as $n | ("ConfigMap", "Secret")
+    | {apiVersion: "v1", kind: ., metadata: {name: "n\($n)", namespace: "later"}, data: {n: ($n | @base64)}}]}' |
+    kubectl_ create --filename -
+  on cp1 kubeadm certs renew front-proxy-client
+  on w1 sh -c 'echo "maxPods: 99" >> /var/lib/kubelet/config.yaml'
+  on cp1 sh -c 'cd /etc/kubernetes && sed "/- kube-scheduler$/a\    - --kube-api-burst=99" manifests/kube-scheduler.yaml > tmp/edited &&
+    mv tmp/edited manifests/kube-scheduler.yaml'
+  within 90 "the edited scheduler" on cp1 pgrep --full -- --kube-api-burst=99
+  written_since > "$LOGS/day-after.txt"
+  (($(wc --lines < "$LOGS/day-after.txt") >= 103)) || die "not everything was written"
+}
+
+written_since() {
+  kubectl_ --namespace later get configmaps,secrets -o json | jq --compact-output '.items[] | [.metadata.uid, .data]'
+  on cp1 sha256sum "$CERTIFICATES/front-proxy-client.crt"
+  on w1 grep maxPods /var/lib/kubelet/config.yaml
+  on cp1 grep --only-matching -- '--kube-api-burst=.*' /etc/kubernetes/manifests/kube-scheduler.yaml
+}
+
+# is_undone: dies unless the cluster runs $FROM, with everything that `day_after` has written
+is_undone() {
+  local node own dns
+  check_raised "$FROM" || die "the cluster is not back at $FROM"
+  written_since | diff "$LOGS/day-after.txt" - || die "the undo has lost something"
+  dns=$("$(programs "$FROM")/kubeadm" config images list --kubernetes-version "$FROM" | grep coredns)
+  [[ $(coredns_pods) == *"\"$dns\""* ]] || die "CoreDNS does not run $dns"
+  own=$(etcd_of "$FROM")
+  for node in $(control_planes); do
+    etcdctl_ "$node" endpoint status -w json | holds '"v" + .[0].Status.version | startswith($minor)' --arg minor "${own%.*}." ||
+      die "etcd on $node does not have the minor version of $own"
+  done
+}

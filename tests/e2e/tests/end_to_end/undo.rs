@@ -1,0 +1,56 @@
+//! `liftlock undo`. Stand-in nodes have no sandbox, so only real clusters test its rehearsal.
+
+use liftlock_proto::v1::RolloutPhase;
+
+use crate::package_sources::{leads_to, split};
+use crate::rollback::is_back_at;
+use crate::{
+    APPLY, FROM, Printed, TO, ends, fails, fails_at_the_drain_of, run, run_json, small_fleet, status,
+};
+
+const UNDO: [&str; 4] = ["undo", "--yes", "--accept", "api-outage,data-loss"];
+
+#[tokio::test]
+async fn finished_upgrade_is_undone_and_then_carried_out_again() {
+    let fleet = small_fleet().await;
+    split(&fleet, 30);
+    fails(&fleet, 3, &UNDO).await.must_contain(&["has not upgraded this cluster"]);
+    run(&fleet, &APPLY[..5]).await;
+    let first = run_json(&fleet, &["status"]).await;
+    status(&fleet).await.must_contain(&["`liftlock undo` can return to v1.30.4 until"]);
+    fails(&fleet, 2, &["undo", "--accept", "api-outage"]).await.must_contain(&["--yes"]);
+    fails(&fleet, 3, &["undo", "--yes", "--accept", "api-outage"])
+        .await
+        .must_contain(&["data-loss", "unknown whether v1.30.4"]);
+
+    run(&fleet, &UNDO)
+        .await
+        .must_contain(&["Stop 1 of 2: the kubelets", "undone: the cluster runs v1.30.4 again"]);
+    is_back_at(&fleet, FROM);
+    leads_to(&fleet, 30);
+    fails(&fleet, 3, &UNDO).await.must_contain(&["undone already"]);
+
+    run(&fleet, &APPLY[..5]).await;
+    is_back_at(&fleet, TO);
+    assert_ne!(run_json(&fleet, &["status"]).await["plan"], first["plan"], "the old backups must not count");
+}
+
+#[tokio::test]
+async fn aborted_upgrade_is_undone_without_the_drain_that_had_stopped_it() {
+    let fleet = small_fleet().await;
+    fails_at_the_drain_of(&fleet, "w1").await;
+    fails(&fleet, 3, &UNDO).await.must_contain(&["a rollout is active"]);
+    run(&fleet, &["abort"]).await;
+    ends(&fleet, RolloutPhase::Aborted).await;
+    run(&fleet, &UNDO).await;
+    is_back_at(&fleet, FROM);
+}
+
+#[tokio::test]
+async fn undo_after_its_time_needs_consent() {
+    let fleet = small_fleet().await;
+    run(&fleet, &[&APPLY[..5], &["--undo-days", "0"]].concat()).await;
+    assert!(!status(&fleet).await.contains("liftlock undo"));
+    fails(&fleet, 3, &UNDO).await.must_contain(&["undo-expired"]);
+    run(&fleet, &["undo", "--dry-run", "--accept", "api-outage,data-loss,undo-expired"]).await;
+}
