@@ -395,6 +395,8 @@ spec:
                       - removed-api-in-manifest
                       - chart-kube-version
                       - rehearsal
+                      - undo-expired
+                      - data-loss
                       - workloads-worse
                       - kured-lock
                       type: string
@@ -477,6 +479,14 @@ spec:
                       set in the section `redeploy` of the node's /etc/liftlock/agent.toml. Protected
                       paths are kept; `liftlock protect show` lists them.
                     type: boolean
+                  undoDays:
+                    description: |-
+                      For how many days after its end `liftlock undo` can undo this upgrade. Without
+                      this option, the time is seven days.
+                    maximum: 4294967295
+                    minimum: 0
+                    nullable: true
+                    type: integer
                   waitForJobs:
                     description: |-
                       Let the pods of Jobs finish before they are evicted, if they have these labels,

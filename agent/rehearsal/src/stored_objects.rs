@@ -128,10 +128,12 @@ async fn compare(
     Ok(read)
 }
 
-/// Whether only the API server itself has written the object, as it does for each Service's address.
+/// Whether only the API server itself has written the object's `spec`, as it does for each Service's
+/// address. Controllers add a status and finalizers to such objects.
 fn is_bookkeeping(object: &Value) -> bool {
-    let writers = items(&object["metadata"], "managedFields");
-    !writers.is_empty() && writers.iter().all(|writer| writer["manager"] == "kube-apiserver")
+    let writers = items(&object["metadata"], "managedFields").iter();
+    let mut of_spec = writers.filter(|writer| writer.pointer("/fieldsV1/f:spec").is_some()).peekable();
+    of_spec.peek().is_some() && of_spec.all(|writer| writer["manager"] == "kube-apiserver")
 }
 
 fn name_of(object: &Value) -> String {
@@ -212,5 +214,31 @@ async fn read_at(
         if next.is_empty() {
             return Ok(Ok(count));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn default_service_cidr_is_bookkeeping_until_an_operator_changes_it() {
+        let written_by = |writers: &[(&str, &str)]| {
+            let entries: Vec<_> = writers
+                .iter()
+                .map(|&(manager, field)| json!({"manager": manager, "fieldsV1": {field: {}}}))
+                .collect();
+            is_bookkeeping(&json!({"metadata": {"managedFields": entries}}))
+        };
+        // The writers in a cluster of v1.33.4.
+        let default = [
+            ("service-cidr-controller", "f:status"),
+            ("kube-apiserver", "f:spec"),
+            ("kube-controller-manager", "f:metadata"),
+        ];
+        assert!(written_by(&default));
+        assert!(!written_by(&[&default[..], &[("kubectl-edit", "f:spec")]].concat()) && !written_by(&[]));
     }
 }

@@ -166,11 +166,17 @@ impl Keeper {
             return Ok(());
         }
         let target = reached.path.onward.last().unwrap_or(next).to_version;
+        let anew = if reached.plan.policy.undoes.is_some() {
+            "Or plan the rest anew with `liftlock abort` and `liftlock undo`".to_owned()
+        } else {
+            format!(
+                "Or make a new plan for the rest of the upgrade with `liftlock plan {target}`, then start it \
+                 with `liftlock apply {target}`"
+            )
+        };
         let why = format!(
             "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start. \
-             Cause: {against}. Hint: To try again, run `liftlock resume`. Hint: Or make a new plan for the \
-             rest of the upgrade with `liftlock plan {target}`, then start it with `liftlock apply \
-             {target}`",
+             Cause: {against}. Hint: To try again, run `liftlock resume`. Hint: {anew}",
             reached.path.stop,
             reached.path.stops(),
             reached.plan.to_version,

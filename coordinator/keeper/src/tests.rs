@@ -607,6 +607,20 @@ async fn planning_uses_facts_collected_after_the_last_lease_ended() {
     assert_eq!(refreshed.as_mut().now_or_never(), Some(Vec::new()));
 }
 
+#[tokio::test(start_paused = true)]
+async fn agent_that_connects_during_a_plan_refreshes_its_package_lists_too() {
+    let coordinator = Coordinator::new();
+    let early = coordinator.connect("cp1");
+    let mut refreshed = Box::pin(coordinator.keeper.refresh_facts(true));
+    assert!(refreshed.as_mut().now_or_never().is_none());
+    let mut late = coordinator.connect("w1");
+    early.reports(&coordinator, |_| {});
+    assert!(refreshed.as_mut().now_or_never().is_none());
+    assert!(matches!(late.received().last(), Some(ToAgent::FactsRequest(asked)) if asked.refresh_packages));
+    late.reports(&coordinator, |_| {});
+    assert_eq!(refreshed.as_mut().now_or_never(), Some(Vec::new()));
+}
+
 #[test]
 fn planning_error_says_how_long_to_wait_for_a_disconnected_agent() {
     let coordinator = Coordinator::new();

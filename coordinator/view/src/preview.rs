@@ -220,7 +220,7 @@ impl Preview {
         for left in &self.rollout.left_behind {
             let _ = writeln!(text, "{} {left}", paint.paint(Tone::Notice, "Unfinished:"));
         }
-        let warning = paint.paint(Tone::Notice, "This cannot be undone.");
+        let warning = paint.paint(Tone::Notice, "An abort is final.");
         let _ = writeln!(text, "{warning} After the abort, this rollout cannot be resumed or rolled back.");
         text
     }
@@ -362,8 +362,8 @@ mod tests {
     fn preview_of_abort_shows_what_happens_to_each_node() {
         use NodePhase::{Leased, Prepared, Raised};
         let text = "Ends the rollout of 3 nodes, v1.30.4 → v1.31.2\n  Nodes that finish their steps first: \
-                    w1\n  Nodes that will not be upgraded: w2\n  Nodes that stay as they are: cp1\nThis \
-                    cannot be undone. After the abort, this rollout cannot be resumed or rolled back.\n";
+                    w1\n  Nodes that will not be upgraded: w2\n  Nodes that stay as they are: cp1\nAn \
+                    abort is final. After the abort, this rollout cannot be resumed or rolled back.\n";
         assert_eq!(preview(RolloutPhase::Aborting, [Raised, Leased, Prepared]).abort_text(Paint::OFF), text);
         let rolled_back = preview(RolloutPhase::Aborted, [Raised, NodePhase::RolledBack, Prepared]);
         let text = rolled_back.abort_text(Paint::OFF);

@@ -13,7 +13,7 @@ refuses_by_name() {
   local said status=0
   said=$("$@" 2>&1) || status=$?
   echo "$said"
-  [[ $status == 3 && $said == *servicecidrs*more-addresses* && $said != *ipaddresses* ]] || die "$* has not refused because of the ServiceCIDR"
+  [[ $status == 3 && $said == *servicecidrs*more-addresses* && $said != *ipaddresses* && $said != *kubernetes,* ]] || die "$* has not refused because of the ServiceCIDR"
 }
 
 after() {

@@ -582,7 +582,7 @@ pub(crate) fn put_node(objects: &Objects, facts: &NodeFacts, release: Release) {
 fn put_addons(objects: &Objects, release: Release, nodes: usize) {
     let dns = json!({
         "spec": {"replicas": 2},
-        "status": {"replicas": 2, "readyReplicas": 2, "updatedReplicas": 2},
+        "status": {"replicas": 2, "readyReplicas": 2, "availableReplicas": 2, "updatedReplicas": 2},
     });
     let proxies = json!({
         "status": {

@@ -56,7 +56,7 @@ pub struct Expected {
 impl Expected {
     /// Estimates the duration of a lease from earlier rollouts. Replacing a node's whole system
     /// takes longer than an ordinary upgrade. So only rollouts with the same `redeploy` setting as
-    /// `policy` are used.
+    /// `policy` are used. An undo does not count, because it splits a node's work into several leases.
     pub fn of<'a>(policy: &Policy, earlier: impl IntoIterator<Item = &'a Rollout>) -> Self {
         let drain_ms = u64::from(policy.drain_timeout_seconds).saturating_mul(1000);
         Self { medians: medians(policy, earlier), assumed_ms: drain_ms.saturating_add(ASSUMED_MS) }
@@ -108,7 +108,9 @@ fn medians<'a>(
     earlier: impl IntoIterator<Item = &'a Rollout>,
 ) -> BTreeMap<(Role, Part), RoleDuration> {
     let mut taken: BTreeMap<(Role, Part), Vec<u64>> = BTreeMap::new();
-    let alike = |rollout: &&Rollout| rollout.plan.policy.redeploy == policy.redeploy;
+    let alike = |rollout: &&Rollout| {
+        rollout.plan.policy.redeploy == policy.redeploy && rollout.plan.policy.undoes.is_none()
+    };
     for (planned, state) in earlier.into_iter().filter(alike).flat_map(Rollout::nodes) {
         if let NodeState::Raised { lease, ended_at_ms, timings } = state {
             // Prefer the duration that the agent measured. The coordinator's timestamps are less
