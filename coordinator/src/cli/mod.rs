@@ -50,6 +50,7 @@ pub mod rehearse;
 mod replace;
 pub mod report;
 pub mod restore;
+mod rollback_check;
 pub mod schema;
 pub mod screen;
 mod signing_key;

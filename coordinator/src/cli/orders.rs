@@ -17,16 +17,15 @@ use liftlock_view::preview::{Preview, question};
 use liftlock_view::rollout::RolloutView;
 use tonic::{Code, Response, Status};
 
-use crate::cli::apply::StartArgs;
 use crate::cli::approve::SignArgs;
-use crate::cli::confirm::{can_ask, confirm};
+use crate::cli::confirm::{ConfirmArgs, can_ask, confirm};
 use crate::cli::connect::Client;
 use crate::cli::document::{self, DocumentArgs};
 use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
-use crate::cli::{CliContext, rehearse};
+use crate::cli::{CliContext, rollback_check};
 
 /// Options of `resume`, `abort`, `retry` and `rollback`.
 #[derive(Debug, Args)]
@@ -127,11 +126,16 @@ impl OldUndoArgs {
         self.cluster || self.node.is_some() || self.named.is_some()
     }
 
-    pub(super) fn with(self, start: StartArgs, accept: Vec<String>) -> RollbackArgs {
+    pub(super) fn with(
+        self,
+        confirm: ConfirmArgs,
+        output: OutputArgs,
+        signing: SignArgs,
+        accept: Vec<String>,
+    ) -> RollbackArgs {
         let Self { node, named, cluster } = self;
-        let order =
-            OrderArgs { yes: start.confirm.yes, dry_run: start.confirm.dry_run, output: start.output };
-        RollbackArgs { scope: Scope { node, named, cluster }, order, signing: start.signing, accept }
+        let order = OrderArgs { yes: confirm.yes, dry_run: confirm.dry_run, output };
+        RollbackArgs { scope: Scope { node, named, cluster }, order, signing, accept }
     }
 }
 
@@ -193,7 +197,7 @@ pub(crate) async fn rollback(context: &CliContext, args: RollbackArgs) -> Result
         let mut client = context.connect_options.connect().await?;
         // A rollback that the coordinator refuses needs no rehearsal.
         preview(&mut client, &Order::Rollback(request.clone()), Paint::OFF).await?;
-        rehearse::before_rollback(&mut client).await?;
+        rollback_check::require_readable_data(&mut client).await?;
     }
     order.carry_out(context, Order::Rollback(request), Some(&signing)).await?;
     if !order.dry_run {

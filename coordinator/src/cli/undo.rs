@@ -65,7 +65,9 @@ impl InPlaceArgs {
 
 pub(crate) async fn run(context: &CliContext, args: UndoArgs) -> Result<Exit, CliError> {
     if args.rollback.is_given() {
-        return orders::rollback(context, args.rollback.with(args.start, args.settings.accept)).await;
+        let StartArgs { confirm, output, signing, .. } = args.start;
+        return orders::rollback(context, args.rollback.with(confirm, output, signing, args.settings.accept))
+            .await;
     }
     let mut request = args.settings.request()?;
     let mut client = context.connect_options.connect().await?;

@@ -22,6 +22,15 @@ use crate::Fleet;
 /// Checks that all kubelets, all Kubernetes packages and all containers of the control plane have
 /// `version`. Also checks the version in the `ConfigMap` kubeadm-config.
 pub fn everything_runs(fleet: &Fleet, version: KubernetesVersion) -> Result<String> {
+    everything_runs_with_etcd_of(fleet, version, version)
+}
+
+/// Like [`everything_runs`], but etcd must be the one that comes with the version `etcd_of`.
+pub fn everything_runs_with_etcd_of(
+    fleet: &Fleet,
+    version: KubernetesVersion,
+    etcd_of: KubernetesVersion,
+) -> Result<String> {
     let cluster = &fleet.cluster;
     let release = Release(version);
     let mut containers = 0;
@@ -48,6 +57,7 @@ pub fn everything_runs(fleet: &Fleet, version: KubernetesVersion) -> Result<Stri
                 bail!("{node}: {} containers of {component} run, not 1", found.len());
             };
             let image = &container.image;
+            let release = if component == "etcd" { Release(etcd_of) } else { release };
             ensure!(*image == release.image(component, registry(image)), "{node}: {component} runs {image}");
             containers += 1;
         }

@@ -133,7 +133,8 @@ pub fn make_path(
         return Err(vec![Refusal::of(&gates::request::CLUSTER_SIZE, why)]);
     }
     if let Some(from) = policy.undoes {
-        return undo::path(report, from, target, policy, catalogue);
+        return undo::stops(report, from, target, policy, catalogue)
+            .map(|(first, onward)| Path { first, onward });
     }
     if let Some(replacement) = &policy.replacement {
         let plan = replacement::plan(report, target, replacement, policy);
@@ -204,7 +205,7 @@ pub fn make_stop(
     catalogue: &Catalogue,
 ) -> Result<Plan, Vec<Refusal>> {
     if let Some(from) = policy.undoes {
-        return undo::path(report, from, version, policy, catalogue).map(|rest| rest.first);
+        return undo::stops(report, from, version, policy, catalogue).map(|(first, _)| first);
     }
     let all = catalogue.requires(version) && !strategy::replaces_workers(policy);
     let spared = if all { BTreeSet::new() } else { spared(report, after, policy) };

@@ -15,7 +15,6 @@ use liftlock_proto::version::KubernetesVersion;
 use crate::cluster::{ClusterReport, ControlPlaneReport};
 use crate::plan::catalogue::Catalogue;
 use crate::plan::gates::{self, Causes};
-use crate::plan::path::Path;
 use crate::plan::planning::{fitted, in_order, planned_node, policy_rules, seal};
 use crate::plan::pools::Arrangement;
 use crate::plan::refusal::Refusal;
@@ -145,18 +144,18 @@ impl Sequence<'_> {
     }
 }
 
-/// Plans the stops that are left on the way back from `from` to `to`.
+/// Plans the stops that are left on the way back from `from` to `to`: the first, and the others.
 ///
 /// # Errors
 ///
 /// Returns a refusal for each closed gate that the operator has not accepted.
-pub(super) fn path(
+pub(super) fn stops(
     report: &ClusterReport,
     from: KubernetesVersion,
     to: KubernetesVersion,
     policy: &Policy,
     catalogue: &Catalogue,
-) -> Result<Path, Vec<Refusal>> {
+) -> Result<(Plan, Vec<Plan>), Vec<Refusal>> {
     let everybody = Situation::new(report, to).with_catalogue(catalogue);
     let Some(cluster) = everybody.cluster() else {
         return Err(vec![Refusal::no_report(everybody.unreported())]);
@@ -178,7 +177,7 @@ pub(super) fn path(
     let mut plans = stops.collect::<Result<Vec<_>, _>>()?.into_iter();
     let nothing =
         || vec![refusal!(&gates::NOTHING_TO_DO, "nothing is newer than {to}: there is nothing to undo")];
-    Ok(Path { first: plans.next().ok_or_else(nothing)?, onward: plans.collect() })
+    Ok((plans.next().ok_or_else(nothing)?, plans.collect()))
 }
 
 struct Undo<'a> {

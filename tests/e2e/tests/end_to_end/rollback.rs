@@ -15,14 +15,14 @@ use crate::{
 
 /// Checks that every node runs `version`, is not cordoned, and has its packages on hold. Also
 /// checks that kubeadm's add-ons have the images for `version`.
-pub(crate) fn is_back_at(fleet: &Fleet, version: KubernetesVersion) {
+fn is_back_at(fleet: &Fleet, version: KubernetesVersion) {
     proofs::everything_runs(fleet, version).unwrap();
     proofs::holds_are_back(fleet).unwrap();
     proofs::only_cordoned(fleet, &[]).unwrap();
     has_addons_of(fleet, version);
 }
 
-fn has_addons_of(fleet: &Fleet, version: KubernetesVersion) {
+pub(crate) fn has_addons_of(fleet: &Fleet, version: KubernetesVersion) {
     let release = Release(version);
     for addon in ["coredns", "kube-proxy"] {
         let image = release.image(addon, release.registry());
@@ -35,6 +35,7 @@ fn has_addons_of(fleet: &Fleet, version: KubernetesVersion) {
 async fn rollback_of_one_worker_does_not_affect_other_nodes() {
     let fleet = small_fleet().await;
     fails_at_the_drain_of(&fleet, "w1").await;
+    // With a node, `undo` is the released alias of `rollback`.
     run(&fleet, &["undo", "--node", "w1"]).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
     assert_eq!(node(&rollout, "w1").phase(), NodePhase::RolledBack, "{}", fleet.end_of_logs());

@@ -1,14 +1,24 @@
 //! `liftlock undo`. Stand-in nodes have no sandbox, so only real clusters test its rehearsal.
 
+use liftlock_fleet::{Fleet, proofs};
 use liftlock_proto::v1::RolloutPhase;
+use liftlock_proto::version::KubernetesVersion;
 
 use crate::package_sources::{leads_to, split};
-use crate::rollback::is_back_at;
+use crate::rollback::has_addons_of;
 use crate::{
     APPLY, FROM, Printed, TO, ends, fails, fails_at_the_drain_of, run, run_json, small_fleet, status,
 };
 
 const UNDO: [&str; 4] = ["undo", "--yes", "--accept", "api-outage,data-loss"];
+
+/// etcd keeps its newer patch release.
+fn is_back_at(fleet: &Fleet, version: KubernetesVersion) {
+    proofs::everything_runs_with_etcd_of(fleet, version, TO).unwrap();
+    proofs::holds_are_back(fleet).unwrap();
+    proofs::only_cordoned(fleet, &[]).unwrap();
+    has_addons_of(fleet, version);
+}
 
 #[tokio::test]
 async fn finished_upgrade_is_undone_and_then_carried_out_again() {

@@ -1,7 +1,7 @@
 use super::*;
 use crate::fixtures::{cluster_at, order, rules, version};
 use crate::plan::catalogue::OPEN;
-use crate::plan::path::{make_path, make_stop};
+use crate::plan::path::{Path, make_path, make_stop};
 
 fn upgraded_to(minor: u16) -> (ClusterReport, Policy) {
     let mut report = cluster_at(minor);
@@ -11,7 +11,7 @@ fn upgraded_to(minor: u16) -> (ClusterReport, Policy) {
     (report, Policy { undoes: Some(version(minor)), ..Policy::default() })
 }
 
-fn stops(path: &Path) -> Vec<(Stage, String)> {
+fn stages(path: &Path) -> Vec<(Stage, String)> {
     path.plans().map(|plan| (Stage::of(plan).unwrap(), order(plan).join(" "))).collect()
 }
 
@@ -22,7 +22,7 @@ fn all_kubelets_go_back_before_the_first_api_server_and_etcd_comes_last() {
     let path = make_path(&report, version(33), &policy, &OPEN).unwrap();
     let expected =
         Stage::ALL.into_iter().zip(["w1 w2 cp1 cp2 cp3", "cp1 cp2 cp3", "cp1 cp2 cp3"].map(str::to_owned));
-    assert_eq!(stops(&path), expected.collect::<Vec<_>>());
+    assert_eq!(stages(&path), expected.collect::<Vec<_>>());
     let names = path.onward[0].nodes.iter().flat_map(|node| &node.steps).map(Step::name);
     let downgrades: Vec<_> = names.filter(|name| name.contains("downgrade")).collect();
     assert_eq!(
