@@ -346,7 +346,9 @@ async fn agent_can_renew_its_certificate_over_its_existing_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn lease_survives_a_stall_and_a_restart_of_the_coordinator() {
     let folder = tempfile::tempdir().unwrap();
-    let coordinator = open(folder.path()).await;
+    let (settings, database) =
+        (Settings::of(options(folder.path())).unwrap(), Database::sled(folder.path()).unwrap());
+    let coordinator = Coordinator::with(settings, database.clone()).await.unwrap();
     let keeper = Arc::clone(&coordinator.keeper);
     let served = Served::serve(coordinator, folder);
     let cp1 = served.identity(v1::Subject::Node, "cp1").await;
@@ -394,6 +396,8 @@ async fn lease_survives_a_stall_and_a_restart_of_the_coordinator() {
     assert_code(Code::Unavailable, [end(&mut agent.heard).await, end(&mut watch).await]);
     drop((agent, operator, watch));
     served.ended.await.unwrap().unwrap();
+    // As at the end of every term: a connection's task may still hold the keeper, and so the store.
+    database.close(served.state_dir.path());
 
     let served = Served::start_in(served.state_dir).await;
     let held = v1::HeldLease { plan_id: plan.id, fencing_token: 1, ended: None };
