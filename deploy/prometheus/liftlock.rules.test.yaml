@@ -108,3 +108,35 @@ tests:
         description: >-
           `systemctl status liftlock` on a coordinator's machine says why. Often the coordinators'
           etcd has no quorum.
+
+- interval: 4m
+  input_series:
+  - {series: 'liftlock_node_certificate_expiry_timestamp_seconds{node="cp1"}', values: 3000000+0x2600}
+  - {series: 'liftlock_node_reboot_required{node="w1"}', values: 1+0x2600}
+  - {series: 'liftlock_node_reboot_required{node="w2"}', values: 1+0x1000 0+0x1600}
+  - {series: 'liftlock_patch_release_available{version="v1.36.3"}', values: 1+0x2600}
+  alert_rule_test:
+  - {eval_time: 12h, alertname: LiftlockClusterCertificateExpires}
+  - eval_time: 170h
+    alertname: LiftlockClusterCertificateExpires
+    exp_alerts:
+    - exp_labels: {severity: warning, component: liftlock, node: cp1}
+      exp_annotations:
+        summary: "A certificate of Kubernetes on cp1 expires within 30 days"
+        description: "`liftlock maintain --renew-certificates` renews all but those of the CAs."
+  - {eval_time: 12h, alertname: LiftlockRebootPending}
+  - eval_time: 170h
+    alertname: LiftlockRebootPending
+    exp_alerts:
+    - exp_labels: {severity: warning, component: liftlock, node: w1}
+      exp_annotations:
+        summary: "w1 has needed a reboot for a week"
+        description: "`liftlock maintain --reboot if-needed` reboots such nodes in turn."
+  - {eval_time: 12h, alertname: LiftlockPatchAvailable}
+  - eval_time: 170h
+    alertname: LiftlockPatchAvailable
+    exp_alerts:
+    - exp_labels: {severity: info, component: liftlock, version: v1.36.3}
+      exp_annotations:
+        summary: "Kubernetes v1.36.3 is available"
+        description: "`liftlock plan v1.36.3` shows the upgrade."

@@ -99,3 +99,27 @@ groups:
         `systemctl status liftlock` on the coordinator's machine shows whether it runs.
         `metrics-listen` in /etc/liftlock/coordinator.toml must be an address that Prometheus
         reaches.
+
+  - alert: LiftlockClusterCertificateExpires
+    expr: liftlock_node_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
+    for: 15m
+    labels: {severity: warning, component: liftlock}
+    annotations:
+      summary: "A certificate of Kubernetes on {{ $labels.node }} expires within 30 days"
+      description: "`liftlock maintain --renew-certificates` renews all but those of the CAs."
+
+  - alert: LiftlockRebootPending
+    expr: liftlock_node_reboot_required == 1
+    for: 7d
+    labels: {severity: warning, component: liftlock}
+    annotations:
+      summary: "{{ $labels.node }} has needed a reboot for a week"
+      description: "`liftlock maintain --reboot if-needed` reboots such nodes in turn."
+
+  - alert: LiftlockPatchAvailable
+    expr: liftlock_patch_release_available == 1
+    for: 1d
+    labels: {severity: info, component: liftlock}
+    annotations:
+      summary: "Kubernetes {{ $labels.version }} is available"
+      description: "`liftlock plan {{ $labels.version }}` shows the upgrade."

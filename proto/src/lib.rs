@@ -24,6 +24,7 @@ pub mod left_running;
 pub mod limits;
 pub mod lists;
 pub mod machine;
+pub mod maintenance;
 pub mod message;
 pub mod metrics;
 pub mod name;

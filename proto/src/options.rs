@@ -138,6 +138,34 @@ macro_rules! general_options {
                     flag(long, value_name = "DAYS"),
                     output(skip_serializing_if = "is_default");
             }
+
+            /// The flags that `plan`, `apply` and `maintain` share.
+            SystemArgs {
+                /// Upgrade containerd or CRI-O to this version, such as 2.1, 2.1.4 or latest. A node
+                /// that has this version or a later one keeps it. If the new runtime does not work,
+                /// the old one comes back.
+                runtime: WantedRuntime = WantedRuntime::Present,
+                    stored(skip_serializing_if = "is_default"),
+                    document(RuntimeVersion, skip_serializing_if = "is_default"),
+                    flag(long, value_name = "VERSION", default_value = "", hide_default_value = true),
+                    output(skip_serializing_if = "is_default");
+
+                /// Install the updates of each node's system, except those of Kubernetes, the
+                /// container runtime and Liftlock. This cannot be undone.
+                system_updates: bool = false,
+                    stored(skip_serializing_if = "is_default"),
+                    document(Boolean, skip_serializing_if = "is_default"),
+                    flag(long),
+                    output(skip_serializing_if = "is_default");
+
+                /// Reboot each node while it is drained: never, if-needed (if its system asks for
+                /// it) or always.
+                reboot: RebootPolicy = RebootPolicy::Never,
+                    stored(skip_serializing_if = "is_default"),
+                    document(RebootName, skip_serializing_if = "is_default"),
+                    flag(long, value_name = "WHEN", default_value_t),
+                    output(skip_serializing_if = "is_default");
+            }
         }
     };
 }

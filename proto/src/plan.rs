@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::blocked::OnBlocked;
 use crate::control_planes::ControlPlanes;
 use crate::convert::{MessageError, is_default, same_variants};
+use crate::maintenance::{Maintenance, RebootPolicy, WantedRuntime};
 use crate::name::{NodeName, PlanId};
 use crate::node_hooks::NodeHooks;
 use crate::packages::PackageSource;
@@ -88,6 +89,9 @@ macro_rules! define_policy {
             /// after an undo. The new plan then has its own ID, and so its own backups and journals.
             #[serde(skip_serializing_if = "is_default")]
             pub generation: u32,
+            /// Set if the plan keeps the version of Kubernetes.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub maintenance: Option<Maintenance>,
         }
 
         impl Default for Policy {
@@ -101,6 +105,7 @@ macro_rules! define_policy {
                     node_hooks: NodeHooks::default(),
                     undoes: None,
                     generation: 0,
+                    maintenance: None,
                 }
             }
         }
@@ -109,7 +114,7 @@ macro_rules! define_policy {
             Policy {
                 $($($name,)+)+
                 workers: nested, control_planes: nested, replacement: option, on_blocked, node_hooks: nested,
-                undoes: option, generation
+                undoes: option, generation, maintenance: option
             }
         }
     };
@@ -181,7 +186,31 @@ impl Policy {
 
     /// What a node is once a plan with this policy has changed it in place, such as `upgraded`.
     pub fn done_as(&self) -> &'static str {
-        if self.undoes.is_some() { "downgraded" } else { "upgraded" }
+        match (self.undoes, &self.maintenance) {
+            (Some(_), _) => "downgraded",
+            (_, Some(_)) => "maintained",
+            _ => "upgraded",
+        }
+    }
+
+    /// Whether every node keeps its machine and its operating system.
+    pub fn is_in_place(&self) -> bool {
+        !self.redeploy
+            && self.replacement.is_none()
+            && self.workers.strategy.is_in_place()
+            && self.control_planes.strategy.is_in_place()
+    }
+
+    /// Whether the plan is neither an undo nor maintenance.
+    pub fn is_upgrade(&self) -> bool {
+        self.undoes.is_none() && self.maintenance.is_none()
+    }
+
+    /// This policy with the numbers that the coordinator sets: its generation, and the number of its rollout.
+    #[must_use]
+    pub fn numbered(&self, generation: u32, number: u64) -> Self {
+        let maintenance = self.maintenance.clone().map(|maintenance| Maintenance { number, ..maintenance });
+        Self { generation, maintenance, ..self.clone() }
     }
 
     /// Whether the operator wants this node to be upgraded without a drain.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::blocked::OnBlocked;
 use crate::convert::{MessageError, is_default};
 use crate::etcd_release::EtcdRelease;
+use crate::maintenance::WantedRuntime;
 use crate::name::NodeName;
 use crate::node_hooks::{NodeHook, NodeMoment};
 use crate::plan::Role;
@@ -235,6 +236,35 @@ pub enum Step {
         /// The kubelet's version.
         version: KubernetesVersion,
     },
+    /// Downloads the new container runtime, and keeps the package of the present one. The step does
+    /// not disrupt the node.
+    FetchRuntime {
+        /// The runtime that the node shall have.
+        runtime: WantedRuntime,
+        /// The version of Kubernetes. The latest CRI-O has the same minor.
+        version: KubernetesVersion,
+    },
+    /// Upgrades the container runtime. If the new one does not work, the old one comes back.
+    UpgradeRuntime {
+        /// The runtime that the node shall have.
+        runtime: WantedRuntime,
+        /// The version of Kubernetes. The latest CRI-O has the same minor.
+        version: KubernetesVersion,
+    },
+    /// Installs the updates of all packages but those of Kubernetes, the runtime and Liftlock.
+    UpdateSystem {},
+    /// Reboots the node, and waits until it is back in the cluster.
+    Reboot {
+        /// Whether the system must ask for the reboot.
+        only_if_needed: bool,
+        /// As in [`Step::EtcdQuorumGate`].
+        allow_api_outage: bool,
+    },
+    /// Renews the certificates of a control plane, and proves that its servers present them.
+    RenewCertificates {
+        /// As in [`Step::EtcdQuorumGate`].
+        allow_api_outage: bool,
+    },
     /// Calls hooks one after the other. Their commands come from the agent's configuration on the
     /// node. An interrupted hook is called again.
     RunHooks {
@@ -303,6 +333,11 @@ impl Step {
             Self::DowngradeEtcd { .. } => "downgrade-etcd",
             Self::RestoreCriSocket {} => "restore-cri-socket",
             Self::VerifyKubelet { .. } => "verify-kubelet",
+            Self::FetchRuntime { .. } => "fetch-runtime",
+            Self::UpgradeRuntime { .. } => "upgrade-runtime",
+            Self::UpdateSystem {} => "update-system",
+            Self::Reboot { .. } => "reboot",
+            Self::RenewCertificates { .. } => "renew-certificates",
             Self::RunHooks { moment: NodeMoment::BeforeNode, .. } => "run-hooks-before",
             Self::RunHooks { moment: NodeMoment::AfterNode, .. } => "run-hooks-after",
         }
@@ -324,9 +359,12 @@ impl Step {
             | Self::DowngradeCoredns { .. }
             | Self::DowngradeEtcd { .. }
             | Self::RestoreCriSocket {}
+            | Self::UpgradeRuntime { .. }
+            | Self::RenewCertificates { .. }
             | Self::ApplyAddons { .. } => Reversal::Automatic,
             Self::KubeadmUpgradeApply { .. } | Self::KubeadmDowngrade { .. } => Reversal::KubeadmForce,
             Self::Redeploy { .. }
+            | Self::UpdateSystem {}
             | Self::KubeadmReset { .. }
             | Self::RemoveEtcdMember { .. }
             | Self::DeleteNode { .. } => Reversal::Never,
@@ -342,6 +380,8 @@ impl Step {
             | Self::VerifyControlPlane { .. }
             | Self::VerifyNode { .. }
             | Self::VerifyKubelet { .. }
+            | Self::FetchRuntime { .. }
+            | Self::Reboot { .. }
             | Self::RestoreSchedulability {}
             | Self::VerifyProtectedPaths {}
             | Self::RunHooks { .. } => Reversal::Nothing,
@@ -418,5 +458,10 @@ same_steps! {
     DowngradeEtcd { release }
     RestoreCriSocket {}
     VerifyKubelet { version }
+    FetchRuntime { runtime, version }
+    UpgradeRuntime { runtime, version }
+    UpdateSystem {}
+    Reboot { only_if_needed, allow_api_outage }
+    RenewCertificates { allow_api_outage }
     RunHooks { moment, hooks: list, from_version, version }
 }

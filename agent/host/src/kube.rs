@@ -277,6 +277,8 @@ pub struct NodeState {
     /// The value of the annotation [`CRI_SOCKET`], such as
     /// `unix:///run/containerd/containerd.sock`.
     pub cri_socket: Option<String>,
+    /// The boot in which the kubelet last reported; `None` if it does not say.
+    pub boot_id: Option<String>,
     /// The volumes that are attached to the machine (`status.volumesAttached`).
     pub volumes_attached: BTreeSet<String>,
     /// The attached volumes that the kubelet still uses (`status.volumesInUse`).

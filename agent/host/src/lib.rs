@@ -32,6 +32,8 @@ pub mod outputs;
 mod packages;
 mod runtime;
 pub mod sandbox;
+mod system_packages;
+mod tls;
 pub mod trees;
 
 pub use bootstrap_token::BootstrapToken;
@@ -52,7 +54,9 @@ pub use kube::{
 pub use layout::Layout;
 pub use objects::Objects;
 pub use packages::{Packages, RefreshErrors};
-pub use runtime::{ContainerRuntime, ImageStore, RunningContainer, RuntimeEndpoint};
+pub use runtime::{ContainerRuntime, ImageStore, RunningContainer, RuntimeEndpoint, RuntimeStatus};
+pub use system_packages::{Build, REBOOT_REQUIRED, SystemPackages};
+pub use tls::Tls;
 pub use trees::Trees;
 
 /// How long a step retries requests by default if the API server does not answer. An outage can
@@ -76,6 +80,10 @@ pub struct Host {
     pub commands: Arc<dyn Commands>,
     /// Downloads and installs kubeadm, kubelet and kubectl.
     pub packages: Arc<dyn Packages>,
+    /// Upgrades the container runtime and the system.
+    pub system_packages: Arc<dyn SystemPackages>,
+    /// Asks this node's servers for their certificates.
+    pub tls: Arc<dyn Tls>,
     /// The Kubernetes API.
     pub kube: Arc<dyn Kube>,
     /// Objects of any kind in the Kubernetes API.

@@ -31,7 +31,7 @@ pub trait Packages: Send + Sync {
     /// repositories of later minor versions.
     async fn offered(&self) -> HostResult<Vec<KubernetesVersion>>;
     /// Whether the node's current package sources offer this version of kubeadm, kubelet and
-    /// kubectl.
+    /// kubectl, or the node has kept it.
     async fn installable(&self, version: KubernetesVersion) -> HostResult<bool>;
     /// The package manager, and where the packages come from.
     async fn source(&self) -> HostResult<PackageSource>;
@@ -46,7 +46,8 @@ pub trait Packages: Send + Sync {
     fn refresh_errors(&self) -> RefreshErrors {
         RefreshErrors::default()
     }
-    /// Downloads the packages of kubeadm, kubelet and kubectl without installing them.
+    /// Downloads the packages of kubeadm, kubelet and kubectl without installing them. Also keeps
+    /// the files of older installed ones, for a rollback or an undo.
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()>;
     /// Returns the container images that kubeadm needs for `version`. To get this list, the method
     /// runs the installed kubeadm if it has this version, and otherwise the downloaded one.

@@ -14,6 +14,10 @@ use crate::lease::Permit;
 pub trait ContainerRuntime: Send + Sync {
     /// The socket through which the kubelet reaches the container runtime.
     async fn endpoint(&self) -> HostResult<RuntimeEndpoint>;
+    /// What the runtime says about itself.
+    async fn status(&self) -> HostResult<RuntimeStatus>;
+    /// Starts an empty pod in the node's network, and removes it. The kubelet removes a leftover one.
+    async fn try_pod(&self, permit: &Permit) -> HostResult<()>;
     /// The running containers.
     async fn running(&self) -> HostResult<Vec<RunningContainer>>;
     /// The uids of the pods that have a ready sandbox. Only these pods can have running containers.
@@ -30,6 +34,17 @@ pub trait ContainerRuntime: Send + Sync {
     async fn pull(&self, image: &str) -> HostResult<()>;
     /// Returns the runtime's image folder and the size of each image.
     async fn image_store(&self) -> HostResult<ImageStore>;
+}
+
+/// What a container runtime says about itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RuntimeStatus {
+    /// `containerd` or `cri-o`.
+    pub name: String,
+    /// The version of the running process.
+    pub version: String,
+    /// Why the kubelet would not count the runtime as ready.
+    pub unready: Option<String>,
 }
 
 /// The socket of a container runtime.

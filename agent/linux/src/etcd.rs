@@ -319,7 +319,7 @@ async fn connect(url: &str, tls: ClientTlsConfig) -> Result<Channel, String> {
 }
 
 /// Connects to the first address of the URL's host that accepts.
-async fn open_socket(url: Uri) -> io::Result<TokioIo<TcpStream>> {
+pub(crate) async fn open_socket(url: Uri) -> io::Result<TokioIo<TcpStream>> {
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in lookup_host((host, url.port_u16().unwrap_or(443))).await? {

@@ -20,5 +20,6 @@ pub mod sandbox;
 pub mod system;
 #[cfg(test)]
 mod testing;
+mod tls;
 
 pub use disk::LocalDisk;

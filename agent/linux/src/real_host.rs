@@ -14,6 +14,7 @@ use crate::runtime::RealRuntime;
 use crate::sandbox::RealSandboxes;
 pub use crate::system::programs::PATH;
 use crate::system::{RealClock, RealCommands, RealDetour, RealFiles, RealTrees};
+use crate::tls::RealTls;
 
 /// The part of the agent's configuration that describes the machine.
 #[derive(Debug, Clone)]
@@ -78,7 +79,9 @@ pub fn host(config: &RealConfig) -> HostResult<Host> {
         files,
         trees,
         commands,
+        system_packages: Arc::new(packages.of_system()),
         packages: Arc::new(packages),
+        tls: Arc::new(RealTls),
         kube,
         objects: real,
         etcd: Arc::new(etcd),

@@ -39,6 +39,15 @@ pub struct Certificate {
 
 /// The certificates that kubeadm creates on this node, except the CA certificates.
 pub async fn leaves(host: &Host) -> HostResult<Vec<Certificate>> {
+    let mut found = Vec::new();
+    for (path, missing_key) in leaf_files(host).await? {
+        found.extend(read_expiry(host, &path).await?.map(|ends| Certificate { path, ends, missing_key }));
+    }
+    Ok(found)
+}
+
+/// Where kubeadm would keep each of the [`leaves`], and the key of its CA if that is missing.
+pub async fn leaf_files(host: &Host) -> HostResult<Vec<(Utf8PathBuf, Option<Utf8PathBuf>)>> {
     let folder = control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?;
     let kubernetes = Utf8Path::new("/etc/kubernetes");
     // Use controller-manager.conf to recognize a control plane. admin.conf is not reliable, because
@@ -52,11 +61,7 @@ pub async fn leaves(host: &Host) -> HostResult<Vec<Certificate>> {
         }
         let key = folder.join(format!("{authority}.key"));
         let missing_key = (!host.files.exists(&host.layout.at(key.as_str())).await?).then_some(key);
-        for path in paths {
-            if let Some(ends) = read_expiry(host, &path).await? {
-                found.push(Certificate { path, ends, missing_key: missing_key.clone() });
-            }
-        }
+        found.extend(paths.into_iter().map(|path| (path, missing_key.clone())));
     }
     Ok(found)
 }

@@ -21,6 +21,7 @@ mod json;
 mod kubelet;
 mod kubelet_state;
 mod machine;
+mod maintenance;
 pub(crate) mod objects;
 pub(crate) mod obstacles;
 
@@ -155,6 +156,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         spares_workloads: true,
         rehearses: host.sandboxes.is_some(),
         downgrades: true,
+        maintenance: Some(maintenance::maintenance(host, control_plane).await),
         next_repository_unread: host.packages.refresh_errors().next_minor.unwrap_or_default(),
         room: Some(room),
     }

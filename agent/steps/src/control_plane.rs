@@ -117,8 +117,8 @@ async fn warn_of_old_certificates(cx: &Context) -> HostResult<()> {
     let old = old.collect::<Vec<_>>().join(", ");
     if !old.is_empty() {
         let text = format!(
-            "kubeadm has not renewed these certificates: {old}. Hint: After the upgrade, run `kubeadm certs renew \
-             all` on {} and restart its static pods",
+            "kubeadm has not renewed these certificates: {old}. Hint: After the upgrade, run `liftlock maintain \
+             {} --renew-certificates`",
             cx.node
         );
         cx.reporter.warn(cx.step, &text);

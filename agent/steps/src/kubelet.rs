@@ -16,14 +16,15 @@ use serde::{Deserialize, Serialize};
 
 use super::api::retry_transient;
 
-const LIMITS: Limits = Limits { time: Duration::from_mins(2), silence: Duration::from_mins(2) };
+/// The limits for systemctl.
+pub(super) const LIMITS: Limits = Limits { time: Duration::from_mins(2), silence: Duration::from_mins(2) };
 
 /// How long a container may take to stop. This is the default for pods
 /// (`terminationGracePeriodSeconds`).
 const GRACE: Duration = Duration::from_secs(30);
 
 /// How long the agent waits for the Node to be Ready and to report the kubelet's version.
-const READY_WITHIN: Duration = Duration::from_mins(5);
+pub(super) const READY_WITHIN: Duration = Duration::from_mins(5);
 
 /// How long a kubelet takes from its start to its first probe, and from a probe to the pod's status.
 const PROBE_LAG: Duration = Duration::from_secs(5);
@@ -71,11 +72,25 @@ pub(super) async fn wait_for_first_probes(
     Ok(())
 }
 
-/// Stops the kubelet and then all containers.
-pub(super) async fn stop_with_containers(cx: &Context) -> HostResult<()> {
+/// Starts the kubelet if it does not run. The kubelet then starts the containers.
+pub(super) async fn resume(cx: &Context) -> Result<(), StepFailure> {
+    if state(cx).await?.active == "active" {
+        return Ok(());
+    }
+    restart(cx).await
+}
+
+/// Stops the kubelet. The containers keep running.
+pub(super) async fn stop(cx: &Context) -> HostResult<()> {
     if state(cx).await?.active == "active" {
         cx.run("stop-kubelet", &argv::systemctl_stop_kubelet(), &LIMITS.into()).await?;
     }
+    Ok(())
+}
+
+/// Stops the kubelet and then all containers.
+pub(super) async fn stop_with_containers(cx: &Context) -> HostResult<()> {
+    stop(cx).await?;
     cx.timed(TimeSpent::Wait, cx.host.runtime.stop_all(&cx.permit()?, GRACE)).await
 }
 

@@ -29,6 +29,7 @@ mod etcd_snapshot;
 mod etcd_witness;
 mod failed_etcd;
 mod fetch_packages;
+mod fetch_runtime;
 mod heartbeat;
 mod install_kubelet;
 mod install_packages;
@@ -53,20 +54,25 @@ mod outdated_mirror_pods;
 mod pending_mirror_pods;
 mod pull_etcd_image;
 mod pull_images;
+mod reboot;
 mod redeploy;
 mod refresh_packages;
 mod remove_etcd_member;
+mod renew_certificates;
 mod restart_kubelet;
 mod restore_cri_socket;
 mod restore_schedulability;
 mod run_hooks;
+mod runtime_package;
 mod seal_protected_paths;
 mod service_forwarder;
 mod shortcuts;
 pub mod signed_packages;
 mod static_pods;
 mod switch_repository;
+mod update_system;
 mod upgrade_etcd;
+mod upgrade_runtime;
 mod useless_api_server;
 mod verify_control_plane;
 mod verify_node;
@@ -80,6 +86,7 @@ use etcd_quorum_gate::EtcdQuorumGate;
 use install_packages::InstallPackages;
 use kubeadm_upgrade_apply::KubeadmUpgradeApply;
 pub use measure_space::missing_space;
+use runtime_package::Target;
 use verify_node::VerifyNode;
 
 #[cfg(test)]
@@ -94,6 +101,7 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
         | Step::FetchPackages { .. }
         | Step::PullImages { .. }
         | Step::PullEtcdImage { .. }
+        | Step::FetchRuntime { .. }
         | Step::MeasureSpace { .. } => return None,
         Step::EtcdQuorumGate { allow_api_outage } => Box::new(EtcdQuorumGate { allow_api_outage }),
         Step::EtcdSnapshot {} => Box::new(etcd_snapshot::EtcdSnapshot),
@@ -161,6 +169,16 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
         Step::DowngradeCoredns { version } => Box::new(DowngradeAddon { addon: COREDNS, version }),
         Step::DowngradeEtcd { release } => Box::new(downgrade_etcd::DowngradeEtcd { release }),
         Step::RestoreCriSocket {} => Box::new(restore_cri_socket::RestoreCriSocket),
+        Step::UpgradeRuntime { runtime, version } => {
+            Box::new(upgrade_runtime::UpgradeRuntime(Target { runtime, version }))
+        }
+        Step::UpdateSystem {} => Box::new(update_system::UpdateSystem),
+        Step::Reboot { only_if_needed, allow_api_outage } => {
+            Box::new(reboot::Reboot { only_if_needed, gate: EtcdQuorumGate { allow_api_outage } })
+        }
+        Step::RenewCertificates { allow_api_outage } => {
+            Box::new(renew_certificates::RenewCertificates(EtcdQuorumGate { allow_api_outage }))
+        }
         Step::RestoreSchedulability {} => Box::new(restore_schedulability::RestoreSchedulability {
             displaced: Displaced::new(&resources.adviser),
         }),
@@ -180,7 +198,7 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
 /// needs no lease, such as a download. Returns `None` for all other steps.
 #[deny(clippy::wildcard_enum_match_arm, reason = "a new step needs a decision here")]
 pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
-    let preparation: Box<dyn Preparation> = match *step {
+    let preparation: Box<dyn Preparation> = match step.clone() {
         Step::RefreshPackages {} => Box::new(refresh_packages::RefreshPackages),
         Step::FetchPackages { version } => Box::new(fetch_packages::FetchPackages { version }),
         Step::PullImages { version, role } => Box::new(pull_images::PullImages { version, role }),
@@ -188,6 +206,9 @@ pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
             Box::new(pull_etcd_image::PullEtcdImage { version, release })
         }
         Step::MeasureSpace { role } => Box::new(measure_space::MeasureSpace { role }),
+        Step::FetchRuntime { runtime, version } => {
+            Box::new(fetch_runtime::FetchRuntime(Target { runtime, version }))
+        }
         Step::EtcdQuorumGate { .. }
         | Step::EtcdSnapshot {}
         | Step::BackUpNode { .. }
@@ -216,6 +237,10 @@ pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
         | Step::DowngradeEtcd { .. }
         | Step::RestoreCriSocket {}
         | Step::VerifyKubelet { .. }
+        | Step::UpgradeRuntime { .. }
+        | Step::UpdateSystem {}
+        | Step::Reboot { .. }
+        | Step::RenewCertificates { .. }
         | Step::RunHooks { .. } => return None,
     };
     Some(preparation)

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::Context;
+use liftlock_agent_engine::step::Observed;
 use liftlock_agent_host::{HostError, HostResult};
 use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,15 @@ impl Mark {
     pub(super) async fn read(cx: &Context) -> HostResult<Option<Self>> {
         let json = cx.host.files.read(&path(cx)).await?;
         Ok(json.and_then(|json| serde_json::from_slice(&json).ok()))
+    }
+
+    /// The state of a step that only its mark shows.
+    pub(super) async fn observe(cx: &Context) -> HostResult<Observed> {
+        Ok(match Self::read(cx).await? {
+            Some(_) => Observed::Done,
+            None if cx.captured.contains_key(cx.step) => Observed::Partial,
+            None => Observed::Absent,
+        })
     }
 
     pub(super) async fn write(&self, cx: &Context) -> HostResult<()> {

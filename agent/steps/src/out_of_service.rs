@@ -20,8 +20,8 @@ use liftlock_agent_node::graceful_shutdown;
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_proto::etcd_release::EtcdRelease;
 
-use super::heartbeat;
 use super::static_pods::{self, Manifest};
+use super::{heartbeat, kubelet};
 
 const API_SERVER: &str = "kube-apiserver";
 
@@ -38,6 +38,24 @@ const GRACE: Duration = Duration::from_secs(5);
 pub(super) async fn enter(cx: &Context, also: &[&str]) -> Result<(), StepFailure> {
     give_up_etcd_leadership(cx).await?;
     let work = async { if open_detour(cx).await? { dismiss_clients(cx, also).await } else { Ok(()) } };
+    or_warn(cx, work.await)
+}
+
+/// Stops the kubelet and every container, the API server before its etcd. Use this if the node cannot
+/// pass clients on, as in a reboot. The server then leaves its Service, and refuses connections.
+pub(super) async fn shut_down(cx: &Context) -> Result<(), StepFailure> {
+    give_up_etcd_leadership(cx).await?;
+    kubelet::stop(cx).await?;
+    let work = async {
+        if let Some(pod) = StaticPod::read(cx.host.files.as_ref(), &cx.host.layout, API_SERVER).await? {
+            if let Some(detour) = &cx.host.detour {
+                detour.close(Around::ApiServer).await?;
+            }
+            stop(cx, &[KUBE_VIP], GRACE).await?;
+            stop(cx, &[API_SERVER], graceful_shutdown::needed_grace(&pod).unwrap_or(GRACE)).await?;
+        }
+        Ok(kubelet::stop_with_containers(cx).await?)
+    };
     or_warn(cx, work.await)
 }
 

@@ -94,7 +94,7 @@ impl StepRunner for Redeploy {
         let ended = self.replace(cx).await;
         // This line is reached only if the old system is still running. Restart the kubelet, so
         // that the machine keeps working as a node of the cluster.
-        let resumed = resume(cx).await;
+        let resumed = kubelet::resume(cx).await;
         ended.and(resumed)
     }
 
@@ -112,7 +112,7 @@ impl StepRunner for Redeploy {
         }
         self.settle(cx).await?;
         Mark::remove(cx).await?;
-        resume(cx).await?;
+        kubelet::resume(cx).await?;
         kubelet::wait_until_ready(cx, None).await?;
         etcd_witness::verify_after_rollback(cx).await
     }
@@ -259,14 +259,6 @@ impl Redeploy {
         }
         wrong
     }
-}
-
-/// Starts the kubelet if it does not run. The kubelet then starts the containers.
-async fn resume(cx: &Context) -> Result<(), StepFailure> {
-    if kubelet::state(cx).await?.active == "active" {
-        return Ok(());
-    }
-    kubelet::restart(cx).await
 }
 
 /// Whether this plan has already replaced the host's operating system.

@@ -96,7 +96,7 @@ pub(super) async fn switch_to(cx: &Context, version: KubernetesVersion) -> Resul
     if found.is_empty() {
         return Ok(());
     }
-    for PerMinorSource { path, content } in switched_to_minor(&found, version.minor) {
+    for PerMinorSource { path, content, .. } in switched_to_minor(&found, version.minor) {
         cx.host.files.rewrite(&cx.permit()?, &path, content.as_bytes()).await?;
     }
     if is_installable(cx, version).await? {

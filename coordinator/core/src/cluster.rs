@@ -374,6 +374,8 @@ pub struct NodeFindings {
     pub rehearses: bool,
     /// Whether the agent knows the steps of an undo.
     pub downgrades: bool,
+    /// Whether the system asks for a reboot; `None` if the agent is too old for maintenance.
+    pub needs_reboot: Option<Fact<bool>>,
     /// The version of the installed kubeadm.
     pub installed_kubeadm: Option<KubernetesVersion>,
     /// The version of the installed kubelet, which may not run yet.
@@ -396,6 +398,7 @@ impl Default for NodeFindings {
             next_repository_unread: None,
             rehearses: false,
             downgrades: false,
+            needs_reboot: None,
             installed_kubeadm: None,
             installed_kubelet: None,
         }

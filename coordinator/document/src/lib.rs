@@ -21,6 +21,7 @@
 //! be validated as strictly, because it is stored in plans and every later version of Liftlock must
 //! be able to read it. The JSON schema is generated from the document's types.
 
+use liftlock_core::plan::follow::Follow;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
@@ -44,10 +45,10 @@ pub use difference::{Difference, differences};
 pub use hooks_spec::{HookList, HookSpec, HooksSpec};
 pub use read::{DocumentError, parse, parse_file};
 pub use schema::schema;
-pub use spec::{PolicySpec, Spec};
+pub use spec::{FollowSpec, PolicySpec, Spec};
 pub use values::{
-    Boolean, Count, GateName, ObjectName, OnFailureName, PoolName, PreflightCheck, Seconds, SelectorText,
-    ValueError,
+    Boolean, Count, GateName, ObjectName, OnFailureName, PoolName, PreflightCheck, RebootName,
+    RuntimeVersion, Seconds, SelectorText, ValueError,
 };
 pub use workers::{CanarySpec, PoolSpec, WorkersSpec};
 
@@ -125,6 +126,7 @@ impl UpgradePlan {
                 windows: Vec::new(),
                 alerts: AlertsSpec::default(),
                 health_checks: Vec::new(),
+                follow: None,
                 hooks,
             },
             status: Unread,
@@ -168,6 +170,11 @@ impl UpgradePlan {
         }
     }
 
+    /// What the document does after its upgrade.
+    pub fn follow(&self) -> Option<Follow> {
+        self.spec.follow.map(Into::into)
+    }
+
     /// Returns the target version and the policy, from which the coordinator makes a plan.
     pub fn wanted(self) -> (KubernetesVersion, Policy) {
         let Spec {
@@ -178,6 +185,7 @@ impl UpgradePlan {
             windows: _,
             alerts: _,
             health_checks: _,
+            follow: _,
             hooks,
         } = self.spec;
         let (control_planes, workers) = (control_planes.into(), workers.into());

@@ -1,5 +1,6 @@
 //! The target version and the options of an upgrade.
 
+use liftlock_core::plan::follow::Follow;
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::convert::is_default;
 use liftlock_proto::plan::Policy;
@@ -11,7 +12,10 @@ use serde::{Deserialize, Serialize};
 use super::conduct::{AlertsSpec, HealthCheckSpec, WindowSpec};
 use super::control_planes::ControlPlanesSpec;
 use super::hooks_spec::HooksSpec;
-use super::values::{self, Boolean, Count, GateName, OnFailureName, PreflightCheck, Seconds, SelectorText};
+use super::values::{
+    self, Boolean, Count, GateName, OnFailureName, PreflightCheck, RebootName, RuntimeVersion, Seconds,
+    SelectorText,
+};
 use super::workers::WorkersSpec;
 
 /// The target version and the options of the upgrade.
@@ -48,7 +52,24 @@ pub struct Spec {
     /// Hooks that are called before and after each plan, pool and node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hooks: HooksSpec,
+    /// Keeps the cluster current after the upgrade. The coordinator must watch this document.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follow: Option<FollowSpec>,
 }
+
+/// What the coordinator starts by itself, with the settings and windows of this document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct FollowSpec {
+    /// Take each approved patch release of the minor of `toVersion` once it has been available for this
+    /// many days. Without this field, no release is taken.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub patches_after_days: Option<Count>,
+    /// Reboot the nodes whose systems ask for it.
+    pub reboots: Boolean,
+}
+
+same_fields! { FollowSpec = Follow { patches_after_days: option, reboots } }
 
 /// Defines [`PolicySpec`], with a field for each option in `proto/src/options.rs`.
 macro_rules! define_policy_spec {
@@ -74,7 +95,7 @@ macro_rules! define_policy_spec {
         same_fields! {
             PolicySpec = Policy {
                 $($($name $(: $mode)?,)+)+ on_blocked;
-                elsewhere replacement, workers, control_planes, node_hooks, undoes, generation
+                elsewhere replacement, workers, control_planes, node_hooks, undoes, generation, maintenance
             }
         }
     };

@@ -417,6 +417,10 @@ fn policies() -> impl Strategy<Value = Policy> {
         )| Policy {
             generation: 0,
             undoes: None,
+            maintenance: None,
+            runtime: "2.10".parse().unwrap(),
+            system_updates: true,
+            reboot: "if-needed".parse().unwrap(),
             undo_days: Some(3),
             replacement: None,
             drain_timeout_seconds,

@@ -6,6 +6,7 @@ use std::fmt;
 use liftlock_core::plan::selector::Selector;
 use liftlock_core::plan::{gates, pools};
 use liftlock_proto::argv;
+use liftlock_proto::maintenance::{RebootPolicy, WantedRuntime};
 use liftlock_proto::plan::OnFailure;
 use liftlock_proto::version::{KubernetesVersion, LenientVersion};
 use schemars::JsonSchema;
@@ -66,6 +67,18 @@ pub struct Boolean(#[serde(deserialize_with = "true_or_false")] bool);
 #[schemars(with = "String", extend("enum" = OnFailure::ALL))]
 pub struct OnFailureName(OnFailure);
 
+/// When a node reboots, such as `if-needed`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+#[schemars(with = "String", extend("enum" = RebootPolicy::ALL))]
+pub struct RebootName(RebootPolicy);
+
+/// The version of a container runtime.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+#[schemars(with = "String", extend("pattern" = "^(latest|v?[0-9]+(\\.[0-9]+){0,2})$", "examples" = ["v2.1"]))]
+pub struct RuntimeVersion(WantedRuntime);
+
 /// The name of a pool of workers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
@@ -103,6 +116,7 @@ pub(super) use unchecked;
 
 unchecked!(GateName: String, PreflightCheck: String, PoolName: String, SelectorText: String);
 unchecked!(Seconds: u32, Count: u32, Boolean: bool, OnFailureName: OnFailure);
+unchecked!(RebootName: RebootPolicy, RuntimeVersion: WantedRuntime);
 
 impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

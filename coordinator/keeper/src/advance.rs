@@ -148,7 +148,18 @@ impl State {
         let (stranger, are_all_heard) =
             (self.sessions.holder_of_unknown_lease(), self.not_yet_connected().next().is_none());
         due.retain(|(node, _)| are_all_heard && stranger.is_none_or(|holder| holder == node));
-        due
+        let absent_ms = |node: &NodeName| {
+            if self.sessions.has(node) {
+                0
+            } else {
+                clock.unix_ms().saturating_sub(self.sessions.absent_since_ms(node))
+            }
+        };
+        if rollout.plan.policy.changes_systems() && rollout.has_lost_a_node_in_reboot(absent_ms) {
+            Vec::new()
+        } else {
+            due
+        }
     }
 
     fn send_prepare(&mut self, number: u64, rollout: &Rollout, node: &NodeName) {

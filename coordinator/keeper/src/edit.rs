@@ -40,9 +40,12 @@ impl Keeper {
     ) -> Result<()> {
         let mut state = self.lock();
         let (number, rollout) = state.require_rollout()?;
-        let found = differences(&wanted(rollout).spec, &document.spec).map_err(|error| {
-            KeeperError::Invalid(format!("cannot compare the UpgradePlan with the rollout. Cause: {error}"))
-        })?;
+        let found =
+            differences(&wanted(rollout).spec, &as_applied(document, rollout).spec).map_err(|error| {
+                KeeperError::Invalid(format!(
+                    "cannot compare the UpgradePlan with the rollout. Cause: {error}"
+                ))
+            })?;
         // Hooks that run on nodes are steps of the plan, and the plan never changes. So these hooks
         // cannot be edited.
         let steps = document.spec.hooks.of_nodes() != rollout.plan.policy.node_hooks;
@@ -93,6 +96,8 @@ impl Keeper {
         // Store the edit and the document's hash in one batch. The hash marks the document as
         // handled. Without this mark, the same document could start a new rollout after an operator
         // has aborted the current one.
+        // A document that asks for a later version has that upgrade still before it.
+        let acted_on = acted_on.filter(|_| document.spec.to_version <= rollout.target());
         let remembered = acted_on.map(|(followed, hash)| followed.remember(hash, Some(number)));
         let change = Change { history: vec![record], ..remembered.unwrap_or_default() };
         self.apply_event_with(&mut state, &Event::Edited { conduct }, change)?;
@@ -104,8 +109,23 @@ impl Keeper {
 
 /// The document that describes this rollout.
 fn wanted(rollout: &Rollout) -> UpgradePlan {
-    let target = rollout.path.onward.last().map_or(rollout.plan.to_version, |stop| stop.to_version);
-    UpgradePlan::new(target, rollout.plan.policy.clone()).with_conduct(rollout.conduct.clone())
+    UpgradePlan::new(rollout.target(), rollout.plan.policy.clone()).with_conduct(rollout.conduct.clone())
+}
+
+/// The document, with the rollout's values for what the document has not decided.
+fn as_applied(document: &UpgradePlan, rollout: &Rollout) -> UpgradePlan {
+    let ((version, policy), target, applied) =
+        (document.clone().wanted(), rollout.target(), &rollout.plan.policy);
+    let has_followed = document.follow().is_some() && version.minor == target.minor && version < target;
+    let mut document = document.clone();
+    document.spec.follow = None;
+    if has_followed || !applied.is_upgrade() {
+        document.spec.to_version = target;
+    }
+    if !applied.is_upgrade() {
+        document.spec.policy = policy.changing_systems_like(applied).into();
+    }
+    document
 }
 
 /// Returns whether `field` equals `whole` or is nested in `whole`, as `a.b` is nested in `a`.

@@ -47,6 +47,10 @@ fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
         next_repository_unread: Some(facts.next_repository_unread.clone()).filter(|why| !why.is_empty()),
         rehearses: facts.rehearses,
         downgrades: facts.downgrades,
+        needs_reboot: facts
+            .maintenance
+            .as_ref()
+            .map(|found| fact_unless_unread(&found.reboot_unread, found.needs_reboot)),
         installed_kubeadm: facts.kubeadm_version.parse().ok(),
         installed_kubelet: facts.kubelet_version.parse().ok(),
         etcd_folder_refusal: Some(facts.etcd_folder_refusal.clone()).filter(|why| !why.is_empty()),

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use liftlock_core::cluster::MAX_RECONNECT_S;
 use liftlock_core::counted;
 use liftlock_core::history::{HistoryKind, HistoryRecord};
-use liftlock_core::plan::etcd_minors;
 use liftlock_core::plan::gates::ROLLOUT_ACTIVE;
 use liftlock_core::plan::gates::request::WORKLOADS_WORSE;
 use liftlock_core::plan::gates::storage::DEGRADED;
@@ -13,6 +12,7 @@ use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::path::{Path, make_path};
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::plan::undo::Stage;
+use liftlock_core::plan::{etcd_minors, maintenance};
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::health::described;
 use liftlock_core::rollout::hold::Hold;
@@ -26,7 +26,6 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy, Purpose};
 use liftlock_proto::v1;
 use liftlock_proto::version::KubernetesVersion;
-use liftlock_store::records::Change;
 
 use super::{Followed, Keeper, KeeperError, Result, State, reasons};
 
@@ -133,6 +132,21 @@ impl Keeper {
         followed: &Followed,
         document: String,
     ) -> Result<()> {
+        if self.lock().acted_on(followed) == Some(&document) {
+            return Err(KeeperError::NotNow("this UpgradePlan was already applied".to_owned()));
+        }
+        self.apply_follow_up(path, conduct, name, followed, document)
+    }
+
+    /// Like [`Keeper::apply_document`], for a rollout that [`Keeper::follow_up`] has asked for.
+    pub fn apply_follow_up(
+        &self,
+        path: &Path,
+        conduct: &Conduct,
+        name: Option<&ObjectName>,
+        followed: &Followed,
+        document: String,
+    ) -> Result<()> {
         self.start(path, conduct, name, &followed.to_string(), Some((followed, document)))
     }
 
@@ -155,13 +169,11 @@ impl Keeper {
         let last = state.saved.newest();
         let number = last.map_or(1, |(number, _)| number + 1);
         let followed = document.is_some();
-        let mut change = match document {
-            Some((followed, document)) if state.acted_on(followed) == Some(&document) => {
-                return Err(KeeperError::NotNow("this UpgradePlan was already applied".to_owned()));
-            }
-            Some((followed, document)) => followed.remember(document, Some(number)),
-            None => Change::default(),
-        };
+        let mut change =
+            document.map(|(followed, hash)| followed.remember(hash, Some(number))).unwrap_or_default();
+        if let Some(version) = path.first.policy.undoes {
+            change.releases.insert(state.saved.releases.clone()).undone.insert(version);
+        }
         let at_ms = self.clock.unix_ms();
         if let Some((number, present)) = last
             && !present.is_final()
@@ -317,6 +329,9 @@ fn destination(plan: &Plan) -> String {
         (Some(membership), ..) => membership.to_string(),
         (_, Some(etcd), _) => format!("to etcd {etcd}"),
         (.., Some(stage)) => format!("back to {} ({})", plan.to_version, stage.subject()),
+        _ if plan.policy.maintenance.is_some() => {
+            format!("with {}", maintenance::described(&plan.policy).unwrap_or_default())
+        }
         _ => format!("to {}", plan.to_version),
     }
 }
@@ -337,7 +352,9 @@ impl State {
         if let Some(refusal) = UndoOffer::refusal(self.undo_offer(), target, policy, now_ms) {
             return Err(vec![refusal]);
         }
-        Ok(Policy { generation: self.rollout().map_or(0, Rollout::next_generation), ..policy.clone() })
+        let (generation, number) =
+            self.saved.newest().map_or((0, 1), |(number, last)| (last.next_generation(), number + 1));
+        Ok(policy.numbered(generation, number))
     }
 
     /// Converts an operator's command to an event. Also returns the kind and the text of the

@@ -165,7 +165,7 @@ impl Keeper {
             self.announce();
             return Ok(());
         }
-        let target = reached.path.onward.last().unwrap_or(next).to_version;
+        let target = reached.target();
         let anew = if reached.plan.policy.undoes.is_some() {
             "Or plan the rest anew with `liftlock abort` and `liftlock undo`".to_owned()
         } else {

@@ -91,8 +91,7 @@ impl Planned {
             // A request to replace a node does not specify a version, because the cluster keeps its
             // version.
             let target = self.asked.to_version.parse().unwrap_or(plan.from_version);
-            plan.policy == Policy { generation: plan.policy.generation, ..policy.clone() }
-                && plan.to_version == target
+            plan.policy.numbered(0, 0) == policy && plan.to_version == target
         };
         if !proposal.plans.last().is_some_and(is_asked) {
             let why = "cannot sign the plan that the coordinator returned, because its target version or \
@@ -230,9 +229,9 @@ impl StartArgs {
             return context.show(&rollout, self.output);
         }
         if format == Format::Table && !self.plain && screen::is_possible(context) {
-            return screen::follow(context, client, rollout).await;
+            return Box::pin(screen::follow(context, client, rollout)).await;
         }
         let mut display = progress::lines(format, context);
-        follow::to_the_end(context, client, &rollout.plan, display.as_mut(), format).await
+        Box::pin(follow::to_the_end(context, client, &rollout.plan, display.as_mut(), format)).await
     }
 }

@@ -3,6 +3,7 @@
 use clap::{Args, Command};
 use heck::ToLowerCamelCase;
 use liftlock_proto::general_options;
+use liftlock_proto::maintenance::{RebootPolicy, WantedRuntime};
 use liftlock_proto::plan::{OnFailure, Policy};
 
 use crate::cli::duration::parse_seconds;
@@ -37,7 +38,8 @@ general_options!(define_flags);
 /// `None` if the flag is not a general option.
 pub(super) fn field_for(flag: &str) -> Option<String> {
     let long = flag.strip_prefix("--")?;
-    let flags = UpgradeArgs::augment_args(SharedArgs::augment_args(Command::new("")));
+    let flags =
+        UpgradeArgs::augment_args(SharedArgs::augment_args(SystemArgs::augment_args(Command::new(""))));
     let option = flags.get_arguments().find(|option| option.get_long() == Some(long))?;
     Some(format!("spec.policy.{}", option.get_id().as_str().to_lower_camel_case()))
 }

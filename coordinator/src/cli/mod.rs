@@ -26,11 +26,13 @@ pub mod get;
 mod halts;
 pub mod hints;
 pub mod history;
+mod in_place_options;
 pub mod init;
 pub mod install;
 mod kubeconfig;
 pub mod login;
 pub mod logs;
+mod maintain;
 pub mod man;
 mod masking;
 mod node_list;
@@ -261,6 +263,11 @@ pub enum OperatorVerb {
     /// The upgrade must be complete or aborted. `liftlock status` says until when it can be undone.
     /// First, the earlier API server must read a copy of the data.
     Undo(undo::UndoArgs),
+    /// Upgrade the container runtime, update or reboot nodes, or renew certificates.
+    ///
+    /// Kubernetes keeps its version. Nodes take turns as in an upgrade, and a node that needs nothing is
+    /// left out.
+    Maintain(maintain::MaintainArgs),
     /// Replace a node with a machine that has not joined the cluster yet.
     ///
     /// This works for workers and control planes, even if the old node does not run any more.
@@ -425,6 +432,7 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
         OperatorVerb::Retry(args) => orders::retry(&context, args).await,
         OperatorVerb::Rollback(args) => orders::rollback(&context, args).await,
         OperatorVerb::Undo(args) => Box::pin(undo::run(&context, args)).await,
+        OperatorVerb::Maintain(args) => Box::pin(maintain::run(&context, args)).await,
         OperatorVerb::Replace(args) => Box::pin(replace::run(&context, args)).await,
         OperatorVerb::Backups(args) => backups::run(&context, args).await,
         OperatorVerb::Protect(args) => protect::run(&context, args).await,

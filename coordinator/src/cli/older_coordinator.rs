@@ -20,14 +20,19 @@ pub(super) async fn make_plan(
 /// Whether a request has a setting that coordinators before 0.2.0 do not know.
 pub(super) fn needs_sparing(policy: Option<&Policy>, conduct: Option<&Conduct>) -> bool {
     policy.is_some_and(|policy| {
-        policy.new_pod_first || !policy.wait_for_jobs.is_empty() || !policy.no_drain.is_empty()
+        policy.new_pod_first
+            || !policy.wait_for_jobs.is_empty()
+            || !policy.no_drain.is_empty()
+            || !policy.runtime.is_empty()
+            || policy.system_updates
+            || policy.reboot != 0
     }) || conduct.is_some_and(|conduct| !conduct.health_checks.is_empty())
 }
 
 pub(super) fn too_old() -> CliError {
     CliError::Refused(
-        "the coordinator is too old for `spec.healthChecks`, --new-pod-first, --wait-for-jobs and \
-         --no-drain. Hint: Upgrade the package liftlock on its machine"
+        "the coordinator is too old for `spec.healthChecks`, --new-pod-first, --wait-for-jobs, \
+         --no-drain and the maintenance of nodes. Hint: Upgrade the package liftlock on its machine"
             .to_owned(),
     )
 }

@@ -267,7 +267,7 @@ async fn keys_needed(client: &mut Client, node: &str) -> Result<Option<Vec<Strin
     let rollout = client.get(GetRequest::default()).await?.into_inner();
     let policy = Policy::try_from(rollout.plan.and_then(|plan| plan.policy).unwrap_or_default())?;
     let is_undone = |one: &RolloutNode| {
-        (one.phase() == NodePhase::Raised || (one.phase() == NodePhase::Done && policy.undoes.is_some()))
+        (one.phase() == NodePhase::Raised || (one.phase() == NodePhase::Done && !policy.is_upgrade()))
             && (node.is_empty() || one.name == node)
     };
     if !rollout.nodes.iter().any(is_undone) {

@@ -15,11 +15,11 @@ use liftlock_proto::version::KubernetesVersion;
 use liftlock_proto::workers::{Canary, SOAK_SECONDS, Share, Workers};
 
 use crate::cli::connect::Client;
-use crate::cli::document;
 use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
-use crate::cli::general_options::{self, SharedArgs, UpgradeArgs};
+use crate::cli::general_options::{self, SharedArgs, SystemArgs, UpgradeArgs};
 use crate::cli::target::Target;
+use crate::cli::{document, output};
 
 /// The arguments that describe an upgrade: either a version with policy options, or a document that
 /// contains both.
@@ -53,6 +53,8 @@ struct PolicyArgs {
     upgrade: UpgradeArgs,
     #[command(flatten)]
     shared: SharedArgs,
+    #[command(flatten)]
+    system: SystemArgs,
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout.
     /// With `pause`, the worker counts as failed, which by default halts the rollout. `skip`
     /// rolls the worker back and upgrades the others. `force` deletes the pods that cannot be
@@ -175,6 +177,9 @@ impl UpgradeSpecArgs {
         match (&self.target.file, self.target.version) {
             (Some(path), _) => {
                 let read = document::read(path)?;
+                if read.follow().is_some() {
+                    output::note("`spec.follow` works only in an UpgradePlan that the coordinator watches.");
+                }
                 let name = read.name().map(ToString::to_string).unwrap_or_default();
                 let target = Target::Release(read.clone().wanted().0);
                 Ok(Wanted { target, request: document::request(read), document: name })
@@ -235,7 +240,7 @@ impl PolicyArgs {
                 nodes: self.on_blocked.iter().filter_map(of_one).collect(),
             },
             on_blocked: of_all.map(|arg| arg.action).unwrap_or_default(),
-            ..self.upgrade.set_in(self.shared.set_in(Policy::default()))
+            ..self.upgrade.set_in(self.shared.set_in(self.system.set_in(Policy::default())))
         })
     }
 }

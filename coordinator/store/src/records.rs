@@ -19,6 +19,7 @@ use std::sync::Arc;
 use liftlock_core::approval::Approved;
 use liftlock_core::cluster::edits::RewrittenFiles;
 use liftlock_core::history::{HistoryKind, HistoryRecord};
+use liftlock_core::plan::follow::Releases;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::health::Baseline;
 use liftlock_core::rollout::hooks::{Moment, Progress};
@@ -56,6 +57,7 @@ const FORMAT_KEY: &str = "format";
 const HISTORY_PREFIX: &str = "history/";
 pub(super) const FENCE_KEY: &str = "fence";
 const ACTED_ON_KEY: &str = "acted-on";
+const RELEASES_KEY: &str = "releases";
 const APPROVED_KEY: &str = "approved";
 
 /// All records of the store.
@@ -95,6 +97,8 @@ pub struct Saved {
     /// The newest proposal and its signatures. A proposal contains the plans and the terms that
     /// operators sign.
     pub approved: Option<Approved>,
+    /// Which releases wait to be followed, and which were undone.
+    pub releases: Releases,
     /// What the store holds, if memory is ahead of it.
     pub(super) stored: Option<Stored>,
 }
@@ -269,6 +273,7 @@ impl Saved {
         }
         saved.acted_on = entries.take(ACTED_ON_KEY)?;
         saved.approved = entries.take(APPROVED_KEY)?;
+        saved.releases = entries.take(RELEASES_KEY)?.unwrap_or_default();
         saved.granted = entries.take(GRANTED_KEY)?.unwrap_or_default();
         // The history is most of the store. Taking it out keeps it from being in memory twice.
         for (key, value) in entries.0.extract_if(.., |key, _| key.starts_with(HISTORY_PREFIX)) {
@@ -351,6 +356,8 @@ pub struct Change {
     /// The uid and record of an `UpgradePlan` object. This commit marks the object as handled, so
     /// it starts no further rollout.
     pub object: Option<(String, ActedOnObject)>,
+    /// A new value for [`Saved::releases`].
+    pub releases: Option<Releases>,
 }
 
 impl Saved {
@@ -454,6 +461,9 @@ impl Saved {
         if let Some(acted_on) = &change.acted_on {
             batch.put(ACTED_ON_KEY.to_owned(), acted_on)?;
         }
+        if let Some(releases) = &change.releases {
+            batch.put(RELEASES_KEY.to_owned(), releases)?;
+        }
         if let Some((uid, object)) = &change.object {
             batch.put(format!("object/{uid}"), object)?;
         }
@@ -475,6 +485,9 @@ impl Saved {
         self.approved = change.approved.or(self.approved.take());
         self.acted_on = change.acted_on.or(self.acted_on.take());
         self.objects.extend(change.object);
+        if let Some(releases) = change.releases {
+            self.releases = releases;
+        }
     }
 }
 
@@ -770,6 +783,7 @@ pub(super) mod tests {
             revocations: vec![Revocation { subject, up_to_s: 6 }],
             unenrolled: Vec::new(),
             approved: None,
+            releases: None,
             acted_on: Some(ActedOn { document: "0".repeat(64) }),
             object: Some((
                 "5f4d3c2b-0000-4000-8000-000000000001".to_owned(),

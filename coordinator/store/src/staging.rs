@@ -62,6 +62,7 @@ impl Saved {
             approved: None,
             acted_on: None,
             object: None,
+            releases: None,
         } = change
         else {
             return false;

@@ -205,6 +205,7 @@ fn phase(now: &RolloutView) -> Change {
         _ if let Some(stage) = now.undo.filter(|_| is_intermediate_stop_done(now)) => {
             format!("downgraded {}", stage.subject())
         }
+        (RolloutPhase::Raised, _) if let Some(work) = &now.maintenance => format!("done: {work}"),
         (RolloutPhase::Raised, _) if now.undo.is_some() => {
             format!("undone: the cluster runs {} again", now.to_version)
         }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use liftlock_core::lists::{LONGEST_LIST, listed};
 use liftlock_core::plan::etcd_minors::{EtcdMinor, upgraded_by};
+use liftlock_core::plan::maintenance;
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::undo::Stage;
 use liftlock_core::rollout::conduct::Conduct;
@@ -116,6 +117,9 @@ pub struct PlanView {
     /// What the plan downgrades, if it is part of an undo.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo: Option<Stage>,
+    /// What the nodes get, if the plan keeps the version of Kubernetes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<String>,
 }
 
 /// The steps that the plan has for one node.
@@ -204,6 +208,7 @@ impl From<Plan> for PlanView {
         };
         Self {
             undo: Stage::of(&plan),
+            maintenance: plan.policy.maintenance.as_ref().and(maintenance::described(&plan.policy)),
             risks: policy::risks(&plan),
             unknown_minor: liftlock_core::plan::rehearsal::opens_unknown_minor(&plan),
             id: plan.id.into(),
@@ -451,6 +456,9 @@ impl PlanView {
             (None, Some(etcd)) => {
                 format!("Plan {id} (Kubernetes {to}): upgrade etcd to {etcd} on {nodes}, {order}")
             }
+            (None, None) if let Some(work) = &self.maintenance => {
+                format!("Plan {id} (Kubernetes {to}): {work}; {nodes}, {order}")
+            }
             (None, None) => format!("Plan {id}: {from} → {to}, {nodes}, {order}"),
         };
         let mut text = format!("{}\n", paint.paint(Tone::Strong, &line));
@@ -556,6 +564,10 @@ impl PlanView {
                 paint.paint(Tone::Notice, "The cluster cannot be rolled back as a whole."),
                 self.to_version
             ),
+            _ if self.maintenance.is_some() => {
+                "Kubernetes keeps its version. This plan can be rolled back until the last node is done."
+                    .to_owned()
+            }
             _ if self.undo.is_some() => {
                 format!(
                     "No backup is restored, so today's data stays. `liftlock rollback` returns this stop to {}.",
@@ -720,6 +732,12 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         Step::DowngradeCoredns { version } => format!("sets the image of CoreDNS that {version} has, and waits for its pods"),
         Step::DowngradeEtcd { release } => format!("lets etcd convert its data, and then starts this node's member with {release}"),
         Step::RestoreCriSocket {} => "moves the container runtime's socket back to the Node and to the kubelet's flags".to_owned(),
+        Step::FetchRuntime { runtime, .. } => format!("downloads the container runtime {runtime}, and keeps the present one's package"),
+        Step::UpgradeRuntime { runtime, .. } => format!("installs the container runtime {runtime}, tests it through CRI, and goes back if it fails"),
+        Step::UpdateSystem {} => "updates all packages but those of Kubernetes, the runtime and Liftlock".to_owned(),
+        Step::Reboot { only_if_needed: true, .. } => "does this only if the system asks for it, and waits until the node is back".to_owned(),
+        Step::Reboot { .. } => "waits until the node is back".to_owned(),
+        Step::RenewCertificates { .. } => "restarts the static pods, and checks which certificates they present".to_owned(),
         Step::PullImages { version, .. } => {
             format!("pulls the images of {version} for this node with the container runtime")
         }

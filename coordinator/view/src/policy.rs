@@ -2,10 +2,12 @@
 
 use liftlock_core::lists::listed_if_any;
 use liftlock_core::plan::blocked::{drains, on_blocked_of};
+use liftlock_core::plan::maintenance;
 use liftlock_core::rollout::sparing::JOB_TIMEOUT_S;
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
 use liftlock_proto::convert::is_default;
 use liftlock_proto::general_options;
+use liftlock_proto::maintenance::{RebootPolicy, WantedRuntime};
 use liftlock_proto::plan::{OnFailure, Plan, PlannedNode, Policy, Replacement};
 use liftlock_proto::step::Step;
 use liftlock_proto::strategy::Strategy;
@@ -83,11 +85,24 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
     let policy = &plan.policy;
     // Read the steps and not the policy, because a Node's annotation can also force a drain.
     let forced = plan.nodes.iter().filter(|node| on_blocked_of(node) == OnBlocked::Force);
-    let restarts =
-        |node: &&PlannedNode| node.steps.iter().any(|step| matches!(step, Step::RestartKubelet { .. }));
+    let restarts = |node: &&PlannedNode| {
+        node.steps.iter().any(|step| {
+            matches!(
+                step,
+                Step::RestartKubelet { .. }
+                    | Step::UpgradeRuntime { .. }
+                    | Step::UpdateSystem {}
+                    | Step::Reboot { .. }
+            )
+        })
+    };
     let undrained = plan.nodes.iter().filter(restarts).filter(|node| !drains(node));
     let job_limit_s = policy.job_timeout_seconds.unwrap_or(JOB_TIMEOUT_S);
     let lines = [
+        maintenance::described(policy)
+            .filter(|_| policy.maintenance.is_none())
+            .map(|work| format!("Each upgraded node also gets: {work}")),
+        policy.system_updates.then(|| "System updates cannot be undone, not even by a rollback".to_owned()),
         listed_if_any(policy.wait_for_jobs.iter().map(|selector| format!("\"{selector}\"")))
             .map(|labels| format!("Drains wait up to {job_limit_s} s for Jobs with the labels {labels}"))
             .or(policy

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use jiff::Timestamp;
 use liftlock_core::lists::{EXAMPLES, LONGEST_LIST, listed_if_any};
+use liftlock_core::plan::maintenance;
 use liftlock_core::plan::undo::Stage;
 use liftlock_core::rollout::absent::enrol_again;
 use liftlock_core::rollout::cause::Cause;
@@ -72,6 +73,9 @@ pub struct RolloutView {
     /// What the rollout downgrades, if it is part of an undo.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo: Option<Stage>,
+    /// What the nodes get, if the plan keeps the version of Kubernetes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<String>,
     /// The version that `liftlock undo` would return to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo_to: Option<String>,
@@ -233,6 +237,7 @@ impl From<v1::Rollout> for RolloutView {
             membership: non_empty(message.membership),
             etcd: etcd(&plan),
             undo: undo(&plan),
+            maintenance: work(&plan),
             undo_until: message.undo_offer.as_ref().and_then(|offer| from_unix_ms(offer.until_ms)),
             undo_to: message.undo_offer.map(|offer| offer.to_version),
             document: non_empty(message.document),
@@ -277,6 +282,12 @@ fn etcd(plan: &v1::Plan) -> Option<String> {
         Some(v1::step::Kind::UpgradeEtcd(upgrade)) => Some(upgrade.release.clone()),
         _ => None,
     })
+}
+
+fn work(plan: &v1::Plan) -> Option<String> {
+    maintenance::described(
+        &plan.policy.as_ref().filter(|policy| policy.maintenance.is_some())?.clone().try_into().ok()?,
+    )
 }
 
 fn undo(plan: &v1::Plan) -> Option<Stage> {
@@ -415,7 +426,10 @@ impl RolloutView {
     pub fn phase_name(&self) -> String {
         match self.phase {
             RolloutPhase::Raised
-                if self.membership.is_some() || self.etcd.is_some() || self.undo.is_some() =>
+                if self.membership.is_some()
+                    || self.etcd.is_some()
+                    || self.undo.is_some()
+                    || self.maintenance.is_some() =>
             {
                 "done".to_owned()
             }
@@ -430,6 +444,7 @@ impl RolloutView {
             (None, Some(etcd)) => {
                 (format!("etcd upgrade to {etcd} on Kubernetes {}", self.to_version), "done")
             }
+            (None, None) if let Some(work) = &self.maintenance => (format!("maintenance ({work})"), "done"),
             (None, None) if let Some(stage) = self.undo => {
                 (format!("undo {} → {} ({})", self.from_version, self.to_version, stage.subject()), "done")
             }
@@ -517,6 +532,9 @@ impl RolloutView {
                 "The undo is not complete. `liftlock undo` continues it, and `liftlock apply {}` upgrades again.",
                 self.from_version
             ),
+            RolloutPhase::Aborted | RolloutPhase::RolledBack if self.maintenance.is_some() => {
+                "The maintenance is not complete. `liftlock maintain` plans it anew.".to_owned()
+            }
             RolloutPhase::Aborted if self.membership.is_some() => {
                 "New nodes stay in the cluster, and removed nodes do not return: `liftlock nodes` shows the current nodes."
                     .to_owned()

@@ -214,6 +214,14 @@ impl RolloutNodeView {
                 format!("{name} {role}, but its agent is not connected"),
                 format!("`systemctl status liftlock-agent` on {name} shows why."),
             ),
+            DelayKind::NotBack => (
+                Cause::NotBack,
+                format!("{name} has not returned from its reboot, so no other node starts"),
+                format!(
+                    "See the console of {name}. The rollout continues when its agent connects. If the node is lost, switch \
+                     it off, find its token with `liftlock token list`, and run `liftlock token revoke ID --fenced`."
+                ),
+            ),
             DelayKind::CommandRuns => (Cause::CommandRuns, format!("on {name}, {output}"), String::new()),
             DelayKind::DrainBlocked => (
                 Cause::DrainBlocked,
@@ -408,6 +416,14 @@ mod tests {
         );
         assert!(later.starts_with("STUCK for 40 min"), "{later}");
         assert!(later.contains("`systemctl stop liftlock-kubeadm.service`"), "{later}");
+    }
+
+    #[test]
+    fn reboot_may_take_a_quarter_of_an_hour() {
+        let after =
+            |minutes| line(v1::RolloutPhase::Running, "a reason", absent(minutes, at("reboot", minutes)));
+        assert!(!after(14).contains("STUCK"), "{}", after(14));
+        assert!(after(15).contains("has not returned from its reboot"), "{}", after(15));
     }
 
     #[test]

@@ -173,3 +173,30 @@ pub fn apt_install_files(files: &[impl AsRef<str>]) -> Argv {
     argv.extend(files.iter().map(|file| file.as_ref().to_owned()));
     argv
 }
+
+/// `apt-get install` of one build, given as `name=version` or as a file. It removes no package.
+pub fn apt_install_build(build: &str) -> Argv {
+    [argv(&["apt-get", "install", "--allow-downgrades", "--no-remove"]), apt_options(), argv(&[build])]
+        .concat()
+}
+
+/// `apt-get download`: saves the build `name=version` in `folder`, even if it is installed.
+pub fn apt_save(build: &str, folder: &str) -> Argv {
+    argv(&[
+        "env",
+        &format!("--chdir={folder}"),
+        "apt-get",
+        "download",
+        "--option=APT::Sandbox::User=root",
+        build,
+    ])
+}
+
+/// `apt-get upgrade` with the pins in the file `preferences`. It adds packages, such as a new kernel,
+/// removes none, and respects holds.
+pub fn apt_update_system(preferences: &str) -> Argv {
+    let mut options = apt_options();
+    options.retain(|option| option != CHANGE_HELD);
+    options.push(format!("--option=Dir::Etc::Preferences={preferences}"));
+    [argv(&["apt-get", "upgrade", "--with-new-pkgs", "--fix-broken", "--no-remove"]), options].concat()
+}

@@ -28,9 +28,7 @@ impl PackageCommands for Dnf {
     }
 
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, folder: &str) -> Argv {
-        // dnf 5 has no `--downloaddir`. The setting `destdir` works in both dnf 4 and dnf 5.
-        let download = argv(&["--downloadonly", &format!("--setopt=destdir={folder}")]);
-        [dnf("install"), download, with_version(packages, "-", &version.bare())].concat()
+        [self.downloading(dnf("install"), folder), with_version(packages, "-", &version.bare())].concat()
     }
 
     fn install(&self, packages: &[&str], version: KubernetesVersion) -> Argv {
@@ -68,6 +66,11 @@ impl RpmCommands for Dnf {
         [install, argv(&["--disablerepo=*"]), files.to_vec()].concat()
     }
 
+    fn downloading(&self, install: Argv, folder: &str) -> Argv {
+        // dnf 5 has no `--downloaddir`. The setting `destdir` works in both dnf 4 and dnf 5.
+        [install, argv(&["--downloadonly", &format!("--setopt=destdir={folder}")])].concat()
+    }
+
     fn downloaded_files(&self, files: &[String]) -> Argv {
         [dnf("install"), files.to_vec()].concat()
     }
@@ -76,4 +79,14 @@ impl RpmCommands for Dnf {
         argv.retain(|arg| arg != NO_EXCLUDES);
         argv
     }
+}
+
+/// `dnf upgrade` of all packages but these, and those that the operator excludes.
+pub fn dnf_update_system(except: &[&str]) -> Argv {
+    argv(&["dnf", "upgrade", "--assumeyes", &format!("--exclude={}", except.join(","))])
+}
+
+/// `dnf needs-restarting`: exits with 1 if the machine needs a reboot. A plug-in provides it.
+pub fn dnf_needs_reboot() -> Argv {
+    argv(&["dnf", "--disablerepo=*", "needs-restarting", "--reboothint"])
 }

@@ -281,6 +281,11 @@ pub fn kubeadm_api_version(version: KubernetesVersion) -> &'static str {
     }
 }
 
+/// `kubeadm certs renew all`: writes new keys and certificates, and restarts nothing.
+pub fn kubeadm_renew_certificates() -> Argv {
+    argv(&["kubeadm", "certs", "renew", "all"])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

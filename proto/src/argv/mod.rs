@@ -125,7 +125,12 @@ pub fn commands(step: &Step, source: &PackageSource) -> Vec<Argv> {
         }
         Step::KubeadmReset { role } => vec![kubeadm_reset(*role)],
         Step::RestartKubelet { .. } => vec![systemctl_daemon_reload(), systemctl_restart_kubelet()],
+        Step::Reboot { .. } => vec![systemctl_reboot()],
+        Step::RenewCertificates { .. } => vec![kubeadm_renew_certificates()],
         Step::PullImages { .. }
+        | Step::FetchRuntime { .. }
+        | Step::UpgradeRuntime { .. }
+        | Step::UpdateSystem {}
         | Step::PullEtcdImage { .. }
         | Step::MeasureSpace { .. }
         | Step::EtcdQuorumGate { .. }

@@ -19,6 +19,9 @@ pub trait RpmCommands: PackageCommands {
     /// true, the command reinstalls the package. Use this if the package is installed but its files
     /// are missing.
     fn exact(&self, package: &str, version: &str, again: bool) -> Argv;
+    /// Turns an installation into a download to `folder`.
+    fn downloading(&self, install: Argv, folder: &str) -> Argv;
+
     /// Installs package files without any repository. If `again` is true, the command reinstalls
     /// packages that are already installed.
     fn files(&self, files: &[String], again: bool) -> Argv;

@@ -49,3 +49,13 @@ pub fn journalctl(service: &str) -> Argv {
     let unit = format!("--unit={service}.service");
     argv(&["journalctl", &unit, "--lines=5000", "--output=cat", "--no-pager", "--quiet"])
 }
+
+/// `systemctl restart`, for the service with this name.
+pub fn systemctl_restart(service: &str) -> Argv {
+    argv(&["systemctl", "restart", &format!("{service}.service")])
+}
+
+/// `systemctl reboot`: returns as soon as the shutdown has begun.
+pub fn systemctl_reboot() -> Argv {
+    argv(&["systemctl", "reboot"])
+}

@@ -23,10 +23,7 @@ impl PackageCommands for Zypper {
     }
 
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, folder: &str) -> Argv {
-        let mut argv = install();
-        argv.insert(1, format!("--pkg-cache-dir={folder}"));
-        argv.push("--download-only".to_owned());
-        [argv, with_version(packages, "=", &version.bare())].concat()
+        [self.downloading(install(), folder), with_version(packages, "=", &version.bare())].concat()
     }
 
     fn install(&self, packages: &[&str], version: KubernetesVersion) -> Argv {
@@ -59,6 +56,14 @@ impl RpmCommands for Zypper {
         argv
     }
 
+    fn downloading(&self, mut install: Argv, folder: &str) -> Argv {
+        // zypper takes no option after the first package.
+        let last_option = install.iter().rposition(|argument| argument.starts_with("--")).unwrap_or_default();
+        install.insert(last_option + 1, "--download-only".to_owned());
+        install.insert(1, format!("--pkg-cache-dir={folder}"));
+        install
+    }
+
     fn downloaded_files(&self, files: &[String]) -> Argv {
         [install(), files.to_vec()].concat()
     }
@@ -73,4 +78,20 @@ impl RpmCommands for Zypper {
         argv.extend(files.iter().cloned());
         argv
     }
+}
+
+/// `zypper list-updates`: prints a table of the packages that have an update.
+pub fn zypper_list_updates() -> Argv {
+    argv(&["zypper", "--non-interactive", "--quiet", "--no-refresh", "list-updates"])
+}
+
+/// `zypper update` of these packages. Without any, it would update all.
+pub fn zypper_update(packages: &[&str]) -> Argv {
+    [argv(&["zypper", "--non-interactive", "--no-refresh", "update", "--no-recommends"]), argv(packages)]
+        .concat()
+}
+
+/// `zypper needs-rebooting`: exits with 102 if the machine needs a reboot.
+pub fn zypper_needs_reboot() -> Argv {
+    argv(&["zypper", "needs-rebooting"])
 }

@@ -25,6 +25,7 @@
 . "$HERE/lib/replacement.sh"
 . "$HERE/lib/membership.sh"
 . "$HERE/lib/undo.sh"
+. "$HERE/lib/maintenance.sh"
 
 # prepare: builds everything that is cached between runs; takes only seconds if the cache is
 # complete

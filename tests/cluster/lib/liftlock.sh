@@ -16,7 +16,7 @@ artifact() {
 # adds --sign to the verbs that need a signature.
 liftlock() {
   local sign=()
-  [[ -z ${SIGNED:-} || ! $1 =~ ^(apply|replace|rollback|undo)$ ]] || sign=(--sign /root/signing-key)
+  [[ -z ${SIGNED:-} || ! $1 =~ ^(apply|maintain|replace|rollback|undo)$ ]] || sign=(--sign /root/signing-key)
   on coordinator liftlock "$@" "${sign[@]}"
 }
 
@@ -104,6 +104,14 @@ planned() {
   for name in $(gates_to_accept); do policy+=(--accept "$name"); done
   for name in $(passed_over "$TO"); do policy+=(--ignore-preflight-errors "$name"); done
   liftlock plan "$TO" "${policy[@]}" "$@"
+}
+
+# with_consent VERB ARGUMENT...: runs a verb that starts a rollout, with what this cluster must accept
+with_consent() {
+  local name policy=()
+  for name in $(gates_to_accept); do policy+=(--accept "$name"); done
+  for name in $(passed_over "$TO"); do policy+=(--ignore-preflight-errors "$name"); done
+  liftlock "$@" --yes "${policy[@]}"
 }
 
 # refused RULES: dies unless exactly these rules refuse the plan. RULES is a sorted list of names,

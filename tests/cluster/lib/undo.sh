@@ -1,14 +1,6 @@
 # shellcheck shell=bash
 # What the scenarios of `liftlock undo` share.
 
-# with_consent VERB ARGUMENT...: runs a verb that starts a rollout, with what this cluster must accept
-with_consent() {
-  local name policy=()
-  for name in $(gates_to_accept); do policy+=(--accept "$name"); done
-  for name in $(passed_over "$TO"); do policy+=(--ignore-preflight-errors "$name"); done
-  liftlock "$@" --yes "${policy[@]}"
-}
-
 # day_after: writes objects, renews a certificate, and edits settings
 day_after() {
   kubectl_ create namespace later

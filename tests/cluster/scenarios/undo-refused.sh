@@ -17,6 +17,7 @@ refuses_by_name() {
 }
 
 after() {
+  local node
   day_after
   kubectl_ create --filename - << 'OBJECT'
 apiVersion: networking.k8s.io/v1
@@ -28,6 +29,8 @@ OBJECT
   liftlock abort
   refuses_by_name with_consent undo
   kubectl_ delete servicecidr more-addresses
+  # The nodes have kept the earlier packages, so they need no repository.
+  for node in $(nodes); do on "$node" sh -c ': > /etc/apt/sources.list && apt-get clean'; done
   with_consent undo || die "the undo has failed"
   is_undone
 }

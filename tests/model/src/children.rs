@@ -18,7 +18,7 @@ use super::fault::Fault;
 use super::hook_program;
 use super::join;
 use super::kubeadm;
-use super::machine::{Failure, Machine, Package, Unit};
+use super::machine::{Failure, Machine, NEW_KERNEL, Package, Unit};
 use super::node::NodeTwin;
 use super::redeploy;
 use super::world::World;
@@ -47,6 +47,10 @@ pub(super) enum Op {
     /// version.
     ImportImages(KubernetesVersion),
     DaemonReload,
+    InstallRuntime(String),
+    RestartRuntime,
+    UpdateSystem,
+    Reboot,
     /// Replaces the whole operating system and restarts the machine. The new system has the newest
     /// available packages. Only the folder [`redeploy::PERSISTENT`] survives.
     ReplaceSystem,
@@ -76,6 +80,10 @@ impl Op {
             Self::ReadLists => "child: read the package lists".to_owned(),
             Self::ImportImages(version) => format!("child: import the images of {version}"),
             Self::DaemonReload => "child: daemon-reload".to_owned(),
+            Self::InstallRuntime(version) => format!("child: install the runtime {version}"),
+            Self::RestartRuntime => "child: restart the runtime".to_owned(),
+            Self::UpdateSystem => "child: update the system".to_owned(),
+            Self::Reboot => "child: reboot".to_owned(),
             Self::ReplaceSystem => "child: replace the system".to_owned(),
         })
     }
@@ -109,6 +117,14 @@ impl Op {
                 machine.images.extend(images.into_iter().filter(|image| !missing.contains(image)));
             }
             Self::ReadLists => machine.read_lists(),
+            Self::InstallRuntime(version) => machine.runtime.installed.clone_from(version),
+            Self::RestartRuntime => machine.runtime.restart(),
+            Self::UpdateSystem => machine.disk.put(NEW_KERNEL, "", 0o644),
+            Self::Reboot => {
+                machine.reboots = true;
+                machine.unsynced.clear();
+                world.strike(node, Fault::PowerFails);
+            }
             _ => {}
         }
     }
@@ -280,6 +296,8 @@ fn script(world: &mut World, node: &str, argv: &Argv) -> Result<Vec<Op>, String>
         }
         ["systemctl", "daemon-reload"] => Ok(vec![Op::DaemonReload]),
         ["systemctl", "restart", "kubelet.service"] => Ok(vec![Action::RestartKubelet.into()]),
+        ["systemctl", "restart", "containerd.service" | "crio.service"] => Ok(vec![Op::RestartRuntime]),
+        ["systemctl", "reboot"] => Ok(vec![Op::Reboot]),
         ["systemctl", "stop", "kubelet.service"] => Ok(vec![Action::StopKubelet.into()]),
         ["ctr", "--namespace", "k8s.io", "images", "import", archive] => {
             let named = archive.rsplit_once("images-").and_then(|(_, name)| name.strip_suffix(".tar"));

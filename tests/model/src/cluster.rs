@@ -253,6 +253,8 @@ impl Cluster {
             labels: node.labels.clone(),
             on_blocked: node.on_blocked.clone(),
             cri_socket: node.cri_socket.clone(),
+            // A simulated Node stops being Ready as soon as its machine is off.
+            boot_id: None,
             volumes_attached: node.volumes.clone(),
             volumes_in_use: node.volumes.clone(),
         })

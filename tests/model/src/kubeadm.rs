@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use super::children::fail;
 use super::join::{CA, host, join};
 use super::kube::api_server;
-use super::machine::{Failure, Machine};
+use super::machine::{Failure, Machine, RENEWED};
 use super::world::World;
 use crate::rules::addons;
 use crate::rules::manifest::{INSTANCE_CONFIG, MANIFESTS};
@@ -47,6 +47,7 @@ pub(super) fn script(world: &World, node: &str, arguments: &[&str]) -> Result<Ve
             }
             Ok(actions)
         }
+        ["certs", "renew", "all"] => world.machine(node).map_or(Ok(Vec::new()), renew_certificates),
         _ if !world.api_is_up() => Err("couldn't create a Kubernetes client: connection refused".to_owned()),
         ["join", options @ ..] => join(world, node, options),
         _ => {
@@ -240,6 +241,21 @@ impl Machine {
             _ => {}
         }
     }
+}
+
+/// `kubeadm certs renew all`. It empties each file before it writes it.
+fn renew_certificates(machine: &Machine) -> Result<Vec<Action>, String> {
+    let mut actions = Vec::new();
+    for (name, key) in [("apiserver.crt", "ca.key"), ("etcd/server.crt", "etcd/ca.key")] {
+        let path = Utf8Path::new(PKI).join(name);
+        if machine.disk.read(&path).is_some_and(<[u8]>::is_empty) {
+            return Err(format!("failed to load existing certificate {name}"));
+        }
+        if machine.disk.exists(format!("{PKI}/{key}").as_str().into()) {
+            actions.extend(["", RENEWED].map(|content| Action::WriteFile(path.clone(), content.to_owned())));
+        }
+    }
+    Ok(actions)
 }
 
 #[cfg(test)]

@@ -49,7 +49,9 @@ mod packages;
 pub mod redeploy;
 pub mod rules;
 mod runtime;
+pub mod runtime_service;
 pub mod sequence;
+mod system;
 mod trees;
 mod workloads;
 mod world;
@@ -57,7 +59,7 @@ mod world;
 pub use cluster::{Budget, NodeObject, Pod};
 pub use disk::Disk;
 pub use fault::{Fault, SnapshotFault, Watch};
-pub use machine::{Clients, Machine};
+pub use machine::{Clients, Machine, NEW_KERNEL, RENEWED};
 use node::NodeTwin;
 pub use objects::Stored;
 pub use rules::patches;
@@ -135,6 +137,8 @@ impl Twin {
             trees: Arc::clone(&twin) as Arc<_>,
             commands: Arc::clone(&twin) as Arc<_>,
             packages: Arc::clone(&twin) as Arc<_>,
+            system_packages: Arc::clone(&twin) as Arc<_>,
+            tls: Arc::clone(&twin) as Arc<_>,
             kube: Arc::clone(&twin) as Arc<_>,
             objects: Arc::clone(&twin) as Arc<_>,
             etcd: Arc::clone(&twin) as Arc<_>,

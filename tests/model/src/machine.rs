@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use liftlock_agent_host::Space;
+use liftlock_agent_host::{REBOOT_REQUIRED, Space};
 use liftlock_proto::version::KubernetesVersion;
 
 use super::children::Op;
 use super::disk::Disk;
+use super::runtime_service::Runtime;
 use crate::rules::manifest::{self, image_of, pod_uid};
+use crate::rules::membership::PKI;
 use crate::rules::release::{Release, STATIC_PODS, version_of_package};
 
 const SOURCES: &str = "/etc/apt/sources.list.d/kubernetes.list";
@@ -17,6 +19,11 @@ const SOURCES: &str = "/etc/apt/sources.list.d/kubernetes.list";
 /// How long the controller manager and the scheduler need after a restart of the API server before
 /// they work again.
 pub(super) const BACK_OFF: Duration = Duration::from_secs(30);
+
+/// The file that the system's updates add.
+pub const NEW_KERNEL: &str = "/boot/vmlinuz-6.12";
+/// The content of a certificate after `kubeadm certs renew`.
+pub const RENEWED: &str = "renewed by kubeadm";
 
 /// A package on the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,6 +65,8 @@ pub struct Container {
     pub image: String,
     /// The manifest from which the container was started.
     pub(super) manifest: Vec<u8>,
+    /// The certificate that the container has read at its start.
+    pub certificate: Vec<u8>,
     /// The time at which the container was created.
     pub(super) created: Duration,
     /// The minor version of the kubelet that started the container.
@@ -126,6 +135,10 @@ pub struct Machine {
     /// The Kubernetes minor versions for which the package manager has downloaded a package list.
     /// This matters only if each minor version has its own repository.
     pub listed: BTreeSet<u16>,
+    /// The container runtime.
+    pub runtime: Runtime,
+    /// Whether the machine is off because it reboots.
+    pub reboots: bool,
     /// The running kubelet. `None` if it is stopped.
     pub kubelet: Option<Kubelet>,
     /// The files that are not synced to the disk yet. Each value is the time at which a command
@@ -163,6 +176,19 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// Puts the keys of the CAs on this machine, so that kubeadm can renew certificates.
+    pub fn add_ca_keys(&mut self) {
+        for key in ["ca.key", "etcd/ca.key"] {
+            self.disk.put(format!("{PKI}/{key}"), "a key", 0o600);
+        }
+    }
+
+    /// The certificate that a component would serve if it started now.
+    pub(super) fn certificate(&self, component: &str) -> Vec<u8> {
+        let name = if component == "etcd" { "etcd/server.crt" } else { "apiserver.crt" };
+        self.disk.read(format!("{PKI}/{name}").as_str().into()).unwrap_or_default().to_vec()
+    }
+
     /// The version of a package's unpacked files.
     pub fn unpacked(&self, package: &str) -> Option<KubernetesVersion> {
         version_of_package(&self.packages.get(package)?.version)
@@ -212,6 +238,7 @@ impl Machine {
         Some(Container {
             image,
             manifest: manifest.to_owned(),
+            certificate: self.certificate(component),
             created,
             minor,
             pending_until: Duration::ZERO,
@@ -297,6 +324,9 @@ impl Machine {
     pub(super) fn boot(&mut self) {
         let id = format!("{}-{}\n", self.name, self.starts);
         self.disk.put("/proc/sys/kernel/random/boot_id", id, 0o444);
+        self.disk.remove(REBOOT_REQUIRED.into());
+        self.runtime.restart();
+        self.reboots = false;
     }
 
     pub(super) fn start_kubelet(&mut self, now: Duration) {

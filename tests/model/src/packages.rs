@@ -21,7 +21,7 @@ const SILENCE: Duration = Duration::from_mins(10);
 impl NodeTwin {
     /// Runs the simulated package manager. After a restart of the agent, an earlier run may still
     /// hold dpkg's lock. In that case the earlier run is finished first.
-    async fn apt(&self, what: &str, ops: Vec<Op>, lines: &dyn Lines) -> HostResult<()> {
+    pub(super) async fn apt(&self, what: &str, ops: Vec<Op>, lines: &dyn Lines) -> HostResult<()> {
         let is_apt = |unit: &String| unit.starts_with("apt");
         if self.machine(|machine| machine.units.keys().any(is_apt))? {
             self.world(|world| children::finish(world, &self.name));

@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use liftlock_agent_host::lease::Permit;
-use liftlock_agent_host::{ContainerRuntime, HostResult, ImageStore, RunningContainer, RuntimeEndpoint};
+use liftlock_agent_host::{
+    ContainerRuntime, HostResult, ImageStore, RunningContainer, RuntimeEndpoint, RuntimeStatus,
+};
 
 use super::kubeadm::SECOND_RUNTIME;
 use super::node::{NodeTwin, refusal};
+use super::runtime_service::Flaw;
 use super::world::World;
 use crate::rules::manifest::CRI_SOCKET;
 
@@ -23,6 +26,21 @@ impl ContainerRuntime for NodeTwin {
     async fn endpoint(&self) -> HostResult<RuntimeEndpoint> {
         let is_one_of_several = self.machine(|machine| machine.disk.exists(SECOND_RUNTIME.into()))?;
         Ok(RuntimeEndpoint { url: CRI_SOCKET.to_owned(), is_one_of_several })
+    }
+
+    async fn status(&self) -> HostResult<RuntimeStatus> {
+        let runtime = self.machine(|machine| machine.runtime.clone())?;
+        if runtime.failure() == Some(Flaw::NoCri) {
+            return Err(refusal("cannot read the status", CRI_SOCKET, "unknown service", false));
+        }
+        Ok(RuntimeStatus { name: runtime.name.to_owned(), version: runtime.running, unready: None })
+    }
+
+    async fn try_pod(&self, _: &Permit) -> HostResult<()> {
+        match self.machine(|machine| machine.runtime.failure())? {
+            Some(_) => Err(refusal("cannot start a pod", CRI_SOCKET, "the shim is not installed", false)),
+            None => Ok(()),
+        }
     }
 
     async fn running(&self) -> HostResult<Vec<RunningContainer>> {

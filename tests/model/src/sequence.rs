@@ -1,6 +1,7 @@
 //! The steps of a node's upgrade, for the agent's tests.
 
-use liftlock_core::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE, under_lease};
+use liftlock_core::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
+pub use liftlock_core::plan::sequence::{maintain, under_lease};
 pub use liftlock_core::plan::undo::Sequence as UndoSequence;
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::plan::{Policy, Role};

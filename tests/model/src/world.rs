@@ -280,6 +280,7 @@ impl World {
         let others = [
             ("kubelet", format!("{:?}", machine.kubelet.map(|kubelet| kubelet.version))),
             ("Node", format!("{:?}", self.cluster.nodes.get(node))),
+            ("runtime", format!("{:?}", machine.runtime)),
             ("kubeadm-config", self.cluster.version.to_string()),
             ("etcd.local.imageTag", format!("{:?}", self.cluster.etcd_pin)),
         ];
@@ -601,7 +602,7 @@ fn blank(name: &str, version: KubernetesVersion) -> Machine {
         machine.packages.insert(package.to_owned(), Package::held(version));
     }
     let disk = &mut machine.disk;
-    for folder in ["/var/lib/liftlock", "/var/cache/apt/archives", "/usr/bin"] {
+    for folder in ["/run", "/var/lib/liftlock", "/var/cache/apt/archives", "/usr/bin"] {
         disk.make_folder(folder.into(), 0o755);
     }
     for (path, content) in crate::rules::manifest::KUBELET_UNIT {

@@ -36,6 +36,7 @@ pub fn facts(node: &str, version: &str) -> v1::NodeFacts {
 fn sound(api_server: &str) -> v1::NodeFacts {
     let address = api_server.to_owned();
     v1::NodeFacts {
+        maintenance: Some(v1::MaintenanceFacts::default()),
         kubelet: Some(v1::KubeletFacts::default()),
         cgroup: Some(v1::CgroupFacts::default()),
         swap: Some(v1::SwapFacts::default()),

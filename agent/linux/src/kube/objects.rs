@@ -190,6 +190,8 @@ impl Condition {
 struct NodeInfo {
     kubelet_version: String,
     container_runtime_version: String,
+    #[serde(rename = "bootID")]
+    boot_id: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -340,6 +342,7 @@ impl From<Node> for NodeState {
                 .any(|taint| taint.needs_toleration() && !CONTROL_PLANE_LABELS.contains(&taint.key.as_str())),
             control_plane: CONTROL_PLANE_LABELS.iter().any(|label| metadata.labels.contains_key(*label)),
             container_runtime: status.node_info.container_runtime_version,
+            boot_id: Some(status.node_info.boot_id).filter(|id| !id.is_empty()),
             zone: metadata.labels.get(ZONE_LABEL).cloned().unwrap_or_default(),
             labels: metadata.labels,
             on_blocked: metadata.annotations.get(ON_BLOCKED).cloned().unwrap_or_default(),
@@ -418,6 +421,7 @@ mod tests {
             labels: read.labels.clone(),
             on_blocked: String::new(),
             cri_socket: read.cri_socket.clone(),
+            boot_id: Some(read.boot_id.clone().unwrap()),
             ..NodeState::default()
         };
         assert_eq!(read, expected);

@@ -14,11 +14,11 @@ use liftlock_proto::packages::{PackageFormat, is_version};
 use liftlock_proto::v1::{AgentPackage, DescribeAgentPackage};
 
 use super::build_order::compare;
-use super::detect::rpm_installer;
 use super::locks::WaitingForLocks;
 use super::manager::{INSTALL, QUERY_TIMEOUT, REFRESH};
 use super::output;
 use super::rpm::Installer;
+use super::system::rpm_installer;
 
 /// The name of the agent's package.
 const NAME: &str = "liftlock-agent";

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
+use futures::future::join_all;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{HostError, HostResult, Limits, Lines};
 use liftlock_proto::argv::{self, Argv, KUBERNETES_PACKAGES, PackageCommands as _};
@@ -19,8 +20,9 @@ use liftlock_proto::packages::PackageManager;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::directory::Directory;
+use super::earlier::Earlier;
 use super::later_repository::LaterRepositories;
-use super::manager::{Change, DOWNLOAD, Machine, Manager, REFRESH};
+use super::manager::{APT_ARCHIVES, Change, DOWNLOAD, Machine, Manager, REFRESH};
 use super::output;
 use crate::system::scratch::Scratch;
 
@@ -189,17 +191,25 @@ impl Manager for Apt {
             let fetch = self.towards(version, argv::Apt.fetch(&KUBERNETES_PACKAGES, version, "")).await;
             self.with_sources_for(version, fetch).await?
         };
-        self.machine.commands.run_undisturbing(&unit, &argv, DOWNLOAD, lines).await
+        self.machine.commands.run_undisturbing(&unit, &argv, DOWNLOAD, lines).await?;
+        // dpkg-query fails on a machine that has none of these packages yet.
+        Earlier(&self.machine)
+            .keep_before(version, &self.installed().await.unwrap_or_default(), None, lines)
+            .await;
+        Ok(())
     }
 
     /// Finds a downloaded package, and compares its checksum with the one that the
     /// repository lists.
     async fn downloaded(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+        if let Some(file) = Earlier(&self.machine).package(name, version).await {
+            return Ok(file);
+        }
         let argv = self.with_sources_for(version, argv::apt_print_uris(name, version)).await?;
         let package = output::package_file(&self.machine.ask(&argv).await?)?;
         // apt downloads a package into its archive folder. The exception is a package in a `file:`
         // repository, which stays where it is.
-        let archives = self.machine.layout.at("/var/cache/apt/archives");
+        let archives = self.machine.layout.at(APT_ARCHIVES);
         let path = package.local.unwrap_or_else(|| archives.join(&package.name));
         let malformed =
             |why: String| HostError::Malformed { what: format!("cannot use the package {path}"), why };
@@ -242,6 +252,9 @@ impl Manager for Apt {
         let (token, all) = (cx.permit.token(), names.join("-"));
         let unit = format!("liftlock-{token}-apt-install-{all}-{}", version.bare());
         let argv = match &self.directory {
+            None if let Some(files) = Earlier(&self.machine).release(names, version).await => {
+                argv::apt_install_files(&files)
+            }
             None => self.towards(version, argv::Apt.install(names, version)).await,
             Some(directory) => argv::apt_install_files(&directory.at_version(names, version).await?),
         };
@@ -252,8 +265,15 @@ impl Manager for Apt {
         let exact: Vec<(&str, &str)> = packages.iter().map(|(p, v)| (p.as_str(), v.as_str())).collect();
         let names: Vec<&str> = exact.iter().map(|(package, _)| *package).collect();
         let unit = format!("liftlock-{}-apt-reinstall-{}", cx.permit.token(), names.join("-"));
+        let earlier = Earlier(&self.machine);
+        let kept: Option<Vec<_>> = join_all(exact.iter().map(|(name, version)| earlier.build(name, version)))
+            .await
+            .into_iter()
+            .collect();
         let argv = match &self.directory {
-            None => argv::apt_install_exact(&exact),
+            None => {
+                kept.map_or_else(|| argv::apt_install_exact(&exact), |files| argv::apt_install_files(&files))
+            }
             Some(directory) => argv::apt_install_files(&directory.exact(packages).await?),
         };
         self.change(cx, &unit, &argv).await

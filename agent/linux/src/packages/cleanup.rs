@@ -16,12 +16,10 @@ use liftlock_proto::packages::PackageFormat;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::directory::{COPIES_FOLDER, LIST, offer};
+use super::manager::APT_ARCHIVES;
 use super::output::kubernetes_version;
 use super::plain::KEPT;
 use super::rpm::RPMS;
-
-/// apt's archive folder. Liftlock removes only packages of kubeadm, kubelet and kubectl there.
-const APT_ARCHIVES: &str = "/var/cache/apt/archives";
 
 const FORMATS: [PackageFormat; 3] = [PackageFormat::Deb, PackageFormat::Rpm, PackageFormat::Program];
 

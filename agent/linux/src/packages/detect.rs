@@ -11,7 +11,7 @@ use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
     Commands, Files, HostError, HostResult, Kube, Layout, Lines, Packages, RefreshErrors, Trees,
 };
-use liftlock_proto::argv::{self, Argv};
+use liftlock_proto::argv::{self, Argv, KUBERNETES_PACKAGES};
 use liftlock_proto::packages::{PackageFormat, PackageManager, PackageSource};
 use liftlock_proto::version::KubernetesVersion;
 use serde::Deserialize;
@@ -19,11 +19,14 @@ use serde::Deserialize;
 use super::apt::Apt;
 use super::directory::Directory;
 use super::dnf::DNF;
+use super::earlier::Earlier;
 use super::image_configuration::image_configuration;
 use super::manager::{Change, Machine, Manager};
 use super::output;
 use super::plain::PlainFiles;
-use super::rpm::{Installer, Rpm};
+use super::rpm::Rpm;
+use super::system::System;
+use super::system::rpm_installer;
 use super::zypper::ZYPPER;
 use crate::system::scratch::{Runnable, Scratch};
 
@@ -89,6 +92,23 @@ impl NodePackages {
         }
     }
 
+    /// The client for the node's other packages.
+    pub(crate) fn of_system(&self) -> System {
+        System(Arc::clone(&self.machine))
+    }
+
+    /// Whether the node has kept this release of each of its packages.
+    async fn has_kept(&self, version: KubernetesVersion) -> HostResult<bool> {
+        let (manager, earlier) = (self.chosen().await?, Earlier(&self.machine));
+        if manager.directory().is_some() || earlier.package("kubeadm", version).await.is_none() {
+            return Ok(false);
+        }
+        let installed = manager.installed().await?;
+        let names: Vec<&str> =
+            KUBERNETES_PACKAGES.into_iter().filter(|name| installed.contains_key(*name)).collect();
+        Ok(earlier.release(&names, version).await.is_some())
+    }
+
     async fn chosen(&self) -> HostResult<&dyn Manager> {
         let manager = match self.manager.get() {
             Some(manager) => *manager,
@@ -131,15 +151,6 @@ impl NodePackages {
     }
 }
 
-/// Chooses the package manager for a machine with rpm packages. Returns zypper if it is installed
-/// and has repositories, and dnf otherwise. On some Red Hat machines, zypper is installed but has
-/// no repositories.
-pub(super) async fn rpm_installer(files: &dyn Files, layout: &Layout) -> HostResult<&'static Installer> {
-    let by_zypper = files.exists(&layout.at("/usr/bin/zypper")).await?
-        && !files.list(&layout.at(ZYPPER.repositories)).await?.is_empty();
-    Ok(if by_zypper { &ZYPPER } else { &DNF })
-}
-
 /// Returns the path of a package file. The file comes from the node's package folder if one is
 /// configured. Otherwise it is the file that was downloaded from a repository.
 async fn file_of(manager: &dyn Manager, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
@@ -171,6 +182,7 @@ impl Packages for NodePackages {
         let manager = self.chosen().await?;
         let offered = match manager.directory() {
             Some(directory) => directory.offered().await?,
+            None if self.has_kept(version).await? => return Ok(true),
             None => manager.known().await?,
         };
         Ok(offered.contains(&version))
@@ -220,6 +232,9 @@ impl Packages for NodePackages {
     }
 
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()> {
+        if self.has_kept(version).await? {
+            return Ok(());
+        }
         self.chosen().await?.download(version, lines).await
     }
 

@@ -41,6 +41,11 @@ impl WaitingForLocks {
         Self { patience: QUERY_LOCK_TIMEOUT, ..Self::new(commands) }
     }
 
+    /// Waits for a command of an earlier agent process, which may take longer than any wait for a lock.
+    pub(super) async fn until_idle(&self, lines: &dyn Lines) -> HostResult<()> {
+        self.commands.until_idle(&|unit| lines.line(&format!("waiting for {unit} to end"))).await
+    }
+
     /// Like [`Commands::read`], but waits for locks. zypper needs its lock for queries too.
     pub(super) async fn read(&self, argv: &Argv, limit: Duration) -> HostResult<String> {
         let mut wait = Wait::new(self, &Silent);

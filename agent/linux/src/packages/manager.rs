@@ -30,6 +30,8 @@ pub(super) const DOWNLOAD: Limits =
     Limits { time: Duration::from_mins(30), silence: Duration::from_mins(10) };
 pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silence: Duration::from_mins(10) };
 
+/// apt's archive folder. Liftlock removes only packages of kubeadm, kubelet and kubectl there.
+pub(super) const APT_ARCHIVES: &str = "/var/cache/apt/archives";
 /// The time limit for queries.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_mins(1);
 

@@ -1,4 +1,4 @@
-//! Manages the packages that contain kubeadm, kubelet and kubectl.
+//! Manages the packages that contain kubeadm, kubelet and kubectl, and those of the system.
 
 pub mod agent_package;
 mod apt;
@@ -7,6 +7,7 @@ pub mod cleanup;
 mod detect;
 mod directory;
 mod dnf;
+mod earlier;
 mod image_configuration;
 mod later_repository;
 mod locks;
@@ -14,6 +15,7 @@ mod manager;
 mod output;
 mod plain;
 mod rpm;
+mod system;
 #[cfg(test)]
 mod testing;
 mod zypper;

@@ -14,6 +14,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::build_order::compare;
 use super::directory::{Directory, offer};
+use super::earlier::Earlier;
 use super::manager::{Change, DOWNLOAD, MAX_MINORS_AHEAD, Machine, Manager};
 use super::output::{self, Rows};
 use crate::system::scratch::{Folder, Scratch};
@@ -200,10 +201,15 @@ impl Manager for Rpm {
         }
         let unit = format!("liftlock-{}-download-{}", self.name().name(), version.bare());
         let downloaded = self.machine.commands.run_undisturbing(&unit, &argv, DOWNLOAD, lines).await;
-        (self.installer.end)(downloaded, lines)
+        (self.installer.end)(downloaded, lines)?;
+        Earlier(&self.machine).keep_before(version, &installed, Some(self.installer.commands), lines).await;
+        Ok(())
     }
 
     async fn downloaded(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+        if let Some(file) = Earlier(&self.machine).package(name, version).await {
+            return Ok(file);
+        }
         let folder = self.machine.layout.state_dir.join(RPMS);
         let files = self.machine.files.files_below(&folder).await?;
         let offers = files.iter().filter_map(|file| Some((offer(PackageFormat::Rpm, file.as_str())?, file)));
@@ -241,6 +247,9 @@ impl Manager for Rpm {
 
     async fn install(&self, cx: &Change<'_>, names: &[&str], version: KubernetesVersion) -> HostResult<()> {
         let argv = match &self.directory {
+            None if let Some(files) = Earlier(&self.machine).release(names, version).await => {
+                self.installer.commands.files(&to_args(files), false)
+            }
             None => self.installer.commands.install(names, version),
             Some(directory) => {
                 self.installer.commands.files(&to_args(directory.at_version(names, version).await?), false)
@@ -280,6 +289,9 @@ impl Manager for Rpm {
                 continue;
             }
             let argv = match &self.directory {
+                None if let Some(file) = Earlier(&self.machine).build(name, version).await => {
+                    self.installer.commands.files(&[file.into()], is_there)
+                }
                 None => self.installer.commands.exact(name, version, is_there),
                 Some(directory) => {
                     let files = directory.exact(std::slice::from_ref(package)).await?;

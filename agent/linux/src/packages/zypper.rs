@@ -49,6 +49,11 @@ fn rows(answer: HostResult<String>) -> HostResult<Rows> {
     Ok(text.lines().filter_map(row).collect())
 }
 
+/// The names in rows such as `v | Updates | curl | 8.0.1-1 | 8.0.1-2 | x86_64`.
+pub(super) fn updatable(table: &str) -> impl Iterator<Item = &str> {
+    table.lines().filter(|row| row.starts_with("v ")).filter_map(|row| Some(row.rsplit('|').nth(3)?.trim()))
+}
+
 fn accept_success_codes(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()> {
     if let Err(HostError::Command { status, .. }) = &ended
         && let Some((_, meaning)) = SUCCESS_EXIT_CODES.iter().find(|(done, _)| done == status)

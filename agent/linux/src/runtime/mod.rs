@@ -17,7 +17,7 @@ use hyper_util::rt::TokioIo;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
     Commands, ContainerRuntime, Files, HostError, HostResult, ImageStore, Layout, RunningContainer,
-    RuntimeEndpoint,
+    RuntimeEndpoint, RuntimeStatus,
 };
 use liftlock_agent_node::kubelet::Settings;
 use liftlock_proto::causes::causes;
@@ -43,6 +43,7 @@ mod credentials;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod verification;
 
 const REQUEST: Duration = Duration::from_secs(15);
 /// How long the kubelet's settings count as current. Steps ask the runtime several times a second.
@@ -164,6 +165,14 @@ impl ContainerRuntime for RealRuntime {
             url: format!("unix://{}", self.layout.on_node(&found)),
             is_one_of_several: socket::are_several(&self.layout, self.files.as_ref()).await?,
         })
+    }
+
+    async fn status(&self) -> HostResult<RuntimeStatus> {
+        verification::status(self).await
+    }
+
+    async fn try_pod(&self, _: &Permit) -> HostResult<()> {
+        verification::try_pod(self).await
     }
 
     async fn running(&self) -> HostResult<Vec<RunningContainer>> {

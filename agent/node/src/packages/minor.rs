@@ -32,12 +32,32 @@ pub struct PerMinorSource {
     pub path: Utf8PathBuf,
     /// The file's content.
     pub content: String,
+    /// Whose repository counts. A file may also name that of the other project.
+    pub project: Project,
+}
+
+/// A project that has a repository for each minor version of Kubernetes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Project {
+    /// `…/core:/stable:/v1.36/`
+    Kubernetes,
+    /// `…/cri-o:/stable:/v1.36/`
+    CriO,
 }
 
 /// Finds the node's package source files that refer to a per-minor Kubernetes repository. Such a
 /// repository serves only one minor version. The result is empty if the node uses a single
 /// repository for all minor versions.
 pub async fn per_minor_sources(files: &dyn Files, layout: &Layout) -> HostResult<Vec<PerMinorSource>> {
+    sources_of(Project::Kubernetes, files, layout).await
+}
+
+/// Like [`per_minor_sources`], for any project.
+pub async fn sources_of(
+    project: Project,
+    files: &dyn Files,
+    layout: &Layout,
+) -> HostResult<Vec<PerMinorSource>> {
     let mut paths = vec![layout.at(APT_LIST)];
     for (folder, endings) in FOLDERS {
         let folder = layout.at(folder);
@@ -52,8 +72,8 @@ pub async fn per_minor_sources(files: &dyn Files, layout: &Layout) -> HostResult
         let Some(content) = files.read(&path).await? else { continue };
         // Skip a file that is not UTF-8. It contains no URL of a Kubernetes repository.
         let Ok(content) = String::from_utf8(content) else { continue };
-        if !minors(&content).is_empty() {
-            found.push(PerMinorSource { path, content });
+        if !minors(project, &content).is_empty() {
+            found.push(PerMinorSource { path, content, project });
         }
     }
     Ok(found)
@@ -61,7 +81,7 @@ pub async fn per_minor_sources(files: &dyn Files, layout: &Layout) -> HostResult
 
 /// The Kubernetes minor versions that appear in these package source files, such as 30 for `v1.30`.
 pub fn minors_of(files: &[PerMinorSource]) -> BTreeSet<u16> {
-    files.iter().flat_map(|file| minors(&file.content)).collect()
+    files.iter().flat_map(|file| minors(file.project, &file.content)).collect()
 }
 
 /// Computes the edits that switch the package source files to the minor version `minor`. Returns
@@ -72,8 +92,8 @@ pub fn switched_to_minor(files: &[PerMinorSource], minor: u16) -> Vec<PerMinorSo
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
     let lead = |file: &PerMinorSource| {
-        let content = replace_minor(&file.content, newest, minor);
-        (content != file.content).then(|| PerMinorSource { path: file.path.clone(), content })
+        let content = replace_minor(file.project, &file.content, newest, minor);
+        (content != file.content).then(|| PerMinorSource { content, ..file.clone() })
     };
     files.iter().filter_map(lead).collect()
 }
@@ -82,7 +102,11 @@ pub fn switched_to_minor(files: &[PerMinorSource], minor: u16) -> Vec<PerMinorSo
 /// `output` complains about this key, and the node keeps the key in a file.
 pub fn key_renewal(files: &[PerMinorSource], output: &str) -> Option<String> {
     let is_about_key = |line: &&str| BAD_KEY.iter().any(|sign| line.contains(sign));
-    output.lines().filter(is_about_key).flat_map(str::split_whitespace).find_map(in_url)?;
+    output
+        .lines()
+        .filter(is_about_key)
+        .flat_map(str::split_whitespace)
+        .find_map(|word| in_url(Project::Kubernetes, word))?;
     files.iter().find_map(|file| {
         let between_entries = if file.path.extension() == Some("sources") { "\n\n" } else { "\n" };
         let content = file.content.replace('\r', "");
@@ -90,7 +114,8 @@ pub fn key_renewal(files: &[PerMinorSource], output: &str) -> Option<String> {
             let active = words(entry).filter(|(_, counts)| *counts);
             let words: Vec<&str> = active.map(|(word, _)| word.trim_end_matches(separates)).collect();
             // A password must not leave the node.
-            let url = words.iter().find(|word| in_url(word).is_some() && !word.contains('@'))?;
+            let url =
+                words.iter().find(|word| in_url(file.project, word).is_some() && !word.contains('@'))?;
             let is_field = |word: &str| word.trim_end_matches(':').eq_ignore_ascii_case("signed-by");
             let keyring =
                 words.iter().skip_while(|word| !is_field(word)).skip(1).find(|word| !word.is_empty());
@@ -101,14 +126,17 @@ pub fn key_renewal(files: &[PerMinorSource], output: &str) -> Option<String> {
     })
 }
 
-fn minors(content: &str) -> BTreeSet<u16> {
-    words(content).filter(|(_, counts)| *counts).filter_map(|(word, _)| Some(in_url(word)?.1)).collect()
+fn minors(project: Project, content: &str) -> BTreeSet<u16> {
+    words(content)
+        .filter(|(_, counts)| *counts)
+        .filter_map(|(word, _)| Some(in_url(project, word)?.1))
+        .collect()
 }
 
 /// Changes the minor version in the repository URLs of a package source file. `from` is the old
 /// version, and `to` is the new one.
-fn replace_minor(content: &str, from: u16, to: u16) -> String {
-    let lead = |(word, counts): (&str, bool)| match in_url(word) {
+fn replace_minor(project: Project, content: &str, from: u16, to: u16) -> String {
+    let lead = |(word, counts): (&str, bool)| match in_url(project, word) {
         Some((digits, minor)) if counts && minor == from => {
             let mut word = word.to_owned();
             word.replace_range(digits, &to.to_string());
@@ -158,15 +186,15 @@ fn switches_off(line: &str) -> bool {
 
 /// Finds the minor version (the number after `v1.`) in the URL of a per-minor repository. Returns
 /// its position in the URL and its value.
-fn in_url(word: &str) -> Option<(Range<usize>, u16)> {
+fn in_url(project: Project, word: &str) -> Option<(Range<usize>, u16)> {
     let (scheme, rest) = word.trim_end_matches(separates).split_once("://")?;
     let (authority, path) = rest.split_once('/')?;
     let mut at = scheme.len() + "://".len() + authority.len() + 1;
     let (mut before, mut last) = ("", "");
     for part in path.split('/') {
         // The path normally contains `core:/stable:`, but some mirrors omit the colons.
-        // Other products on the same server, such as CRI-O, have a minor in their path too.
-        let is_stream = before.trim_end_matches(':') == "core"
+        let name = if project == Project::CriO { "cri-o" } else { "core" };
+        let is_stream = before.trim_end_matches(':') == name
             && matches!(last.trim_end_matches(':'), "stable" | "prerelease");
         if let Some(digits) = part.strip_prefix("v1.")
             && is_stream
@@ -197,7 +225,7 @@ mod tests {
         gpgkey=https://pkgs.k8s.io/core:/stable:/v1.30/rpm/repodata/repomd.xml.key\nexclude=kubelet kubeadm kubectl\n";
 
     fn file(name: &str, content: &str) -> PerMinorSource {
-        PerMinorSource { path: name.into(), content: content.to_owned() }
+        PerMinorSource { project: Project::Kubernetes, path: name.into(), content: content.to_owned() }
     }
 
     fn minors(files: &[PerMinorSource]) -> Vec<u16> {
@@ -271,7 +299,7 @@ mod tests {
             "http://mirror.example/kubernetes-new/core/stable/v1.30/deb/",
             "file:///srv/core:/stable:/v1.30/deb",
         ] {
-            let (spot, minor) = in_url(url).unwrap();
+            let (spot, minor) = in_url(Project::Kubernetes, url).unwrap();
             assert_eq!((&url[spot], minor), ("30", 30), "{url}");
         }
         for url in [
@@ -285,7 +313,7 @@ mod tests {
             "pkgs.k8s.io/core:/stable:/v1.30/",
             "",
         ] {
-            assert_eq!(in_url(url), None, "{url}");
+            assert_eq!(in_url(Project::Kubernetes, url), None, "{url}");
         }
     }
 

@@ -251,6 +251,10 @@ impl Leased {
                     }
                     continue;
                 }
+                Outcome::Died if self.meddle(|machine| machine.reboots) => {
+                    self.restart(Meanwhile::StillRunning);
+                    continue;
+                }
                 Outcome::Died => return End::Died,
                 Outcome::Stuck => panic!("{} waits forever", step.name()),
             };

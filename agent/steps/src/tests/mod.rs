@@ -11,6 +11,7 @@ mod gates;
 mod harness;
 mod joining;
 mod late_edits;
+mod maintenance;
 mod out_of_service;
 mod preparations;
 mod protection;

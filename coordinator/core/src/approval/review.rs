@@ -10,11 +10,12 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::node_hooks::NodeMoment;
 use liftlock_proto::plan::{Plan, PlannedNode, Policy};
 use liftlock_proto::step::Step;
+use liftlock_proto::version::KubernetesVersion;
 use liftlock_trust::encryption::Recipient;
 
 use super::Proposal;
 use crate::plan::planning::is_sealed;
-use crate::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
+use crate::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE, reboot};
 use crate::plan::undo;
 
 /// The advice if the coordinator has sent an inconsistent plan.
@@ -89,7 +90,11 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
         |wanted: fn(&Step) -> bool| planned.steps.iter().take_while(|own| *own != step).any(wanted);
     let is_backed_up = || comes_after(|step| matches!(step, Step::BackUpNode { .. }));
     let may_go_back = || policy.undoes.is_some() && is_backed_up();
-    let is_target = |version| version == &plan.to_version;
+    // Maintenance installs no Kubernetes, and a kubelet may be older than the cluster.
+    let is_target = |version: &KubernetesVersion| version == &plan.to_version && policy.maintenance.is_none();
+    let is_kubelets = |version: &KubernetesVersion| {
+        is_target(version) || (policy.maintenance.is_some() && version.minor <= plan.to_version.minor)
+    };
     match step {
         Step::RefreshPackages {}
         | Step::MeasureSpace { .. }
@@ -103,7 +108,6 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
         | Step::PullEtcdImage { version, .. }
         | Step::VerifyControlPlane { version }
         | Step::VerifyNode { version }
-        | Step::VerifyKubelet { version }
         | Step::RestartKubelet { version }
         | Step::ApplyAddons { version, .. } => is_target(version),
         Step::SwitchRepository { version }
@@ -121,6 +125,16 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
             may_go_back() && is_target(version)
         }
         Step::DowngradeEtcd { .. } | Step::RestoreCriSocket {} => may_go_back(),
+        Step::VerifyKubelet { version } => is_kubelets(version),
+        Step::FetchRuntime { runtime, version } => *runtime == policy.runtime && is_kubelets(version),
+        Step::UpgradeRuntime { runtime, version } => {
+            *runtime == policy.runtime && is_kubelets(version) && is_backed_up()
+        }
+        Step::UpdateSystem {} => policy.system_updates && is_backed_up(),
+        Step::Reboot { .. } => reboot(policy).as_ref() == Some(step) && is_backed_up(),
+        Step::RenewCertificates { allow_api_outage } => {
+            policy.renews_certificates() && outage(allow_api_outage) && is_backed_up()
+        }
         Step::EtcdQuorumGate { allow_api_outage } => outage(allow_api_outage),
         Step::Drain {
             delete_unmanaged_pods,

@@ -104,6 +104,6 @@ pub fn removed_by(planned: &PlannedNode) -> impl Iterator<Item = &NodeName> {
 
 /// Whether this step is final: no rollback and no other plan can undo it.
 pub(crate) fn is_final(step: &Step) -> bool {
-    // Another plan can replace a node's system again.
-    step.reversal() == Reversal::Never && !matches!(step, Step::Redeploy { .. })
+    // Another plan can replace a node's system again, and updates do not keep Kubernetes from going back.
+    step.reversal() == Reversal::Never && !matches!(step, Step::Redeploy { .. } | Step::UpdateSystem {})
 }

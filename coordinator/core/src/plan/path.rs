@@ -40,7 +40,7 @@ use crate::plan::refusal::Refusal;
 use crate::plan::replace::replacement;
 use crate::plan::replace::surge;
 use crate::plan::situation::Situation;
-use crate::plan::{strategy, undo};
+use crate::plan::{maintenance, strategy, undo};
 
 /// The plans that lead to a target, one for each stop.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +97,9 @@ impl Path {
     /// each setting to the nodes that have it. The nodes are listed in upgrade order.
     pub fn edits(&self, report: &ClusterReport) -> BTreeMap<Edit, Vec<NodeName>> {
         let mut found = BTreeMap::<_, Vec<NodeName>>::new();
-        for planned in self.plans().flat_map(|plan| &plan.nodes) {
+        for planned in
+            self.plans().filter(|plan| plan.policy.maintenance.is_none()).flat_map(|plan| &plan.nodes)
+        {
             let edits =
                 report.agent(&planned.name).and_then(|agent| agent.findings.edits.as_ref()?.as_ref().ok());
             for edit in edits.into_iter().flatten() {
@@ -131,6 +133,10 @@ pub fn make_path(
              Hint: Remove workers from the cluster for the time of the upgrade"
         );
         return Err(vec![Refusal::of(&gates::request::CLUSTER_SIZE, why)]);
+    }
+    if let Some(selection) = &policy.maintenance {
+        return maintenance::plan(report, target, selection, policy)
+            .map(|first| Path { first, onward: Vec::new() });
     }
     if let Some(from) = policy.undoes {
         return undo::stops(report, from, target, policy, catalogue)
@@ -526,6 +532,17 @@ type Offer<'a> = (&'a NodeName, BTreeSet<KubernetesVersion>);
 fn common_releases(offers: &[Offer<'_>]) -> BTreeSet<KubernetesVersion> {
     let offered = offers.iter().map(|(_, offered)| offered.clone());
     offered.reduce(|all, offered| &all & &offered).unwrap_or_default()
+}
+
+/// The releases of this minor version that every node can install and the catalogue allows.
+pub(super) fn usable_releases(
+    report: &ClusterReport,
+    minor: KubernetesVersion,
+    catalogue: &Catalogue,
+) -> BTreeSet<KubernetesVersion> {
+    let mut releases = common_releases(&offers(report, &BTreeSet::new(), minor).collect::<Vec<_>>());
+    releases.retain(|version| catalogue.allows(*version));
+    releases
 }
 
 /// Returns each node that will be upgraded, together with the patch releases of `minor` that the

@@ -18,7 +18,7 @@ use crate::plan::hook_steps;
 use crate::plan::pools::{self, Arrangement};
 use crate::plan::refusal::Refusal;
 use crate::plan::sequence::{
-    prepare, prepare_etcd, under_lease, upgrade_etcd, with_switched_repository, without_etcd,
+    prepare, prepare_etcd, prepare_system, under_lease, upgrade_etcd, with_switched_repository, without_etcd,
 };
 use crate::plan::situation::{Candidate, Situation};
 use crate::plan::strategy;
@@ -96,7 +96,8 @@ pub(super) fn arranged(
         let replacement = replacement(node).ok().filter(|_| policy.redeploy);
         let steps =
             fitted(under_lease(role, target, policy, replacement), node, cluster, &arrangement, policy);
-        let planned = planned_node(node.name, node.agent(), role, target, prepare(role, target), steps);
+        let prepare = prepare(role, target).into_iter().chain(prepare_system(target, policy)).collect();
+        let planned = planned_node(node.name, node.agent(), role, target, prepare, steps);
         PlannedNode { place: arrangement.place(node.name), ..planned }
     });
     let mut planned: Vec<PlannedNode> = planned.collect();
@@ -259,6 +260,7 @@ pub(super) fn policy_rules(situation: &Situation<'_>, policy: &Policy) -> Vec<Re
     refusals.extend(strategy::policy_rules(policy));
     refusals.extend(pools::cluster_rules(situation, policy));
     refusals.extend(blocked::refusals(situation, policy));
+    refusals.extend(gates::maintenance::refusals(situation, policy));
     refusals
 }
 

@@ -2,6 +2,7 @@
 
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::etcd_release::EtcdRelease;
+use liftlock_proto::maintenance::{RebootPolicy, WantedRuntime};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Policy, Role};
 use liftlock_proto::step::Step;
@@ -86,8 +87,10 @@ pub fn under_lease(
     if role.is_control_plane() {
         steps.push(Step::VerifyControlPlane { version });
     }
+    steps.push(drain(policy));
+    // The new kubelet may need the new runtime.
+    steps.extend(change_system(version, policy));
     steps.extend([
-        drain(policy),
         replacement.map_or(Step::InstallKubelet { version }, |command| Step::Redeploy {
             version,
             command: command.to_vec(),
@@ -95,10 +98,49 @@ pub fn under_lease(
         }),
         Step::RestartKubelet { version },
         Step::VerifyNode { version },
+    ]);
+    if let Some(reboot) = reboot(policy) {
+        steps.extend([reboot, Step::VerifyKubelet { version }]);
+    }
+    steps.extend([Step::RestoreSchedulability {}, Step::VerifyProtectedPaths {}]);
+    steps
+}
+
+/// The steps that maintain a node whose kubelet has `version`. New certificates need no drain. They
+/// come after the reboot, which would cut the connections that take their detour through this node.
+pub fn maintain(role: Role, version: KubernetesVersion, policy: &Policy) -> Vec<Step> {
+    let mut steps = back_up(role, policy);
+    steps.extend(policy.changes_systems().then(|| drain(policy)));
+    steps.extend(change_system(version, policy).chain(reboot(policy)));
+    if policy.renews_certificates() && role.is_control_plane() {
+        steps.push(Step::RenewCertificates { allow_api_outage: policy.accepts(API_OUTAGE) });
+    }
+    steps.extend([
+        Step::VerifyKubelet { version },
         Step::RestoreSchedulability {},
         Step::VerifyProtectedPaths {},
     ]);
     steps
+}
+
+/// The step that prepares a new container runtime, if the policy asks for one.
+pub fn prepare_system(version: KubernetesVersion, policy: &Policy) -> Option<Step> {
+    (policy.runtime != WantedRuntime::Present)
+        .then(|| Step::FetchRuntime { runtime: policy.runtime.clone(), version })
+}
+
+/// The runtime comes first, so that its failure leaves a node that can be rolled back completely.
+fn change_system(version: KubernetesVersion, policy: &Policy) -> impl Iterator<Item = Step> {
+    let runtime = (policy.runtime != WantedRuntime::Present)
+        .then(|| Step::UpgradeRuntime { runtime: policy.runtime.clone(), version });
+    runtime.into_iter().chain(policy.system_updates.then_some(Step::UpdateSystem {}))
+}
+
+pub(crate) fn reboot(policy: &Policy) -> Option<Step> {
+    (policy.reboot != RebootPolicy::Never).then(|| Step::Reboot {
+        only_if_needed: policy.reboot == RebootPolicy::IfNeeded,
+        allow_api_outage: policy.accepts(API_OUTAGE),
+    })
 }
 
 /// The steps before the first change of a node that stays in the cluster.

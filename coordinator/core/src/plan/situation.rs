@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::version::KubernetesVersion;
 
-use crate::cluster::{AgentReport, ClusterReport, ControlPlaneReport, NodeObject, NodeReport};
+use crate::cluster::{AgentReport, ClusterReport, ControlPlaneReport, Fact, NodeObject, NodeReport};
 use crate::plan::catalogue::{Catalogue, OPEN};
 
 /// A cluster and the version that it is upgraded to.
@@ -157,6 +157,11 @@ impl<'a> Candidate<'a> {
     /// The Node object.
     pub fn object(&self) -> Option<&'a NodeObject> {
         self.node.object.as_ref()
+    }
+
+    /// Whether the node's system asks for a reboot; `None` without an agent that reports this.
+    pub fn needs_reboot(&self) -> Option<&'a Fact<bool>> {
+        self.agent()?.findings.needs_reboot.as_ref()
     }
 
     /// Whether an operator must upgrade this node by hand.

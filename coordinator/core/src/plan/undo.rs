@@ -20,7 +20,7 @@ use crate::plan::pools::Arrangement;
 use crate::plan::refusal::Refusal;
 use crate::plan::sequence::{back_up, drain, prepare, prepare_etcd};
 use crate::plan::situation::{Candidate, Situation};
-use crate::plan::{addons, etcd_minors, hook_steps, strategy};
+use crate::plan::{addons, etcd_minors, hook_steps};
 
 /// The minor version whose kubeadm moves the container runtime's socket to instance-config.yaml.
 const MOVES_CRI_SOCKET: u16 = 34;
@@ -223,11 +223,7 @@ impl Undo<'_> {
                  version without Liftlock"
             )];
         }
-        if policy.redeploy
-            || policy.replacement.is_some()
-            || strategy::replaces_workers(policy)
-            || strategy::replaces_control_planes(policy)
-        {
+        if !policy.is_in_place() {
             return vec![refusal!(
                 gate,
                 "an undo changes the nodes in place. Hint: Remove `redeploy` and the strategies from its settings"

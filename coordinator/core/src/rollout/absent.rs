@@ -4,9 +4,11 @@
 use std::collections::BTreeSet;
 
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{PlannedNode, Role};
+use liftlock_proto::plan::{PlannedNode, Purpose, Role};
+use liftlock_proto::step::Step;
 
 use crate::lists::listed_if_any;
+use crate::rollout::stuck::REBOOT_THRESHOLD;
 use crate::rollout::{NodeState, Phase, Rollout, TransitionError};
 
 /// The maximum number of node names in a message.
@@ -29,7 +31,9 @@ impl Rollout {
         now_ms: u64,
     ) -> Option<String> {
         let absent = |planned: &PlannedNode| !connected.contains(&planned.name);
-        if let Some((holder, lease)) = self.leased().find(|(holder, _)| absent(holder)) {
+        if let Some((holder, lease)) =
+            self.leased().find(|(holder, _)| absent(holder) && !self.is_rebooting(&holder.name))
+        {
             return Some(format!(
                 "{} holds lease {} and its agent is not connected. Note: The agent may still be changing \
                  the node. Hint: See `systemctl status liftlock-agent` on the node. Hint: If the node is \
@@ -59,6 +63,23 @@ impl Rollout {
             ["is next", "are next"],
             &is_revoked,
         )
+    }
+
+    fn is_rebooting(&self, node: &NodeName) -> bool {
+        let Some((planned, NodeState::Leased { progress, purpose: Purpose::Raise, .. })) = self.node(node)
+        else {
+            return false;
+        };
+        matches!(planned.steps.get(progress.index as usize), Some(Step::Reboot { .. }))
+    }
+
+    /// Whether a node has not returned from its reboot in time. It keeps its lease, and no other node
+    /// may get one, because it could meet the same fate. `absent_ms` is 0 for a connected agent.
+    pub fn has_lost_a_node_in_reboot(&self, absent_ms: impl Fn(&NodeName) -> u64) -> bool {
+        self.leased().any(|(holder, _)| {
+            self.is_rebooting(&holder.name)
+                && i128::from(absent_ms(&holder.name)) >= REBOOT_THRESHOLD.as_millis()
+        })
     }
 
     /// Builds a message for the operator. It says that the agents of `nodes` are not connected, and

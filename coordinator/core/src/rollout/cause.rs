@@ -20,6 +20,8 @@ named! {
         CommandRuns = "command-runs",
         /// An agent is not connected.
         AgentAway = "agent-away",
+        /// A node has not returned from its reboot.
+        NotBack = "not-back",
         /// The coordinator cannot store changes.
         Store = "store",
         /// An operator must decide how the rollout continues.

@@ -55,7 +55,7 @@ pub struct Expected {
 
 impl Expected {
     /// Estimates the duration of a lease from earlier rollouts. Replacing a node's whole system
-    /// takes longer than an ordinary upgrade. So only rollouts with the same `redeploy` setting as
+    /// takes longer than an ordinary upgrade. So only rollouts with the same kind of work as
     /// `policy` are used. An undo does not count, because it splits a node's work into several leases.
     pub fn of<'a>(policy: &Policy, earlier: impl IntoIterator<Item = &'a Rollout>) -> Self {
         let drain_ms = u64::from(policy.drain_timeout_seconds).saturating_mul(1000);
@@ -109,7 +109,10 @@ fn medians<'a>(
 ) -> BTreeMap<(Role, Part), RoleDuration> {
     let mut taken: BTreeMap<(Role, Part), Vec<u64>> = BTreeMap::new();
     let alike = |rollout: &&Rollout| {
-        rollout.plan.policy.redeploy == policy.redeploy && rollout.plan.policy.undoes.is_none()
+        let work = |policy: &Policy| {
+            (policy.redeploy, policy.maintenance.is_some(), policy.system_updates, policy.reboot)
+        };
+        work(&rollout.plan.policy) == work(policy) && rollout.plan.policy.undoes.is_none()
     };
     for (planned, state) in earlier.into_iter().filter(alike).flat_map(Rollout::nodes) {
         if let NodeState::Raised { lease, ended_at_ms, timings } = state {

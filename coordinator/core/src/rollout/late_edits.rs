@@ -28,7 +28,9 @@ impl Rollout {
     #[must_use]
     pub fn with_file_baseline(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {
-            if !matches!(planned.part(), Part::Raise | Part::UpgradeEtcd) {
+            if self.plan.policy.maintenance.is_some()
+                || !matches!(planned.part(), Part::Raise | Part::UpgradeEtcd)
+            {
                 return None;
             }
             let mut files = report.agent(&planned.name)?.findings.rewritten.clone();

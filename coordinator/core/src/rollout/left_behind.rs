@@ -71,6 +71,8 @@ impl Rollout {
             let drift = ". If the gate `drift` reports the half-upgraded manifests, add `--accept drift`";
             let goes_on = if half == UnfinishedWork::Emptied {
                 String::new()
+            } else if self.plan.policy.maintenance.is_some() {
+                ". Hint: To finish the work, run `liftlock maintain` again".to_owned()
             } else if self.plan.policy.undoes.is_some() {
                 ". Hint: To finish the undo, run `liftlock undo`".to_owned()
             } else {

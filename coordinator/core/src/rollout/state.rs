@@ -7,6 +7,7 @@ use liftlock_proto::blocked::DrainOptions;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::{Plan, PlannedNode, Purpose};
 use liftlock_proto::step::Step;
+use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
 
 use super::conduct::Conduct;
@@ -318,6 +319,11 @@ impl NodeState {
 }
 
 impl Rollout {
+    /// The version at the end of this rollout's path.
+    pub fn target(&self) -> KubernetesVersion {
+        self.path.onward.last().map_or(self.plan.to_version, |stop| stop.to_version)
+    }
+
     /// Starts a rollout of this plan.
     pub fn start(plan: Plan, started_by: String, at_ms: u64) -> Self {
         let nodes = plan.nodes.iter().map(|_| NodeState::Pending).collect();

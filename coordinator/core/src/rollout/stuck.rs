@@ -10,6 +10,9 @@ use super::cause::Cause;
 /// less time.
 const DISCONNECTED_THRESHOLD: SignedDuration = SignedDuration::from_mins(5);
 
+/// How long a planned reboot may take. A large server spends minutes in its firmware.
+pub(super) const REBOOT_THRESHOLD: SignedDuration = SignedDuration::from_mins(15);
+
 /// How long pods may block a drain before the rollout counts as stuck. A short delay is normal: a
 /// disruption budget blocks the drain until the evicted pods have been replaced by ready pods.
 const BLOCKED_DRAIN_THRESHOLD: SignedDuration = SignedDuration::from_mins(2);
@@ -46,6 +49,8 @@ pub struct Activity<'a> {
 pub enum DelayKind {
     /// The agent is not connected.
     AgentAway,
+    /// The node has not returned from its reboot.
+    NotBack,
     /// A command of a revoked lease still runs.
     CommandRuns,
     /// The drain cannot evict some pods.
@@ -70,6 +75,10 @@ pub struct Delay {
 impl Activity<'_> {
     /// The delay that this node causes while it holds a lease.
     pub fn delay_under_lease(&self, now: Timestamp) -> Option<Delay> {
+        if !self.connected && self.step == Some("reboot") {
+            let since = self.absent_since.filter(|since| now.duration_since(*since) >= REBOOT_THRESHOLD)?;
+            return Some(Delay { kind: DelayKind::NotBack, since, stuck: true });
+        }
         if !self.connected {
             return self.absence(now);
         }

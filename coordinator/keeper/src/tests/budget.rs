@@ -1,5 +1,6 @@
 //! Tests in which several workers have leases at the same time.
 
+use liftlock_proto::maintenance::RebootPolicy;
 use liftlock_proto::workers::{Pool, Share, Workers};
 
 use super::*;
@@ -24,11 +25,14 @@ fn report(agents: &[Agent], coordinator: &Coordinator, change: impl Fn(&mut v1::
 
 /// Starts a rollout and upgrades its control planes. Returns all agents, control planes first.
 pub(super) fn workers_are_due(coordinator: &Coordinator, workers: Workers) -> Vec<Agent> {
+    workers_are_due_with(coordinator, &Policy { workers, ..Policy::default() })
+}
+
+fn workers_are_due_with(coordinator: &Coordinator, policy: &Policy) -> Vec<Agent> {
     let mut agents: Vec<Agent> =
         NODES[..3].iter().chain(&WORKERS).map(|node| coordinator.connect(node)).collect();
     report(&agents, coordinator, |_| {});
-    let policy = Policy { workers, ..Policy::default() };
-    coordinator.apply_path(&coordinator.keeper.plan(TARGET, &policy).unwrap()).unwrap();
+    coordinator.apply_path(&coordinator.keeper.plan(TARGET, policy).unwrap()).unwrap();
     prepare_all(coordinator, &agents);
     for index in 0..3 {
         report(&agents, coordinator, |_| {});
@@ -187,4 +191,26 @@ fn rollout_paused_between_pools_stays_paused_after_a_coordinator_restart() {
     assert_eq!(history.last().unwrap().1.text, "the rollout is paused as planned after the pool `first`");
     coordinator.order(&Order::Resume);
     assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Running, "{}", coordinator.reason());
+}
+
+#[test]
+fn node_that_does_not_return_from_its_reboot_stops_the_others_until_it_does() {
+    for (minutes, is_lost) in [(14, false), (15, true)] {
+        let coordinator = Coordinator::with_clock(&Watch::at("2026-01-01T03:00:00Z"));
+        let policy = Policy { workers: two_at_a_time(), reboot: RebootPolicy::Always, ..Policy::default() };
+        let mut agents = workers_are_due_with(&coordinator, &policy);
+        let (mut w3, w2, mut w1) = (agents.remove(5), agents.remove(4), agents.remove(3));
+        let is_reboot = |step: &v1::Step| matches!(step.kind, Some(v1::step::Kind::Reboot(_)));
+        let index = w1.grants()[0].steps.iter().position(is_reboot).unwrap().try_into().unwrap();
+        let (step, state) = ("reboot".to_owned(), v1::StepState::Started.into());
+        let report =
+            v1::StepReport { fencing_token: 4, index, step, state, attempt: 1, ..v1::StepReport::default() };
+        w1.sends(&coordinator, FromAgent::StepReport(report)).unwrap();
+        w1.leaves(&coordinator);
+        coordinator.clock.pass(minutes * 60_000);
+        w2.ends(&coordinator, 5, "");
+        assert_eq!(w3.grants().is_empty(), is_lost);
+        let _back = coordinator.connect("w1");
+        assert_eq!(coordinator.node("w3").phase(), v1::NodePhase::Leased);
+    }
 }

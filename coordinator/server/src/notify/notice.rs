@@ -85,7 +85,7 @@ impl RolloutSnapshot {
             (RolloutPhase::Raised | RolloutPhase::Aborted | RolloutPhase::RolledBack, _) => {
                 State::Ended { at_ms: unix_ms(rollout.ended_at) }
             }
-            (RolloutPhase::Halted, _) => State::Halted,
+            (RolloutPhase::Halted, _) | (_, Some(Standstill { cause: Cause::NotBack, .. })) => State::Halted,
             (_, Some(Standstill { cause: Cause::Decision, .. })) => State::NeedsDecision,
             (_, Some(standstill)) if standstill.cause.is_wanted() => State::Runs,
             // While a node holds a lease, waiting is normal. So the rollout counts as blocked only
@@ -120,6 +120,11 @@ impl RolloutSnapshot {
             (Topic::End, _) => "is complete",
         };
         let target = rollout.onward.last().map_or(&rollout.to_version, |stop| &stop.to_version);
+        let subject = if rollout.maintenance.is_some() {
+            "the maintenance".to_owned()
+        } else {
+            format!("the rollout to {target}")
+        };
         let about = About {
             plan: rollout.plan.clone(),
             from_version: rollout.from_version.clone(),
@@ -135,7 +140,7 @@ impl RolloutSnapshot {
             at: *now,
             coordinator: coordinator.to_owned(),
             rollout: Some(about),
-            title: format!("Liftlock on {coordinator}: the rollout to {target} {what}"),
+            title: format!("Liftlock on {coordinator}: {subject} {what}"),
             text: [self.text()].into_iter().chain(page.clone()).collect::<Vec<_>>().join("\n"),
             page,
         }

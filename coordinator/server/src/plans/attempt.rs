@@ -8,6 +8,8 @@ use liftlock_core::plan::refusal::Refusal;
 use liftlock_document::UpgradePlan;
 use liftlock_keeper::{Followed, Keeper, KeeperError, addons};
 use liftlock_proto::message;
+use liftlock_proto::plan::Policy;
+use liftlock_proto::version::KubernetesVersion;
 use tokio::time::Instant;
 
 use crate::blocking::blocking;
@@ -16,6 +18,18 @@ use crate::blocking::blocking;
 /// the cluster changes. The delay is long because the nodes update their package lists on every
 /// attempt.
 const TRY_AGAIN: Duration = Duration::from_mins(5);
+
+/// How often the nodes update their package lists while a document follows patch releases.
+const LOOK_FOR_PATCHES: Duration = Duration::from_hours(6);
+
+/// A rollout that a document asks for.
+#[derive(Clone)]
+struct Request {
+    target: KubernetesVersion,
+    policy: Policy,
+    /// Whether `spec.follow` asks for it.
+    follows: bool,
+}
 
 /// The reason why the coordinator did not start the upgrade that an `UpgradePlan` document
 /// requests.
@@ -26,6 +40,12 @@ pub(super) enum NotStarted {
     /// The upgrade cannot start now. For example, an agent has not answered, or the cluster has
     /// changed after the plan was made.
     NotNow(Vec<String>),
+}
+
+impl From<KeeperError> for NotStarted {
+    fn from(error: KeeperError) -> Self {
+        Self::NotNow(vec![error.to_string()])
+    }
 }
 
 impl fmt::Display for NotStarted {
@@ -45,6 +65,7 @@ impl fmt::Display for NotStarted {
 #[derive(Default)]
 pub(super) struct Attempts {
     failed: Option<Failed>,
+    looked_for_patches: Option<Instant>,
 }
 
 struct Failed {
@@ -67,9 +88,56 @@ impl Attempts {
         document: &UpgradePlan,
         hash: &str,
     ) -> Result<(), NotStarted> {
-        let conduct = document.conduct();
+        if keeper.has_outlived(document) {
+            let (keeper, followed, hash) = (Arc::clone(keeper), followed.clone(), hash.to_owned());
+            return Ok(blocking(move || keeper.fulfilled(&followed, hash)).await?);
+        }
         let (target, policy) = document.clone().wanted();
-        let known = keeper.plan_with_conduct(target, &policy, &conduct).err().unwrap_or_default();
+        self.start(keeper, followed, document, hash, Request { target, policy, follows: false }).await
+    }
+
+    /// Starts what `spec.follow` asks for, if anything. Call this once the document's own upgrade is
+    /// handled. The error is a message for operators.
+    pub(super) async fn follow(
+        &mut self,
+        keeper: &Arc<Keeper>,
+        followed: &Followed,
+        document: &UpgradePlan,
+        hash: &str,
+    ) -> Result<(), String> {
+        let Some(follow) = document.follow().filter(|_| keeper.unfinished().is_none()) else { return Ok(()) };
+        if follow.patches_after_days.is_some()
+            && self.looked_for_patches.is_none_or(|at| at.elapsed() >= LOOK_FOR_PATCHES)
+        {
+            keeper.refresh_facts(true).await;
+            // After the coordinator's start, the agents may not have connected yet.
+            self.looked_for_patches = keeper.cluster_facts_age().map(|_| Instant::now());
+        }
+        let (asked, copy) = (Arc::clone(keeper), document.clone());
+        let due = blocking(move || asked.follow_up(&copy)).await;
+        let Some((target, policy)) =
+            due.map_err(|why| format!("{followed} cannot follow its minor. Cause: {why}"))?
+        else {
+            return Ok(());
+        };
+        let work = if policy.is_upgrade() { format!("take {target}") } else { "reboot nodes".to_owned() };
+        let started =
+            self.start(keeper, followed, document, hash, Request { target, policy, follows: true }).await;
+        started.map_err(|why| format!("{followed} cannot {work}. Cause: {why}"))
+    }
+
+    async fn start(
+        &mut self,
+        keeper: &Arc<Keeper>,
+        followed: &Followed,
+        document: &UpgradePlan,
+        hash: &str,
+        request: Request,
+    ) -> Result<(), NotStarted> {
+        let known = keeper
+            .plan_with_conduct(request.target, &request.policy, &document.conduct())
+            .err()
+            .unwrap_or_default();
         if let Some(before) = &self.failed
             && before.hash == hash
             && before.known == known
@@ -77,7 +145,7 @@ impl Attempts {
         {
             return Err(before.why.clone());
         }
-        let tried = begin(keeper, followed, document, hash).await;
+        let tried = begin(keeper, followed, document, hash, request).await;
         self.failed = tried.as_ref().err().map(|why| Failed {
             hash: hash.to_owned(),
             known,
@@ -107,13 +175,13 @@ async fn begin(
     followed: &Followed,
     document: &UpgradePlan,
     hash: &str,
+    Request { target, policy, follows }: Request,
 ) -> Result<(), NotStarted> {
     let silent = keeper.require_facts(true).await;
     if !silent.is_empty() {
         return Err(NotStarted::NotNow(silent.into_iter().map(|refusal| refusal.message).collect()));
     }
     let conduct = document.conduct();
-    let (target, policy) = document.clone().wanted();
     if let Ok(path) = keeper.plan(target, &policy) {
         let mut against = addons::refused(&path, &keeper.preview_addons(&path).await);
         let (workloads, keeper, conduct) =
@@ -126,15 +194,15 @@ async fn begin(
     let (keeper, followed, hash) = (Arc::clone(keeper), followed.clone(), hash.to_owned());
     let name = document.name().cloned();
     blocking(move || {
-        let because = |error: KeeperError| NotStarted::NotNow(vec![error.to_string()]);
+        let apply = if follows { Keeper::apply_follow_up } else { Keeper::apply_document };
         match keeper.plan_with_conduct(target, &policy, &conduct) {
             Ok(path) => {
-                keeper.apply_document(&path, &conduct, name.as_ref(), &followed, hash).map_err(because)?;
-                tracing::info!(%followed, plan = %path.first.id, "started an upgrade because an UpgradePlan is new or has changed");
+                apply(&keeper, &path, &conduct, name.as_ref(), &followed, hash)?;
+                tracing::info!(%followed, plan = %path.first.id, "started the rollout that an UpgradePlan asks for");
                 Ok(())
             }
             Err(refusals) if matches!(refusals.as_slice(), [only] if only.is_nothing_to_do()) => {
-                keeper.fulfilled(&followed, hash).map_err(because)
+                if follows { Ok(()) } else { Ok(keeper.fulfilled(&followed, hash)?) }
             }
             Err(refusals) => Err(NotStarted::Refused(refusals)),
         }

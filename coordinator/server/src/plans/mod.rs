@@ -68,7 +68,7 @@ impl Follower {
         let wanted = select_document::only_one(&self.folder, &files)?;
         let followed = Followed::File { name: wanted.file.clone() };
         if self.keeper.acted_on(&followed).as_ref() == Some(&wanted.hash) {
-            return Ok(());
+            return self.attempts.follow(&self.keeper, &followed, &wanted.document, &wanted.hash).await;
         }
         if self.seen.replace(wanted.hash.clone()).as_ref() != Some(&wanted.hash) {
             return Ok(());

@@ -137,12 +137,13 @@ impl OperatorService for Operators {
         let policy = Policy::try_from(policy.unwrap_or_default()).map_err(invalid)?;
         let conduct = read_conduct(conduct)?;
         let mut refusals = self.keeper.require_facts(refresh).await;
-        // A request to replace a machine needs no target version. By default, the new machine joins
-        // with the version that the cluster already runs.
-        let target = match &policy.replacement {
-            Some(_) if to_version.is_empty() => with_keeper(&self.keeper, Keeper::cluster_version).await?,
-            _ => to_version.parse().map_err(invalid)?,
-        };
+        // Maintenance keeps the cluster's version. By default, a new machine joins with it.
+        let target =
+            if policy.maintenance.is_some() || (policy.replacement.is_some() && to_version.is_empty()) {
+                with_keeper(&self.keeper, Keeper::cluster_version).await?
+            } else {
+                to_version.parse().map_err(invalid)?
+            };
         let wanted = conduct.clone();
         let planned =
             with_keeper(&self.keeper, move |keeper| Ok(keeper.plan_with_conduct(target, &policy, &wanted)));

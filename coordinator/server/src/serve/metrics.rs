@@ -10,7 +10,7 @@ use liftlock_core::rollout::cause::Cause;
 use liftlock_identity::clock::{Clock as _, SystemClock};
 use liftlock_identity::files;
 use liftlock_identity::subject::Peer;
-use liftlock_keeper::{Health, Keeper};
+use liftlock_keeper::{Health, Keeper, Needs};
 use liftlock_proto::metrics::{Labels, Metrics, server};
 use liftlock_proto::v1::RolloutPhase;
 use liftlock_store::etcd::Candidate;
@@ -67,6 +67,7 @@ fn metrics(Sources { candidate, term }: &Sources, state_dir: &Path) -> Metrics {
     let Some((keeper, notifier)) = term else { return metrics };
     let health = keeper.health();
     of_agents(&mut metrics, &health);
+    of_needs(&mut metrics, &keeper.needs());
     let rollout = keeper.rollout(None).ok().map(RolloutView::from);
     of_rollout(&mut metrics, rollout.as_ref(), health.last_end_ms);
     metrics.durations(
@@ -107,6 +108,26 @@ fn of_agents(metrics: &mut Metrics, health: &Health) {
         "How long an agent has been disconnected. Not reported for connected agents",
         health.disconnected_ms.iter().map(|(node, ms)| (with("node", node.as_str()), seconds(*ms))),
     );
+}
+
+fn of_needs(metrics: &mut Metrics, Needs { patch, nodes }: &Needs) {
+    let nodes = || nodes.iter().map(|(node, facts)| (with("node", node.as_str()), facts));
+    metrics.gauge(
+        "liftlock_node_certificate_expiry_timestamp_seconds",
+        "When the first certificate or CA of a control plane expires",
+        nodes().filter_map(|(node, facts)| {
+            Some((node, unix(Timestamp::from_second(facts.certificates_expire_at_s?).ok()?)))
+        }),
+    );
+    metrics.gauge(
+        "liftlock_node_reboot_required",
+        "Whether a node's system asks for a reboot",
+        nodes()
+            .filter(|(_, facts)| facts.reboot_unread.is_empty())
+            .map(|(node, facts)| (node, truth(facts.needs_reboot))),
+    );
+    metrics.gauge("liftlock_patch_release_available", "Whether every node can install a newer approved release of the cluster's minor. The label gives the newest",
+[(with("version", &patch.map(|version| version.to_string()).unwrap_or_default()), truth(patch.is_some()))]);
 }
 
 fn of_rollout(metrics: &mut Metrics, rollout: Option<&RolloutView>, last_end_ms: Option<u64>) {

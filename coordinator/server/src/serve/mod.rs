@@ -260,6 +260,7 @@ impl Coordinator {
         background.spawn(report_failure(Arc::clone(&self.keeper), health));
         background.spawn(connections.close_revoked(Arc::clone(&self.keeper)));
         background.spawn(recheck_periodically(Arc::clone(&self.keeper)));
+        background.spawn(survey_periodically(Arc::clone(&self.keeper)));
         background.spawn(follow(Arc::clone(&self.keeper), self.settings.plans));
         background.spawn(catalogue::fetch_with_retries(self.settings.catalogue));
         background.spawn(alerts::ask(Arc::clone(&self.keeper), self.settings.alerts));
@@ -415,6 +416,15 @@ async fn recheck_periodically(keeper: Arc<Keeper>) {
         tokio::time::sleep(RECHECK_INTERVAL).await;
         let keeper = Arc::clone(&keeper);
         blocking(move || keeper.recheck_rollout()).await;
+    }
+}
+
+/// Asks the agents for facts while no rollout does, so that pending reboots and the like show.
+async fn survey_periodically(keeper: Arc<Keeper>) {
+    loop {
+        tokio::time::sleep(Duration::from_hours(1)).await;
+        let keeper = Arc::clone(&keeper);
+        blocking(move || keeper.unfinished().is_none().then(|| keeper.request_facts())).await;
     }
 }
 

@@ -5,10 +5,15 @@ use std::os::unix::fs::symlink;
 
 use liftlock_fleet::{Fleet, Terms};
 use liftlock_proto::v1::RolloutPhase;
+use liftlock_proto::version::KubernetesVersion;
 use liftlock_standin::cluster::Shape;
 use liftlock_standin::fault::Point;
+use liftlock_standin::webhook::Webhook;
 
-use crate::{LIMIT, TO, appliers, ends, pause_at, raised, reached, restart_coordinator, run, until_status};
+use crate::{
+    FROM, LIMIT, Printed, TO, appliers, ends, pause_at, raised, reached, restart_coordinator, run, status,
+    until_status,
+};
 
 const DOCUMENT: &str =
     "apiVersion: liftlock.dev/v1\nkind: UpgradePlan\nmetadata: {name: autumn}\nspec:\n  toVersion: v1.31.2\n";
@@ -70,4 +75,50 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     until_status(&fleet, "aborted", false).await;
     let rollout = raised(&fleet, TO).await;
     assert_eq!((rollout.started_by.as_str(), appliers(&fleet).await.len()), ("plans:plan.yaml", 2));
+}
+
+#[tokio::test]
+async fn followed_minor_gets_each_approved_patch_once_signed_and_reboots_a_node_that_asks() {
+    let [first, second] = [5, 6].map(|patch| KubernetesVersion { patch, ..FROM });
+    let terms = Terms { follow_plans: true, catalogue: true, signatures: 1, ..Terms::default() };
+    let mut fleet = Fleet::start_on(&Shape { offered: vec![first, second, TO], ..Shape::new(1, 2) }, terms)
+        .await
+        .unwrap();
+    let (webhook, key, catalogue) =
+        (Webhook::start().unwrap(), fleet.key_of("alice").unwrap(), fleet.catalogue());
+    fleet
+        .reconfigure_coordinator(&format!(
+            "[[notify]]\nname = \"hook\"\ntype = \"webhook\"\nurl = \"{}\"\n",
+            webhook.url
+        ))
+        .await
+        .unwrap();
+
+    let approve = |patch| {
+        fs::write(
+            &catalogue,
+            [FROM, patch, TO].map(|one| format!("[[approved]]\nversion = \"{one}\"\n")).concat(),
+        )
+        .unwrap()
+    };
+    approve(first);
+    let document = DOCUMENT.replace("v1.31.2", "v1.30.4")
+        + "  policy: {accepted: [api-outage]}\n  follow: {patchesAfterDays: 0, reboots: true}\n";
+    mount(&fleet, "1", &[("plan.yaml", &document)]);
+    let notices = tokio::time::timeout(LIMIT, webhook.notifications(2)).await.unwrap().unwrap();
+    notices[1].to_string().must_contain(&["v1.30.5 waits for your decision", "liftlock approve"]);
+    run(&fleet, &["approve", "--yes", "--sign", &key]).await;
+    raised(&fleet, first).await;
+
+    run(&fleet, &["undo", "--yes", "--accept", "api-outage", "--sign", &key]).await;
+    // A patch release comes before a reboot, so the reboot shows that the undone one is not due.
+    fs::write(fleet.cluster.machine("w2").unwrap().node().at("/run/reboot-required"), "").unwrap();
+    restart_coordinator(&mut fleet).await;
+    until_status(&fleet, "maintenance (a reboot if needed)", true).await;
+    status(&fleet).await.must_contain(&["0 of 1 nodes", "w2"]);
+    run(&fleet, &["abort"]).await;
+
+    approve(second);
+    until_status(&fleet, "v1.30.4 → v1.30.6", true).await;
+    assert_eq!(appliers(&fleet).await.len(), 4);
 }

@@ -2,6 +2,7 @@
 //! a machine does not meet them, its kubelet does not start after the upgrade.
 
 use liftlock_proto::argv;
+use liftlock_proto::maintenance::WantedRuntime;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
@@ -10,7 +11,7 @@ use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::cluster::{self, AgentReport, NodeObject};
 use crate::lists::listed_if_any;
 use crate::plan::minors::{Requirement, minors};
-use crate::plan::situation::Situation;
+use crate::plan::situation::{Candidate, Situation};
 
 /// Refuses a container runtime that the kubelet of the target version does not support. From 1.24
 /// on, kubelets do not support Docker. Later kubelets also need features that old container
@@ -20,13 +21,15 @@ pub(super) static CONTAINER_RUNTIME: Gate = Gate {
     about: "every node's container runtime is new enough for the kubelet of the target version",
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
-    check: GateCheck::Nodes(|situation, node| {
-        let object = node.object().filter(|_| situation.raises(node))?;
-        runtime(node.name, object, situation.target.minor)
+    check: GateCheck::Plan(|situation, policy| {
+        let found = |node: &Candidate<'_>| {
+            Some(runtime(node.name, node.object()?, situation.target.minor, &policy.runtime)?.on(node.name))
+        };
+        situation.to_raise().filter_map(found).collect()
     }),
 };
 
-fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding> {
+fn runtime(name: &NodeName, object: &NodeObject, target: u16, wanted: &WantedRuntime) -> Option<Finding> {
     let kubelet = object.kubelet_version?.minor;
     let required = || {
         minors().entered(kubelet, target).flat_map(|row| row.requires.iter().map(|need| (row.minor, need)))
@@ -46,16 +49,19 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
         Requirement::Containerd { at_least, lacks, announced, .. } if runtime == "containerd" => {
             let why =
                 format!("kubelets 1.{minor} and later need at least containerd {at_least} (for {lacks})");
-            match older(version, at_least) {
+            let hint = format!("Hint: Upgrade containerd on that node first, or in the same plan with --runtime {at_least} or later");
+match older(version, at_least) {
+// The lowest version that the plan could install.
+_ if older(&format!("{wanted}.0.0"), at_least) == Some(false) => None,
                 Some(false) => None,
                 Some(true) if *announced => Some(Finding::unknown(
                     &format!("whether kubelet 1.{minor} starts on {name}, which has containerd {version}"),
                     &format!(
-                        "Kubernetes has announced that {why}. Hint: Upgrade containerd on that node first"
+                        "Kubernetes has announced that {why}. {hint}"
                     ),
                 )),
                 Some(true) => Some(Finding::closed(format!(
-                    "{name} has containerd {version}, but {why}. Hint: Upgrade containerd on that node first"
+                    "{name} has containerd {version}, but {why}. {hint}"
                 ))),
                 None => Some(Finding::unknown(
                     &format!("whether containerd on {name} is {at_least} or later"),

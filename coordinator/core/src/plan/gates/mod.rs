@@ -30,6 +30,7 @@ mod certificates;
 mod etcd;
 pub(crate) mod kubelets;
 mod machines;
+pub(super) mod maintenance;
 mod manifests;
 mod nodes;
 mod planning;
@@ -308,6 +309,25 @@ pub(super) fn without_upgrade() -> impl Iterator<Item = &'static Gate> {
         &UNKNOWN_MINOR,
     ];
     all().filter(move |gate| of_upgrades.iter().all(|other| other.name != gate.name))
+}
+
+/// The gates for a plan that keeps the version: those that say whether a node may go down.
+pub(super) fn of_maintenance(policy: &Policy) -> impl Iterator<Item = &'static Gate> {
+    let mut at_start = vec![
+        &manifests::STRAY_MANIFEST,
+        &manifests::UNREADABLE_FILE,
+        &certificates::EXPIRED,
+        &agents::WITHOUT_NODE,
+        &agents::MISSING,
+        &AGENT_NOT_CONNECTED,
+        &kubelets::UNKNOWN,
+        &etcd::API_OUTAGE,
+        &machines::DISK_SPACE,
+    ];
+    if policy.changes_systems() {
+        at_start.extend([&admission::LONE_WEBHOOK, &machines::SWAP, LAST]);
+    }
+    all().filter(move |gate| gate.when != When::Before || at_start.iter().any(|one| one.name == gate.name))
 }
 
 /// Every gate that can refuse a plan or delay a node. The reference lists exactly these.

@@ -81,6 +81,8 @@ gates! {
         "the time in which the last upgrade can be undone has not ended";
     DATA_LOSS = "data-loss", Always,
         "before an undo, the earlier API server reads every object and field in a copy of the data";
+    MAINTENANCE = "maintenance", Never,
+        "the maintenance of nodes fits the other settings, and the selected nodes exist and are fit for it";
     AGENT_TOO_OLD = "agent-too-old", Never,
         "the agents know every step of the plan";
     REDEPLOY_NOT_CONFIGURED = "redeploy-not-configured", Never,

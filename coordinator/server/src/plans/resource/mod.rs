@@ -141,7 +141,9 @@ impl ResourceFollower {
                 Acceptance::Refused { why, .. } => {
                     messages.push(format!("the object `{}` is refused. Cause: {why}", object.name));
                 }
-                Acceptance::Started | Acceptance::AlreadyThere | Acceptance::StartedElsewhere => {}
+                Acceptance::Started | Acceptance::AlreadyThere | Acceptance::StartedElsewhere => {
+                    messages.extend(self.follow_up(object).await);
+                }
             }
             messages.extend(self.write_status(object, &acceptance).await);
         }
@@ -218,6 +220,20 @@ impl ResourceFollower {
             Ok(()) => self.acted_on(&followed, hash).unwrap_or(Acceptance::Started),
             Err(why) => refused(&why).unwrap_or_else(|| Acceptance::Waiting(why.to_string())),
         }
+    }
+
+    /// Starts what `spec.follow` asks for, unless another coordinator has handled the object. Returns a
+    /// message for operators if that fails.
+    async fn follow_up(&mut self, object: &Object) -> Option<String> {
+        let (document, hash) = object.document.as_ref().ok().filter(|_| !object.is_deleted)?;
+        let followed = Followed::Object { name: object.name.clone(), uid: object.uid.clone() };
+        self.keeper.acted_on(&followed).filter(|handled| handled == hash)?;
+        self.attempts
+            .entry(object.uid.clone())
+            .or_default()
+            .follow(&self.keeper, &followed, document, hash)
+            .await
+            .err()
     }
 
     /// Checks whether the coordinator has already handled this version of an `UpgradePlan` object.

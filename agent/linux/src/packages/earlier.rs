@@ -1,0 +1,135 @@
+//! Keeps the file of a package that is about to be replaced, so that the way back needs no repository.
+//! A package has one such file. It stays until the next upgrade of that package is prepared.
+
+use std::collections::BTreeMap;
+
+use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_agent_host::{HostError, HostResult, Lines};
+use liftlock_agent_node::packages::checksum::sha256_of;
+use liftlock_proto::argv::{self, KUBERNETES_PACKAGES, RpmCommands};
+use liftlock_proto::message::without_hints;
+use liftlock_proto::version::KubernetesVersion;
+use serde::{Deserialize, Serialize};
+
+use super::manager::{APT_ARCHIVES, DOWNLOAD, Machine};
+use super::output::kubernetes_version;
+use crate::system::scratch::Folder;
+
+const RECORD: &str = "kept.json";
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    version: String,
+    file: Utf8PathBuf,
+    sha256: Option<String>,
+}
+
+/// The kept packages of a node.
+pub(super) struct Earlier<'a>(pub(super) &'a Machine);
+
+impl Earlier<'_> {
+    fn folder(&self, name: &str) -> Folder {
+        Folder::at(self.0.layout.state_dir.join(format!("earlier-{name}")))
+    }
+
+    /// `None` also if the file is damaged. The caller then turns to the repositories.
+    async fn file(&self, name: &str, fits: impl Fn(&str) -> bool) -> Option<Utf8PathBuf> {
+        let json = self.0.files.read(&self.folder(name).path().join(RECORD)).await.ok()??;
+        let Record { version, file, sha256 } = serde_json::from_slice(&json).ok()?;
+        (fits(&version) && sha256_of(self.0.files.as_ref(), &file).await.ok()?? == sha256?).then_some(file)
+    }
+
+    /// The file of exactly this build.
+    pub(super) async fn build(&self, name: &str, version: &str) -> Option<Utf8PathBuf> {
+        self.file(name, |kept| kept == version).await
+    }
+
+    /// The file of any build of this release.
+    pub(super) async fn package(&self, name: &str, version: KubernetesVersion) -> Option<Utf8PathBuf> {
+        self.file(name, |kept| kubernetes_version(kept) == Some(version)).await
+    }
+
+    /// The files of this release, if each of these packages has one.
+    pub(super) async fn release(
+        &self,
+        names: &[&str],
+        version: KubernetesVersion,
+    ) -> Option<Vec<Utf8PathBuf>> {
+        let mut files = Vec::new();
+        for name in names {
+            files.push(self.package(name, version).await?);
+        }
+        Some(files)
+    }
+
+    /// Keeps the packages that an upgrade to `target` replaces. The upgrade does not depend on this.
+    pub(super) async fn keep_before(
+        &self,
+        target: KubernetesVersion,
+        installed: &BTreeMap<String, String>,
+        rpm: Option<&dyn RpmCommands>,
+        lines: &dyn Lines,
+    ) {
+        for (name, version) in KUBERNETES_PACKAGES.iter().filter_map(|name| installed.get_key_value(*name)) {
+            if kubernetes_version(version) < Some(target)
+                && let Err(error) = self.keep(name, version, rpm, lines).await
+            {
+                return lines.line(&without_hints(&error.to_string()));
+            }
+        }
+    }
+
+    /// Durably keeps an installed build. `rpm` is `None` for apt.
+    pub(super) async fn keep(
+        &self,
+        name: &str,
+        version: &str,
+        rpm: Option<&dyn RpmCommands>,
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
+        if self.build(name, version).await.is_some() {
+            return Ok(());
+        }
+        let (files, folder) = (&self.0.files, self.folder(name));
+        let unkept = |why| HostError::Malformed {
+            what: format!("cannot keep {name} {version} for the way back"),
+            why,
+        };
+        folder.renew()?;
+        let save = match rpm {
+            Some(rpm) => rpm.downloading(rpm.exact(name, version, true), folder.path().as_str()),
+            None => argv::apt_save(&format!("{name}={version}"), folder.path().as_str()),
+        };
+        if let Err(error) =
+            self.0.commands.run_undisturbing(&format!("liftlock-keep-{name}"), &save, DOWNLOAD, lines).await
+            && !self.take_from_apt(name, version, folder.path()).await?
+        {
+            return Err(unkept(format!(
+                "{error}. Hint: Add a repository that has this build. Hint: With apt, you can instead run `dpkg-repack \
+                 {name}` in {APT_ARCHIVES}"
+            )));
+        }
+        let found = files
+            .files_below(folder.path())
+            .await?
+            .into_iter()
+            .find(|file| matches!(file.extension(), Some("deb" | "rpm")));
+        let file =
+            folder.path().join(found.ok_or_else(|| unkept("the download has left no file".to_owned()))?);
+        let record =
+            Record { version: version.to_owned(), sha256: sha256_of(files.as_ref(), &file).await?, file };
+        folder.write(RECORD, &serde_json::json!(record).to_string())?;
+        files.make_durable(folder.path()).await
+    }
+
+    /// Debian's repositories drop a build as soon as it has a successor, but apt's cache may have it.
+    async fn take_from_apt(&self, name: &str, version: &str, into: &Utf8Path) -> HostResult<bool> {
+        let (cache, start) =
+            (self.0.layout.at(APT_ARCHIVES), format!("{name}_{}_", version.replace(':', "%3a")));
+        let Some(file) = self.0.files.list(&cache).await?.into_iter().find(|file| file.starts_with(&start))
+        else {
+            return Ok(false);
+        };
+        Ok(self.0.files.take(&cache.join(&file), &into.join(&file)).await?.is_some())
+    }
+}

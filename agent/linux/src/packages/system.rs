@@ -1,0 +1,204 @@
+//! Upgrades the container runtime and the system. This uses the system's own package manager and
+//! repositories, wherever the programs of Kubernetes come from.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use camino::Utf8PathBuf;
+use liftlock_agent_host::lease::Permit;
+use liftlock_agent_host::{
+    Bounds, Build, Files, HostError, HostResult, Layout, Limits, Lines, REBOOT_REQUIRED, SystemPackages,
+};
+use liftlock_proto::argv::{self, Argv, PackageCommands as _};
+use liftlock_proto::packages::{PackageFormat, PackageManager};
+
+use super::build_order::compare;
+use super::dnf::DNF;
+use super::earlier::Earlier;
+use super::manager::{DOWNLOAD, Machine};
+use super::output;
+use super::rpm::{Installer, RPMS};
+use super::zypper::{self, ZYPPER};
+
+/// A new kernel may have modules that are compiled in silence.
+const LIMITS: Limits = Limits { time: Duration::from_hours(2), silence: Duration::from_mins(30) };
+
+pub(crate) struct System(pub(super) Arc<Machine>);
+
+/// Chooses the package manager for a machine with rpm packages. Returns zypper if it is installed
+/// and has repositories, and dnf otherwise. On some Red Hat machines, zypper is installed but has
+/// no repositories.
+pub(super) async fn rpm_installer(files: &dyn Files, layout: &Layout) -> HostResult<&'static Installer> {
+    let by_zypper = files.exists(&layout.at("/usr/bin/zypper")).await?
+        && !files.list(&layout.at(ZYPPER.repositories)).await?.is_empty();
+    Ok(if by_zypper { &ZYPPER } else { &DNF })
+}
+
+/// A build as apt takes it.
+fn with_equals(build: &Build) -> String {
+    format!("{}={}", build.name, build.version)
+}
+
+impl System {
+    /// `None` on a system with apt.
+    async fn rpm(&self) -> HostResult<Option<&'static Installer>> {
+        let Machine { files, layout, .. } = &*self.0;
+        if files.exists(&layout.at("/etc/apt")).await? {
+            return Ok(None);
+        }
+        rpm_installer(files.as_ref(), layout).await.map(Some)
+    }
+
+    async fn change(&self, permit: &Permit, what: &str, argv: &Argv, lines: &dyn Lines) -> HostResult<()> {
+        let unit = format!("liftlock-{}-system-{what}", permit.token());
+        let bounds = Bounds { limits: LIMITS, ..self.0.bounds().await? };
+        self.judged(self.0.commands.run(permit, &unit, argv, &bounds, lines).await, lines).await
+    }
+
+    async fn judged(&self, ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()> {
+        match self.rpm().await? {
+            Some(rpm) => (rpm.end)(ended, lines),
+            None => ended,
+        }
+    }
+
+    /// apt refuses to run after an interrupted dpkg. If dpkg cannot finish alone, apt does the rest.
+    async fn repair_dpkg(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
+        self.0.commands.until_idle(lines).await?;
+        match self.change(permit, "configure", &argv::dpkg_configure(), lines).await {
+            Err(error) if error.is_command_failure() => Ok(()),
+            ended => ended,
+        }
+    }
+
+    /// Pins leave the packages alone without a hold, which would outlive a crash. The first pin counts.
+    async fn pins_against(&self, permit: &Permit, packages: &[&str]) -> HostResult<Utf8PathBuf> {
+        let Machine { files, layout, .. } = &*self.0;
+        let mut pins =
+            format!("Package: {}\nPin: version *\nPin-Priority: -1\n\n", packages.join(" ")).into_bytes();
+        pins.extend(files.read(&layout.at("/etc/apt/preferences")).await?.unwrap_or_default());
+        let path = layout.state_dir.join("apt-preferences");
+        files.write(permit, &path, &pins, 0o600).await.map(|()| path)
+    }
+}
+
+#[async_trait]
+impl SystemPackages for System {
+    async fn first_installed(&self, names: &[&str]) -> HostResult<Option<Build>> {
+        let (mut installed, held) = if self.rpm().await?.is_some() {
+            (output::installed_once(&self.0.ask(&argv::rpm_query("*")).await?), Vec::new())
+        } else {
+            let held = output::lines(&self.0.ask(&argv::apt_showhold(&[])).await?);
+            (output::installed(&self.0.ask(&argv::dpkg_query("*")).await?), held)
+        };
+        let found = names.iter().find_map(|name| installed.remove_entry(*name));
+        Ok(found.map(|(name, version)| Build { held: held.contains(&name), name, version }))
+    }
+
+    async fn newer_than(&self, build: &Build) -> HostResult<Vec<Build>> {
+        let (format, mut versions): (_, Vec<String>) = if let Some(rpm) = self.rpm().await? {
+            let rows = (rpm.rows)(self.0.ask(&rpm.commands.query(&[&build.name])).await)?;
+            (PackageFormat::Rpm, rows.into_iter().map(|(_, version)| version).collect())
+        } else {
+            let table = self.0.ask(&argv::apt_madison(&[&build.name])).await?;
+            let rows = table.lines().filter(|row| row.ends_with("Packages"));
+            (
+                PackageFormat::Deb,
+                rows.filter_map(|row| Some(row.split('|').nth(1)?.trim().to_owned())).collect(),
+            )
+        };
+        versions.retain(|version| compare(format, version, &build.version).is_gt());
+        versions.sort_by(|one, other| compare(format, one, other));
+        versions.dedup();
+        Ok(versions.into_iter().map(|version| Build { version, ..build.clone() }).collect())
+    }
+
+    async fn fetch(&self, build: &Build, lines: &dyn Lines) -> HostResult<()> {
+        let fetch = match self.rpm().await? {
+            Some(Installer { commands, .. }) => {
+                let folder = self.0.layout.state_dir.join(RPMS);
+                commands.downloading(commands.exact(&build.name, &build.version, false), folder.as_str())
+            }
+            None => {
+                [argv::apt_install_build(&with_equals(build)), vec!["--download-only".to_owned()]].concat()
+            }
+        };
+        self.judged(
+            self.0.commands.run_undisturbing("liftlock-download-runtime", &fetch, DOWNLOAD, lines).await,
+            lines,
+        )
+        .await
+    }
+
+    async fn keep(&self, build: &Build, lines: &dyn Lines) -> HostResult<()> {
+        Earlier(&self.0)
+            .keep(&build.name, &build.version, self.rpm().await?.map(|rpm| rpm.commands), lines)
+            .await
+    }
+
+    async fn install_build(&self, permit: &Permit, build: &Build, lines: &dyn Lines) -> HostResult<()> {
+        let kept = Earlier(&self.0).build(&build.name, &build.version).await.map(Utf8PathBuf::into_string);
+        let what = if kept.is_some() { "put-back" } else { "install" };
+        if let Some(Installer { commands, .. }) = self.rpm().await? {
+            let install = match kept {
+                Some(file) => commands.files(&[file], false),
+                None => commands.exact(&build.name, &build.version, false),
+            };
+            return self.change(permit, what, &install, lines).await;
+        }
+        self.repair_dpkg(permit, lines).await?;
+        self.change(
+            permit,
+            what,
+            &argv::apt_install_build(&kept.unwrap_or_else(|| with_equals(build))),
+            lines,
+        )
+        .await?;
+        if build.held {
+            self.change(permit, "hold", &argv::apt_hold(&[&build.name]), lines).await?;
+        }
+        Ok(())
+    }
+
+    async fn update(&self, permit: &Permit, except: &[&str], lines: &dyn Lines) -> HostResult<()> {
+        // The preparation may be days ago, and mirrors drop what they have replaced.
+        let Some(rpm) = self.rpm().await? else {
+            self.repair_dpkg(permit, lines).await?;
+            self.change(permit, "refresh", &argv::Apt.refresh(), lines).await?;
+            let pins = self.pins_against(permit, except).await?;
+            return self.change(permit, "update", &argv::apt_update_system(pins.as_str()), lines).await;
+        };
+        self.0.commands.until_idle(lines).await?;
+        self.change(permit, "refresh", &rpm.commands.refresh(), lines).await?;
+        if rpm.manager == PackageManager::Dnf {
+            return self.change(permit, "update", &argv::dnf_update_system(except), lines).await;
+        }
+        let table = self.0.ask(&argv::zypper_list_updates()).await?;
+        let names: Vec<&str> = zypper::updatable(&table).filter(|name| !except.contains(name)).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.change(permit, "update", &argv::zypper_update(&names), lines).await
+    }
+
+    async fn needs_reboot(&self) -> HostResult<bool> {
+        if self.0.files.exists(&self.0.layout.at(REBOOT_REQUIRED)).await? {
+            return Ok(true);
+        }
+        let question = match self.rpm().await?.map(|rpm| rpm.manager) {
+            None => return Ok(false),
+            Some(PackageManager::Dnf) => argv::dnf_needs_reboot(),
+            Some(_) => argv::zypper_needs_reboot(),
+        };
+        match self.0.ask(&question).await {
+            // dnf also exits with 1 if it lacks the plug-in.
+            Err(HostError::Command { status, output, .. })
+                if status == "exit status 102" || output.contains("Reboot is required") =>
+            {
+                Ok(true)
+            }
+            answer => answer.map(|_| false),
+        }
+    }
+}

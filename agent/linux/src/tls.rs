@@ -1,0 +1,89 @@
+//! Reads the certificate that a server presents.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use liftlock_agent_host::{HostError, HostResult, Tls};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::ring::default_provider;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::TlsConnector;
+
+use crate::etcd::open_socket;
+
+const HANDSHAKE: Duration = Duration::from_secs(10);
+const ENOUGH: rustls::Error =
+    rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
+
+pub(crate) struct RealTls;
+
+#[async_trait]
+impl Tls for RealTls {
+    async fn presents(&self, url: &str, pem: &[u8]) -> HostResult<bool> {
+        let presented = tokio::time::timeout(HANDSHAKE, certificate_of(url)).await;
+        let presented = presented.map_err(io::Error::from).flatten().map_err(|error| HostError::Api {
+            what: "cannot read a server's certificate".to_owned(),
+            endpoint: url.to_owned(),
+            why: error.to_string(),
+            transient: true,
+        })?;
+        Ok(CertificateDer::from_pem_slice(pem).is_ok_and(|expected| expected == presented))
+    }
+}
+
+async fn certificate_of(url: &str) -> io::Result<CertificateDer<'static>> {
+    let socket = open_socket(url.parse().map_err(io::Error::other)?).await?.into_inner();
+    let seen = Arc::new(Seen::default());
+    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .dangerous()
+        .with_custom_certificate_verifier(seen.clone())
+        .with_no_client_auth();
+    let ended = TlsConnector::from(Arc::new(config)).connect(socket.peer_addr()?.ip().into(), socket).await;
+    seen.0.get().cloned().ok_or_else(|| ended.err().unwrap_or_else(|| io::ErrorKind::InvalidData.into()))
+}
+
+/// Notes the server's certificate and ends the handshake, so it trusts nobody.
+#[derive(Debug, Default)]
+struct Seen(OnceLock<CertificateDer<'static>>);
+
+impl ServerCertVerifier for Seen {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.0.get_or_init(|| own.clone().into_owned());
+        Err(ENOUGH)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(ENOUGH)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(ENOUGH)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,80 @@
+use super::*;
+use crate::fixtures::{cluster_at, order, rules, version};
+use crate::plan::catalogue::OPEN;
+use crate::plan::path::make_path;
+
+/// w1 asks for a reboot, and only w2 has containerd 1.x.
+fn cluster(minor: u16) -> ClusterReport {
+    let mut report = cluster_at(minor);
+    for (name, node) in &mut report.nodes {
+        node.agent.as_mut().unwrap().findings.needs_reboot = Some(Ok(name.as_str() == "w1"));
+        let runtime = if name.as_str() == "w2" { "1.5.9" } else { "2.1.4" };
+        node.object.as_mut().unwrap().container_runtime = format!("containerd://{runtime}");
+    }
+    report
+}
+
+fn planned(report: &ClusterReport, selection: Maintenance, policy: &Policy) -> Result<Plan, Vec<Refusal>> {
+    make_path(report, version(33), &Policy { maintenance: Some(selection), ..policy.clone() }, &OPEN)
+        .map(|path| path.first)
+}
+
+fn rebooting(reboot: RebootPolicy) -> Policy {
+    Policy { reboot, ..Policy::default() }
+}
+
+fn with_runtime(text: &str) -> Policy {
+    Policy { runtime: text.parse().unwrap(), ..Policy::default() }
+}
+
+#[test]
+fn only_nodes_that_need_it_are_drained() {
+    let renewal = Maintenance { renew_certificates: true, ..Maintenance::default() };
+    for (policy, drained) in [(rebooting(RebootPolicy::IfNeeded), "w1"), (with_runtime("2"), "w2")] {
+        let plan = planned(&cluster(33), renewal.clone(), &policy).unwrap();
+        assert_eq!(order(&plan), ["cp1", "cp2", "cp3", drained]);
+        for node in &plan.nodes {
+            let has = |name| node.steps.iter().any(|step| step.name() == name);
+            assert_eq!(
+                (has("drain"), has("renew-certificates")),
+                (node.role == Role::Worker, node.role != Role::Worker)
+            );
+        }
+    }
+}
+
+#[test]
+fn wrong_selection_and_unfit_nodes_are_refused() {
+    let (mut report, always) = (cluster(33), rebooting(RebootPolicy::Always));
+    let named = |name: &str| Maintenance { nodes: vec![name.parse().unwrap()], ..Maintenance::default() };
+    let labelled = |text: &str| Maintenance { selector: Some(text.to_owned()), ..Maintenance::default() };
+    report.agent_mut("cp1").findings.needs_reboot = None;
+    report.agent_mut("cp2").findings.needs_reboot = Some(Err("no plug-in".to_owned()));
+    report.agent_mut("cp3").findings.installed_kubelet = Some(version(34));
+    assert_eq!(order(&planned(&report, named("w2"), &always).unwrap()), ["w2"]);
+    for (selection, policy, rule) in [
+        (named("w9"), &always, "maintenance"),
+        (labelled("pool=none"), &always, "maintenance"),
+        (labelled("a in ("), &always, "maintenance"),
+        (named("w2"), &rebooting(RebootPolicy::IfNeeded), "nothing-to-do"),
+        (named("w2"), &Policy { redeploy: true, ..always.clone() }, "maintenance"),
+        (named("cp1"), &always, "agent-too-old"),
+        (named("cp2"), &rebooting(RebootPolicy::IfNeeded), "maintenance"),
+        (named("cp3"), &always, "maintenance"),
+    ] {
+        assert_eq!(rules(&planned(&report, selection.clone(), policy).unwrap_err()), [rule], "{selection:?}");
+    }
+}
+
+#[test]
+fn runtime_in_the_plan_opens_its_gate_and_comes_before_the_kubelet() {
+    let path = |runtime| make_path(&cluster(25), version(26), &with_runtime(runtime), &OPEN);
+    for unsure in ["", "1", "latest"] {
+        assert_eq!(rules(&path(unsure).unwrap_err()), ["container-runtime"]);
+    }
+    let steps: Vec<_> = path("1.6").unwrap().first.nodes[4].steps.iter().map(Step::name).collect();
+    assert!(
+        steps.windows(3).any(|three| three == ["drain", "upgrade-runtime", "install-kubelet"]),
+        "{steps:?}"
+    );
+}
