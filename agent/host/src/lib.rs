@@ -115,8 +115,12 @@ impl Host {
 
     /// The kernel's identifier of the current boot. Empty if the kernel provides none.
     pub async fn boot_id(&self) -> HostResult<String> {
-        let path = Utf8Path::new("/proc/sys/kernel/random/boot_id");
-        let bytes = self.files.read(path).await?.unwrap_or_default();
+        // A node in a container mounts its own ID over the kernel's, and the agent's sandbox lacks that mount.
+        let bytes = match self.files.read(Utf8Path::new("/proc/1/root/proc/sys/kernel/random/boot_id")).await
+        {
+            Ok(Some(of_init)) => of_init,
+            _ => self.files.read(Utf8Path::new("/proc/sys/kernel/random/boot_id")).await?.unwrap_or_default(),
+        };
         Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
     }
 }

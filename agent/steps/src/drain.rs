@@ -14,6 +14,7 @@ use liftlock_agent_host::{Eviction, HostError, HostResult, NodeState, PodState};
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::frozen::NOT_EVICTED;
 use liftlock_proto::message;
+use liftlock_proto::plan::Policy;
 use liftlock_proto::v1::{DrainPhase, SparedPod};
 
 use super::api::retry_transient;
@@ -40,6 +41,8 @@ pub(super) struct Drain {
     pub(super) delete_empty_dir_data: bool,
     pub(super) allow_only_schedulable_node: bool,
     pub(super) on_blocked: OnBlocked,
+    /// Whether a pod that the options protect stays on the node, instead of failing the drain.
+    pub(super) leaves_protected: bool,
     pub(super) displaced: Displaced,
 }
 
@@ -57,6 +60,19 @@ enum Fate {
 }
 
 impl Drain {
+    /// A drain for a rollback that restarts all containers. A pod that would lose something stays.
+    pub(super) fn lossless(displaced: Displaced) -> Self {
+        Self {
+            timeout: Duration::from_secs(Policy::default().drain_timeout_seconds.into()),
+            delete_unmanaged_pods: false,
+            delete_empty_dir_data: false,
+            allow_only_schedulable_node: true,
+            on_blocked: OnBlocked::Pause,
+            leaves_protected: true,
+            displaced,
+        }
+    }
+
     /// Decides what the drain does with a pod. The rules are those of `kubectl drain`. A pod that
     /// has finished, is terminating or is annotated as safe to evict needs no option such as
     /// `--delete-unmanaged-pods`.
@@ -92,7 +108,7 @@ impl Drain {
                 Fate::Refused(why) => refused.push(format!("the pod {} {why}", name(&pod))),
             }
         }
-        if refused.is_empty() {
+        if refused.is_empty() || self.leaves_protected {
             return Ok(evicted);
         }
         Err(StepFailure::Refused(format!(
@@ -138,7 +154,7 @@ impl Drain {
     }
 
     /// Evicts the pods until `deadline`. Returns whether the drain was a plain one.
-    async fn evict_all(&self, cx: &Context, deadline: Duration) -> Result<bool, StepFailure> {
+    pub(super) async fn evict_all(&self, cx: &Context, deadline: Duration) -> Result<bool, StepFailure> {
         let clock = &cx.host.clock;
         let (began, mut wait) = (clock.monotonic(), Waiting::until(deadline));
         let mut may_force = self.on_blocked == OnBlocked::Force;

@@ -134,6 +134,7 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
             delete_empty_dir_data,
             allow_only_schedulable_node,
             on_blocked,
+            leaves_protected: false,
             displaced: Displaced::new(&resources.adviser),
         }),
         Step::InstallKubelet { version } => {
@@ -169,9 +170,10 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
         Step::DowngradeCoredns { version } => Box::new(DowngradeAddon { addon: COREDNS, version }),
         Step::DowngradeEtcd { release } => Box::new(downgrade_etcd::DowngradeEtcd { release }),
         Step::RestoreCriSocket {} => Box::new(restore_cri_socket::RestoreCriSocket),
-        Step::UpgradeRuntime { runtime, version } => {
-            Box::new(upgrade_runtime::UpgradeRuntime(Target { runtime, version }))
-        }
+        Step::UpgradeRuntime { runtime, version } => Box::new(upgrade_runtime::UpgradeRuntime {
+            target: Target { runtime, version },
+            drain: drain::Drain::lossless(Displaced::new(&resources.adviser)),
+        }),
         Step::UpdateSystem {} => Box::new(update_system::UpdateSystem),
         Step::Reboot { only_if_needed, allow_api_outage } => {
             Box::new(reboot::Reboot { only_if_needed, gate: EtcdQuorumGate { allow_api_outage } })

@@ -18,6 +18,7 @@ use liftlock_proto::message::without_hints;
 use serde::{Deserialize, Serialize};
 
 use super::api::{RETRY_INTERVAL, retry_transient};
+use super::drain::Drain;
 use super::install_packages::RETRY;
 use super::mark::Mark;
 use super::runtime_package::{self, Target, service};
@@ -26,7 +27,11 @@ use super::{etcd_witness, kubelet, out_of_service, static_pods};
 /// How long a runtime may take to load its containers and images.
 const READY_WITHIN: Duration = Duration::from_mins(1);
 
-pub(super) struct UpgradeRuntime(pub(super) Target);
+pub(super) struct UpgradeRuntime {
+    pub(super) target: Target,
+    /// Before a rollback, moves the pods that have returned to the node.
+    pub(super) drain: Drain,
+}
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -42,7 +47,10 @@ impl StepRunner for UpgradeRuntime {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let observed = Mark::observe(cx).await?;
         let is_needless = observed == Observed::Absent
-            && self.0.runtime.is_met_by(&retry_transient(cx, || cx.host.runtime.status()).await?.version);
+            && self
+                .target
+                .runtime
+                .is_met_by(&retry_transient(cx, || cx.host.runtime.status()).await?.version);
         Ok(if is_needless { Observed::Done } else { observed })
     }
 
@@ -81,6 +89,11 @@ impl StepRunner for UpgradeRuntime {
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         // The old runtime may not be able to adopt the containers that the new one has started.
         if Mark::read(cx).await?.is_some() {
+            if cx.captured.contains_key("restore-schedulability")
+                && kubelet::state(cx).await?.active == "active"
+            {
+                self.drain.evict_all(cx, cx.host.clock.monotonic() + self.drain.timeout).await?;
+            }
             etcd_witness::write_for_rollback(cx).await?;
             out_of_service::shut_down(cx).await?;
         }
@@ -103,14 +116,14 @@ impl UpgradeRuntime {
     /// Fails with [`StepFailure::Unproven`] if the new runtime is installed but does not work.
     async fn upgrade(&self, cx: &Context, before: &Before) -> Result<(), StepFailure> {
         let sources = runtime_package::sources(&cx.host, &before.build).await?;
-        for file in self.0.switched(&sources) {
+        for file in self.target.switched(&sources) {
             cx.host.files.rewrite(&cx.permit()?, &file.path, file.content.as_bytes()).await?;
         }
         if !sources.is_empty() {
             let paths: Vec<_> = sources.into_iter().map(|file| file.path).collect();
             cx.timed(TimeSpent::Child, cx.host.packages.refresh_from(&cx.permit()?, &paths, cx)).await?;
         }
-        let build = self.0.build(&cx.host, &before.build).await?;
+        let build = self.target.build(&cx.host, &before.build).await?;
         start(cx, &build).await?;
         if before.starts_trial_pod {
             let trial = cx.timed(TimeSpent::Wait, cx.host.runtime.try_pod(&cx.permit()?)).await;

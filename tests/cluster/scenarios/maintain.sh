@@ -14,7 +14,7 @@ before() {
   served > "$LOGS/served.txt"
 }
 
-shown() { with_consent maintain "${WORK[@]}" --dry-run --commands; }
+shown() { liftlock maintain "${WORK[@]}" --dry-run --commands; }
 begun() { with_consent maintain "${WORK[@]}"; }
 after() { on w1 apt-mark showhold > "$LOGS/held.txt" && on w1 apt-mark unhold containerd && on w1 apt-mark hold kubeadm kubelet kubectl; }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use camino::{Utf8Path, Utf8PathBuf};
+use camino::Utf8PathBuf;
 use liftlock_agent_host::{HostError, HostResult, Lines};
 use liftlock_agent_node::packages::checksum::sha256_of;
 use liftlock_proto::argv::{self, KUBERNETES_PACKAGES, RpmCommands};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::manager::{APT_ARCHIVES, DOWNLOAD, Machine};
 use super::output::kubernetes_version;
-use crate::system::scratch::Folder;
+use crate::system::scratch::{Folder, Scratch};
 
 const RECORD: &str = "kept.json";
 
@@ -96,40 +96,39 @@ impl Earlier<'_> {
             why,
         };
         folder.renew()?;
+        // dnf deletes its downloads at its next transaction, so only a copy lasts.
+        let scratch = Scratch::new(folder.path().join("download"))?;
         let save = match rpm {
-            Some(rpm) => rpm.downloading(rpm.exact(name, version, true), folder.path().as_str()),
-            None => argv::apt_save(&format!("{name}={version}"), folder.path().as_str()),
+            Some(rpm) => rpm.downloading(rpm.exact(name, version, true), scratch.path().as_str()),
+            None => argv::apt_save(&format!("{name}={version}"), scratch.path().as_str()),
         };
-        if let Err(error) =
-            self.0.commands.run_undisturbing(&format!("liftlock-keep-{name}"), &save, DOWNLOAD, lines).await
-            && !self.take_from_apt(name, version, folder.path()).await?
-        {
-            return Err(unkept(format!(
-                "{error}. Hint: Add a repository that has this build. Hint: With apt, you can instead run `dpkg-repack \
-                 {name}` in {APT_ARCHIVES}"
-            )));
-        }
-        let found = files
-            .files_below(folder.path())
-            .await?
-            .into_iter()
-            .find(|file| matches!(file.extension(), Some("deb" | "rpm")));
-        let file =
-            folder.path().join(found.ok_or_else(|| unkept("the download has left no file".to_owned()))?);
-        let record =
-            Record { version: version.to_owned(), sha256: sha256_of(files.as_ref(), &file).await?, file };
-        folder.write(RECORD, &serde_json::json!(record).to_string())?;
+        let found = match self.0.commands.run_undisturbing(&format!("liftlock-keep-{name}"), &save, DOWNLOAD, lines).await {
+Ok(()) => files.files_below(scratch.path()).await?.first().map(|file| scratch.path().join(file)),
+Err(error) => Some(self.in_apts_cache(name, version).await?.ok_or_else(|| {
+unkept(format!(
+"{error}. Hint: Add a repository that has this build. Hint: With apt, you can instead run \
+                     `dpkg-repack {name}` in {APT_ARCHIVES}"
+))
+})?),
+};
+        let found = found.ok_or_else(|| unkept("the download has left no file".to_owned()))?;
+        let file = folder.path().join(found.file_name().unwrap_or(name));
+        let sha256 = files.take(&found, &file).await?.map(|copy| copy.sha256);
+        drop(scratch);
+        folder.write(
+            RECORD,
+            &serde_json::json!(Record { version: version.to_owned(), file, sha256 }).to_string(),
+        )?;
         files.make_durable(folder.path()).await
     }
 
     /// Debian's repositories drop a build as soon as it has a successor, but apt's cache may have it.
-    async fn take_from_apt(&self, name: &str, version: &str, into: &Utf8Path) -> HostResult<bool> {
-        let (cache, start) =
-            (self.0.layout.at(APT_ARCHIVES), format!("{name}_{}_", version.replace(':', "%3a")));
-        let Some(file) = self.0.files.list(&cache).await?.into_iter().find(|file| file.starts_with(&start))
-        else {
-            return Ok(false);
-        };
-        Ok(self.0.files.take(&cache.join(&file), &into.join(&file)).await?.is_some())
+    async fn in_apts_cache(&self, name: &str, version: &str) -> HostResult<Option<Utf8PathBuf>> {
+        let cache = self.0.layout.at(APT_ARCHIVES);
+        // apt writes the epoch into the file's name, and dpkg leaves it out.
+        let starts = [&version.replace(':', "%3a"), version.rsplit(':').next().unwrap_or(version)]
+            .map(|version| format!("{name}_{version}_"));
+        let mut files = self.0.files.list(&cache).await?.into_iter();
+        Ok(files.find(|file| starts.iter().any(|start| file.starts_with(start))).map(|file| cache.join(file)))
     }
 }

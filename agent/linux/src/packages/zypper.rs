@@ -108,4 +108,12 @@ mod tests {
             assert!(accept_success_codes(failed.map(drop), &printed).is_err());
         }
     }
+
+    #[test]
+    fn names_are_read_from_the_list_of_updates() {
+        let table = "S | Repository | Name          | Current Version | Available Version | Arch\n\
+                     --+------------+---------------+-----------------+-------------------+-------\n\
+                     v | r          | containerd.io | 1.7.1-1         | 2.1.0-1           | x86_64\n";
+        assert_eq!(updatable(table).collect::<Vec<_>>(), ["containerd.io"]);
+    }
 }

@@ -200,3 +200,15 @@ fn certificates_of_an_external_ca_are_named() {
     leased.meddle(|machine| machine.disk.remove("/etc/kubernetes/pki/etcd/ca.key".into()));
     assert_contains_all(&leased.fail("renew-certificates"), &["has not renewed", "etcd/server.crt"]);
 }
+
+#[test]
+fn rollback_of_the_runtime_first_moves_the_pods_that_lose_nothing() {
+    let mut leased = leased(1, "w1", &everything());
+    leased.carry_all();
+    leased.twin.world().cluster.add_pod("shop", "w1", |_| {});
+    leased.twin.world().cluster.add_pod("cache", "w1", |pod| pod.empty_dir = true);
+    assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
+    let world = leased.twin.world();
+    let node_of = |app| world.cluster.pods.values().find(|pod| pod.app == app).unwrap().node.as_deref();
+    assert_eq!(["shop", "cache"].map(node_of), [Some("w2"), Some("w1")]);
+}

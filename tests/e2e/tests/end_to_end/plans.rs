@@ -112,7 +112,7 @@ async fn followed_minor_gets_each_approved_patch_once_signed_and_reboots_a_node_
 
     run(&fleet, &["undo", "--yes", "--accept", "api-outage", "--sign", &key]).await;
     // A patch release comes before a reboot, so the reboot shows that the undone one is not due.
-    fs::write(fleet.cluster.machine("w2").unwrap().node().at("/run/reboot-required"), "").unwrap();
+    fs::write(fleet.cluster.machine("w2").unwrap().tree.at("/run/reboot-required"), "").unwrap();
     restart_coordinator(&mut fleet).await;
     until_status(&fleet, "maintenance (a reboot if needed)", true).await;
     status(&fleet).await.must_contain(&["0 of 1 nodes", "w2"]);
