@@ -62,6 +62,7 @@ struct NodeInvariants {
     child_changes: u64,
     appends: u64,
     awaits: u64,
+    step_changes: BTreeMap<&'static str, u64>,
 }
 
 /// A journal, as it is on the disk.
@@ -93,12 +94,21 @@ impl Invariants {
     pub(super) fn new(schedule: &Schedule, keep_log: bool, began: Duration) -> Self {
         let invariants = Self::default();
         let mut state = invariants.lock();
-        state.faults.clone_from(&schedule.faults);
         state.leases = LeaseInvariants::new(Bounds::of(schedule), began);
         state.wanted = Some(schedule.wanted.clone());
         state.story = keep_log.then(Vec::new);
         drop(state);
         invariants
+    }
+
+    /// Schedules the faults that occur at a point in an agent's work. The points count from now.
+    pub(super) fn arm(&self, faults: &[ScheduledFault]) {
+        let mut state = self.lock();
+        state.faults = faults.to_vec();
+        for node in state.nodes.values_mut() {
+            (node.changes, node.child_changes, node.appends, node.awaits) = (0, 0, 0, 0);
+            node.step_changes.clear();
+        }
     }
 
     /// Locks the state that the invariant checks share. All other methods block until the returned
@@ -281,7 +291,12 @@ impl Invariants {
         *appends += 1;
         let appends = *appends;
         let mut arrives = None;
+        let in_step = state.node(node).count_in_step();
         state.end_at(node, |at| match at {
+            at if Some(at) == in_step.as_ref() => {
+                arrives = Some(Arrives::Nothing);
+                true
+            }
             Moment::Append(nth, what) if *nth == appends => {
                 arrives = Some(*what);
                 true
@@ -362,7 +377,8 @@ impl State {
         invariants.changes += 1;
         invariants.child_changes += u64::from(child);
         let (changes, child_changes) = (invariants.changes, invariants.child_changes);
-        if self.end_at(node, |at| *at == Moment::Change(changes)) {
+        let in_step = invariants.count_in_step();
+        if self.end_at(node, |at| *at == Moment::Change(changes) || Some(at) == in_step.as_ref()) {
             let power = self.ended.last().is_some_and(|(_, what, _)| what.cuts_power());
             return Some(if power { Fault::PowerFails } else { Fault::AgentDies });
         }
@@ -497,6 +513,15 @@ fn removes(change: &str, start: &str) -> bool {
 }
 
 impl NodeInvariants {
+    /// Counts one more change in the running step, and returns this moment.
+    fn count_in_step(&mut self) -> Option<Moment> {
+        let journal = self.journal.as_ref().filter(|journal| !journal.ended)?;
+        let step = journal.steps.get(journal.open?)?.name();
+        let changes = self.step_changes.entry(step).or_default();
+        *changes += 1;
+        Some(Moment::Step(step, *changes))
+    }
+
     /// Whether the agent holds a lease that has neither ended nor expired.
     fn may_act(&self, now: Duration) -> bool {
         self.journal.as_ref().is_some_and(|journal| {

@@ -25,6 +25,7 @@ pub mod sabotage;
 pub mod schedule;
 mod search;
 mod store;
+pub mod undo;
 pub mod violation;
 pub mod workload;
 

@@ -10,12 +10,14 @@ use liftlock_agent::session::AgentContext;
 use liftlock_agent_node::redeploy::import::import;
 use liftlock_agent_steps as steps;
 use liftlock_core::plan::gates::request::WORKLOADS_WORSE;
+use liftlock_core::plan::undo::Stage;
 use liftlock_document::UpgradePlan;
 use liftlock_identity::authority::Authority;
 use liftlock_identity::clock::Clock as CoordinatorClock;
 use liftlock_keeper::{Keeper, LEASE_TTL_MS, Order};
 use liftlock_model::{Budget, Clients, Fault, Meanwhile, Picture, Shape, Twin, World};
 use liftlock_proto::name::NodeName;
+use liftlock_proto::plan::Plan;
 use liftlock_proto::retention::Retention;
 use liftlock_proto::v1;
 use liftlock_proto::v1::agent_message::Message as FromAgent;
@@ -35,6 +37,7 @@ use super::random::Random;
 use super::sabotage::{Sabotage, step_table};
 use super::schedule::{Commit, End, Moment, Outage, Schedule, ScheduledFault, Verb};
 use super::store::SimulatedStore;
+use super::undo::{self, EARLIER, LATER};
 use super::violation::{Invariant, Violation};
 use super::workload::{FROM, NEW, TO, TOO_LONG, WINDOW, Wanted};
 
@@ -143,6 +146,8 @@ struct Node {
 /// The state of the simulated operator, such as which actions it has already taken.
 #[derive(Default)]
 struct Operator {
+    /// Whether the upgrade has finished, and the operator now wants to undo it.
+    undoes: bool,
     applied: bool,
     /// Whether a plan was ever applied.
     ever_applied: bool,
@@ -186,6 +191,11 @@ pub fn run(
     keep_log: bool,
 ) -> Ended {
     let mut simulation = Simulation::new(schedule, sabotage, authority, keep_log);
+    if schedule.wanted == Wanted::Undo {
+        simulation.go_on();
+        simulation.turn_to_undo();
+    }
+    simulation.arm();
     simulation.go_on();
     let Simulation { invariants, operator, events, .. } = simulation;
     let violation = invariants.first_violation();
@@ -208,14 +218,15 @@ impl<'a> Simulation<'a> {
         keep_log: bool,
     ) -> Self {
         let Schedule { control_planes, workers, .. } = *schedule;
-        let twin = Twin::new(Shape { control_planes, workers, version: FROM, offered: TO });
+        let (version, offered) = if schedule.wanted == Wanted::Undo { (EARLIER, LATER) } else { (FROM, TO) };
+        let twin = Twin::new(Shape { control_planes, workers, version, offered });
         let began = {
             let mut world = twin.world();
             if let Some(node) = schedule.cordoned.as_ref().and_then(|node| world.cluster.nodes.get_mut(node))
             {
                 node.unschedulable = true;
             }
-            if schedule.wanted.target() > TO {
+            if schedule.wanted.target() > offered {
                 world.offered.push(schedule.wanted.target());
             }
             if let Some(machine) = schedule.wanted.joins() {
@@ -256,8 +267,6 @@ impl<'a> Simulation<'a> {
             let node = Node { disk, process: None, back, stopped_until: None, disk_full_until: None };
             (name.clone(), node)
         };
-        let timed = schedule.faults.iter().enumerate();
-        let timed = timed.filter_map(|(index, one)| Some(((began + one.at()?, index), one.clone())));
         Self {
             schedule,
             sabotage,
@@ -265,12 +274,12 @@ impl<'a> Simulation<'a> {
             random: Random::apart(schedule.seed, 3),
             network: Network::new(schedule.seed, &invariants, sabotage),
             nodes: names.iter().map(node).collect(),
-            store: SimulatedStore::new(&invariants, &schedule.faults),
+            store: SimulatedStore::new(&invariants),
             clock_ahead_ms: i64::try_from(schedule.around.clock_ahead.as_millis()).unwrap_or_default(),
             keeper: None,
             outside: Outside::new(&schedule.around, sabotage, &invariants, began),
             coordinator_back: Some(began),
-            timed: timed.collect(),
+            timed: BTreeMap::new(),
             began,
             now: began,
             operator: Operator { looks_at: began + Duration::from_secs(1), ..Operator::default() },
@@ -284,6 +293,31 @@ impl<'a> Simulation<'a> {
             invariants,
             twin,
         }
+    }
+
+    /// Schedules the faults. Their times and points count from now.
+    fn arm(&mut self) {
+        let faults = &self.schedule.faults;
+        let timed = faults.iter().enumerate();
+        self.timed =
+            timed.filter_map(|(index, one)| Some(((self.now + one.at()?, index), one.clone()))).collect();
+        self.invariants.arm(faults);
+        self.store.arm(faults);
+        (self.began, self.seen_commits) = (self.now, 0);
+    }
+
+    /// Lets the operator undo the upgrade, which must have finished.
+    fn turn_to_undo(&mut self) {
+        if self.operator.rest != Some(Outcome::Raised) {
+            let seen = format!("the upgrade before the undo has not finished: {}", self.describe_progress());
+            self.invariants.broken(Invariant::Ends, seen);
+        }
+        if let Some(keeper) = &self.keeper {
+            keeper.request_facts();
+        }
+        self.invariants.lock().leases.undoes = true;
+        self.operator =
+            Operator { undoes: true, looks_at: self.now + Duration::from_secs(1), ..Operator::default() };
     }
 
     fn go_on(&mut self) {
@@ -300,6 +334,11 @@ impl<'a> Simulation<'a> {
             let outage = self.twin.world().outages.pop_first();
             if let Some(app) = outage {
                 self.invariants.broken(Invariant::LastPodStays, format!("{app} has no ready pod"));
+            }
+            if self.operator.undoes
+                && let Some(seen) = undo::skew(&self.twin.world())
+            {
+                self.invariants.broken(Invariant::Skew, seen);
             }
             if self.invariants.first_violation().is_some() {
                 return;
@@ -332,9 +371,12 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// The newest rollout. `None` if there is no rollout, or if the coordinator is not running.
+    /// The newest rollout. `None` if there is no rollout, or if the coordinator is not running. An
+    /// upgrade that the operator wants to undo does not count.
     fn rollout(&self) -> Option<v1::Rollout> {
-        self.keeper.as_ref()?.rollout(None).ok()
+        let rollout = self.keeper.as_ref()?.rollout(None).ok()?;
+        let undoes = rollout.plan.as_ref()?.policy.as_ref()?.undoes.is_some();
+        (undoes == self.operator.undoes).then_some(rollout)
     }
 
     /// Advances the simulated time to the next moment at which anything happens.
@@ -873,17 +915,23 @@ impl<'a> Simulation<'a> {
         keeper.recheck_rollout();
         // If a rollout exists, the plan was applied. The operator may not know this, because the
         // coordinator can crash after it has stored the rollout and before it answers.
-        self.operator.applied |= keeper.rollout(None).is_ok();
+        let rollout = self.rollout();
+        self.operator.applied |= rollout.is_some();
         self.operator.ever_applied |= self.operator.applied;
         if !self.operator.applied && self.sabotage == Some(Sabotage::PlansAreLost) {
             return false;
         }
         if !self.operator.applied {
-            let (policy, mut conduct) = (self.schedule.policy(), self.schedule.conduct());
+            let (target, policy) = match &self.schedule.wanted {
+                Wanted::Undo if self.operator.undoes => (EARLIER, self.schedule.undo_policy()),
+                Wanted::Undo => (LATER, self.schedule.policy()),
+                wanted => (wanted.target(), self.schedule.policy()),
+            };
+            let mut conduct = self.schedule.conduct();
             if self.sabotage == Some(Sabotage::LongWindows) && !conduct.windows.is_empty() {
                 conduct = self.schedule.conduct_inside(WINDOW + TOO_LONG);
             }
-            let path = match keeper.plan_with_conduct(self.schedule.wanted.target(), &policy, &conduct) {
+            let path = match keeper.plan_with_conduct(target, &policy, &conduct) {
                 Ok(path) => path,
                 Err(refusals) => {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
@@ -909,7 +957,7 @@ impl<'a> Simulation<'a> {
             self.watch_grants();
             return true;
         }
-        let Ok(rollout) = keeper.rollout(None) else {
+        let Some(rollout) = rollout else {
             // There is no rollout, because the store was restored from a backup that predates the
             // rollout.
             self.operator.applied = false;
@@ -993,7 +1041,7 @@ impl<'a> Simulation<'a> {
         let verb = match stuck {
             // Every node has been upgraded to this stop's version. The rollout has halted because
             // the new plan for the next stop differs from the plan that the operator applied.
-            None if rollout.nodes.iter().all(|node| node.phase() == v1::NodePhase::Raised) => Verb::Abort,
+            None if rollout.nodes.iter().all(|node| self.has_reached_stop(node)) => Verb::Abort,
             Some(node) if self.operator.retries < 3 && self.random.percent(60) => {
                 self.operator.retries += 1;
                 Verb::Retry(node.name.clone())
@@ -1019,6 +1067,10 @@ impl<'a> Simulation<'a> {
         self.order(&verb)
     }
 
+    fn has_reached_stop(&self, node: &v1::RolloutNode) -> bool {
+        node.phase() == if self.operator.undoes { v1::NodePhase::Done } else { v1::NodePhase::Raised }
+    }
+
     /// Describes the state of the rollout and its nodes. The simulation reports this text if the
     /// rollout never ends.
     fn describe_progress(&self) -> String {
@@ -1035,9 +1087,12 @@ impl<'a> Simulation<'a> {
     fn look_at_the_end(&mut self) {
         let Some(rollout) = self.rollout() else { return };
         let aborted = rollout.phase() == v1::RolloutPhase::Aborted;
+        let forgot_a_stop = self.at_stops.keys().next_back().copied() > self.store.newest();
         for node in &rollout.nodes {
             let seen = match node.phase() {
-                v1::NodePhase::Raised => match &self.schedule.wanted {
+                // The store was restored, and the node may be anywhere in a later stop.
+                v1::NodePhase::Done if aborted && forgot_a_stop => Vec::new(),
+                _ if self.has_reached_stop(node) => match &self.schedule.wanted {
                     Wanted::Replacement { old, .. } => self.why_not_replaced(&node.name, old),
                     _ => self.why_not_raised(&node.name, rollout.plan.as_ref()),
                 },
@@ -1049,6 +1104,14 @@ impl<'a> Simulation<'a> {
             if !seen.is_empty() {
                 let seen = format!("{} is {:?}, but: {}", node.name, node.phase(), seen.join("; "));
                 self.invariants.broken(Invariant::EndIsTrue, seen);
+            }
+        }
+        if self.operator.undoes && rollout.phase() == v1::RolloutPhase::Raised {
+            // The last stop has no workers, so look at every node.
+            let mut left = undo::leftovers(&self.twin.world());
+            left.extend(self.nodes.keys().flat_map(|node| self.why_not_raised(node, rollout.plan.as_ref())));
+            if !left.is_empty() {
+                self.invariants.broken(Invariant::EndIsTrue, format!("the undo has left {left:?}"));
             }
         }
         // Check that Liftlock's marks are gone. This check is skipped during an API outage,
@@ -1154,6 +1217,10 @@ impl<'a> Simulation<'a> {
         let (Some(machine), Some(node)) = (world.machine(name), world.cluster.nodes.get(name)) else {
             return vec!["there is no such node".to_owned()];
         };
+        let stage = plan
+            .and_then(|plan| Stage::of(&Plan::try_from(plan.clone()).ok()?))
+            .filter(|_| node.control_plane);
+        let version = |program| stage.map_or(target, |stage| undo::version_after(stage, program));
         let cordoned = self.schedule.cordoned.as_deref() == Some(name);
         if node.unschedulable != cordoned || node.cordoned_by.is_some() {
             why.push(format!("cordoned before: {cordoned}, after: {}", node.unschedulable));
@@ -1162,12 +1229,13 @@ impl<'a> Simulation<'a> {
             why.push(format!("its Node has Ready={} and the kubelet {}", node.ready, node.kubelet_version));
         }
         for (package, state) in &machine.packages {
-            if !state.held || !state.configured || state.version != format!("{}-1.1", target.bare()) {
+            if !state.held || !state.configured || state.version != format!("{}-1.1", version(package).bare())
+            {
                 why.push(format!("{package} is {state:?}"));
             }
         }
         for (component, container) in &machine.containers {
-            if component != "etcd" && !container.image.ends_with(&target.to_string()) {
+            if component != "etcd" && !container.image.ends_with(&version(component).to_string()) {
                 why.push(format!("{component} runs {}", container.image));
             }
         }
@@ -1196,7 +1264,13 @@ impl<'a> Simulation<'a> {
             node.is_some_and(|node| std::mem::replace(&mut node.not_raised, mark))
         };
         let marked = mark(&mut world, false);
+        // The rollback of an undo keeps the annotation with the socket, which the newer kubeadm ignores.
+        let node = world.cluster.nodes.get_mut(name).filter(|_| self.operator.undoes);
+        let socket = node.and_then(|node| node.cri_socket.take());
         let picture = world.picture(name);
+        if socket.is_some() {
+            world.cluster.nodes.get_mut(name)?.cri_socket = socket;
+        }
         mark(&mut world, marked);
         picture
     }

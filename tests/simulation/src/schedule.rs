@@ -8,6 +8,7 @@ use liftlock_proto::plan::OnFailure;
 
 use super::features::Features;
 use super::random::Random;
+use super::undo;
 use super::workload::Wanted;
 
 /// The description of one simulated rollout, including all faults that occur during it.
@@ -145,6 +146,9 @@ pub enum Moment {
     Append(u64, Arrives),
     /// The fault occurs when the agent waits for the nth time, counted from 1.
     Await(u64),
+    /// The fault occurs before the nth change in the step with this name, counted from 1. The journal
+    /// record of the step's end counts as its last change.
+    Step(&'static str, u64),
     /// The fault occurs at this time, measured from the start of the simulation.
     At(Duration),
 }
@@ -275,7 +279,11 @@ impl Schedule {
         let mut nodes = self.nodes();
         nodes.retain(|node| self.wanted.dead() != Some(node));
         let count = random.within(0..5);
-        self.faults = (0..count).map(|_| fault(&mut random, &nodes)).collect();
+        let stops = if self.wanted == Wanted::Undo { 2 } else { 1 };
+        self.faults = (0..count).map(|_| fault(&mut random, &nodes, stops)).collect();
+        if self.wanted == Wanted::Undo {
+            self.faults.extend(fault_in_undo_step(&mut random, &nodes[..self.control_planes]));
+        }
         self
     }
 
@@ -311,7 +319,7 @@ impl Schedule {
         }
         let count = random.within(1..6);
         for _ in 0..count {
-            schedule.faults.push(fault(&mut random, &nodes));
+            schedule.faults.push(fault(&mut random, &nodes, 1));
         }
         if random.percent(5) {
             schedule.faults.extend(restored_in_a_pause(&mut random));
@@ -381,18 +389,32 @@ fn restored_in_a_pause(random: &mut Random) -> [ScheduledFault; 2] {
     ]
 }
 
-fn fault(random: &mut Random, nodes: &[String]) -> ScheduledFault {
+/// Draws a fault that stops a control plane's agent or machine in a step that only an undo has. Some
+/// of these steps make one change, so other faults would rarely hit them.
+fn fault_in_undo_step(random: &mut Random, control_planes: &[String]) -> Option<ScheduledFault> {
+    let last = if random.percent(70) { 3 } else { 40 };
+    Some(ScheduledFault::Ends {
+        node: random.one(control_planes)?.clone(),
+        at: Moment::Step(random.one(&undo::STEPS)?, random.within(1..last)),
+        what: *random.one(&End::ALL)?,
+        away: random.time(10_000..90_000),
+    })
+}
+
+/// Draws a fault at a point within about `stops` upgrades of all nodes.
+fn fault(random: &mut Random, nodes: &[String], stops: u64) -> ScheduledFault {
     let node = random.one(nodes).cloned().unwrap_or_default();
     let span = START_SPAN + NODE_SPAN * u64::try_from(nodes.len()).unwrap_or(1);
-    let at = random.time(0..span);
+    let at = random.time(0..span * stops);
     match random.within(0..100) {
         0..=29 => {
             let moment = match random.within(0..10) {
-                0..=4 => Moment::Change(random.within(1..110)),
-                5..=6 => {
-                    Moment::Append(random.within(1..26), *random.one(&Arrives::ALL).unwrap_or(&Arrives::Half))
-                }
-                7..=8 => Moment::Await(random.within(1..400)),
+                0..=4 => Moment::Change(random.within(1..110 * stops)),
+                5..=6 => Moment::Append(
+                    random.within(1..26 * stops),
+                    *random.one(&Arrives::ALL).unwrap_or(&Arrives::Half),
+                ),
+                7..=8 => Moment::Await(random.within(1..400 * stops)),
                 _ => Moment::At(at),
             };
             let what = *random.one(&End::ALL).unwrap_or(&End::Agent);
@@ -402,8 +424,8 @@ fn fault(random: &mut Random, nodes: &[String]) -> ScheduledFault {
             };
             ScheduledFault::Ends { node, at: moment, what, away }
         }
-        30..=34 => ScheduledFault::ChangeFails { node, nth: random.within(1..110) },
-        35..=42 => ScheduledFault::ChildDies { node, nth: random.within(1..50) },
+        30..=34 => ScheduledFault::ChangeFails { node, nth: random.within(1..110 * stops) },
+        35..=42 => ScheduledFault::ChildDies { node, nth: random.within(1..50 * stops) },
         43..=45 => ScheduledFault::Outage { of: Outage::Disk(node), at, lasts: random.time(1_000..60_000) },
         46..=52 => ScheduledFault::Outage { of: Outage::Agent(node), at, lasts: random.time(500..90_000) },
         53..=62 => {
@@ -413,20 +435,21 @@ fn fault(random: &mut Random, nodes: &[String]) -> ScheduledFault {
         63..=66 => ScheduledFault::Reset { node, at },
         67..=78 => {
             let at = match random.within(0..5) {
-                0 | 1 => Commit::Before(random.within(1..90)),
-                2 | 3 => Commit::After(random.within(1..90)),
+                0 | 1 => Commit::Before(random.within(1..90 * stops)),
+                2 | 3 => Commit::After(random.within(1..90 * stops)),
                 _ => Commit::At(at),
             };
             ScheduledFault::CoordinatorEnds { at, away: random.time(200..60_000) }
         }
         79..=82 => ScheduledFault::CoordinatorRestored {
-            copy: random.within(3..80),
+            copy: random.within(3..80 * stops),
             at,
             away: random.time(200..60_000),
         },
-        83..=84 => {
-            ScheduledFault::StoreFull { commit: random.within(3..90), lasts: random.time(1_000..60_000) }
-        }
+        83..=84 => ScheduledFault::StoreFull {
+            commit: random.within(3..90 * stops),
+            lasts: random.time(1_000..60_000),
+        },
         85..=88 => {
             let node = if random.percent(70) { Some(node) } else { None };
             let hour = 3_600_000;

@@ -43,7 +43,12 @@ struct State {
 }
 
 impl SimulatedStore {
-    pub(super) fn new(invariants: &Invariants, faults: &[ScheduledFault]) -> Self {
+    pub(super) fn new(invariants: &Invariants) -> Self {
+        Self { invariants: invariants.clone(), state: Arc::default() }
+    }
+
+    /// Schedules the faults that occur at a commit. The next commit is number 1.
+    pub(super) fn arm(&self, faults: &[ScheduledFault]) {
         let at_commit = |one: &&ScheduledFault| {
             matches!(
                 one,
@@ -52,9 +57,8 @@ impl SimulatedStore {
                     | ScheduledFault::CoordinatorEnds { at: Commit::Before(_) | Commit::After(_), .. }
             )
         };
-        let faults = faults.iter().filter(at_commit).cloned().collect();
-        let state = State { faults, ..State::default() };
-        Self { invariants: invariants.clone(), state: Arc::new(Mutex::new(state)) }
+        let mut state = lock(&self.state);
+        (state.faults, state.commits) = (faults.iter().filter(at_commit).cloned().collect(), 0);
     }
 
     /// If the coordinator has crashed at a commit, returns how long it stays down.

@@ -76,6 +76,8 @@ pub enum Invariant {
     Cordons,
     /// Violated if a drain evicts the last ready pod of an app while another pod is starting.
     LastPodStays,
+    /// Violated if a kubelet is newer than an API server during an undo.
+    Skew,
     /// Violated if a rollout waits for an operator's decision, although no fault justifies this.
     AsksNobody,
     /// Violated if a rollout never ends.

@@ -1,9 +1,10 @@
-//! The four kinds of simulated rollouts:
+//! The five kinds of simulated rollouts:
 //!
 //! - a plain upgrade by one minor version
 //! - an upgrade with worker pools and many settings
 //! - a path with two stops
 //! - the replacement of a node with another machine
+//! - the undo of a finished upgrade
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use liftlock_proto::workers::{Canary, Pool, Share, Workers};
 
 use super::random::Random;
 use super::schedule::Schedule;
+use super::undo::{EARLIER, LATER};
 
 /// The version that every node runs at first.
 pub(super) const FROM: KubernetesVersion = KubernetesVersion::new(1, 30, 4);
@@ -66,6 +68,9 @@ pub enum Wanted {
         /// Whether the node to replace is permanently powered off.
         dead: bool,
     },
+    /// Every node is upgraded without faults, and then this is undone. The faults count their times,
+    /// changes and commits from the start of the undo.
+    Undo,
 }
 
 /// The pools of a simulated rollout, their workers, and anything that can block the upgrade of
@@ -139,7 +144,8 @@ impl Wanted {
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let random = &mut Random::apart(raise.seed, 7);
         match random.within(0..100) {
-            0..=59 => raise,
+            0..=39 | 44..=59 => raise,
+            40..=43 => Schedule { wanted: Self::Undo, ..raise },
             60..=79 => pools(raise, random),
             80..=87 => {
                 let (workers, workers_skip_stops) = (usize::from(random.percent(80)), random.percent(50));
@@ -156,6 +162,7 @@ impl Wanted {
             Self::Raise | Self::Pools(_) => TO,
             Self::Path { .. } => BEYOND,
             Self::Replacement { .. } => FROM,
+            Self::Undo => EARLIER,
         }
     }
 
@@ -258,7 +265,7 @@ impl Schedule {
         let (on_failure, redeploy) = (self.on_failure, self.around.redeploy);
         let policy = Policy { accepted, on_failure, redeploy, ..Policy::default() };
         match &self.wanted {
-            Wanted::Raise => {
+            Wanted::Raise | Wanted::Undo => {
                 let side_by_side = Some(self.max_unavailable).filter(|nodes| *nodes > 1);
                 let max_unavailable = side_by_side.map(Share::Nodes);
                 Policy { workers: Workers { max_unavailable, ..Workers::default() }, ..policy }
@@ -280,6 +287,13 @@ impl Schedule {
                 Policy { accepted, replacement, ..policy }
             }
         }
+    }
+
+    /// The policy of the undo. The model has no API server that could check the data.
+    pub(super) fn undo_policy(&self) -> Policy {
+        let mut policy = Policy { undoes: Some(LATER), ..self.policy() };
+        policy.accepted.push("data-loss".to_owned());
+        policy
     }
 
     /// The maintenance windows and hooks of the rollout.

@@ -3,17 +3,17 @@
 //! Some tests replace a node, and crash an agent or its machine. The first run crashes after the
 //! first journal record, the second run after the second record, and so on. Other tests upgrade
 //! workers in parallel, and crash the coordinator. Each run crashes just before or just after a
-//! different commit.
+//! different commit. One test crashes an undo in each of its own steps.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::time::Duration;
 
 use liftlock_proto::workers::Share;
-use liftlock_simulation::authority;
 use liftlock_simulation::run::{Outcome, run};
 use liftlock_simulation::schedule::{Arrives, Commit, End, Moment, Schedule, ScheduledFault};
 use liftlock_simulation::workload::{PoolSettings, Pools, Standing, Wanted};
+use liftlock_simulation::{authority, undo};
 use liftlock_testing::sample::Sample;
 
 /// Runs the rollout repeatedly, each time with the fault at the next point of `sample`. Stops
@@ -74,5 +74,27 @@ fn max_unavailable_is_respected_after_a_coordinator_crash_at_any_point() {
         let ends = |nth| ScheduledFault::CoordinatorEnds { at: at(nth), away: Duration::from_secs(2) };
         let commits = strike_each(&raise, &mut sample, ends);
         assert!(commits > sample.share_of(40), "{commits} commits");
+    }
+}
+
+/// Each run crashes once in every step that only an undo has: before its first change, or after it.
+#[test]
+fn undo_survives_a_crash_in_each_of_its_own_steps() {
+    let authority = authority().unwrap();
+    for (control_planes, last) in [(1, "cp1"), (3, "cp3")] {
+        for (what, nth) in [(End::Agent, 1), (End::AgentOnly, 2), (End::Power, 2)] {
+            let ends = |step| ScheduledFault::Ends {
+                node: if step == "downgrade-coredns" { last } else { "cp1" }.to_owned(),
+                at: Moment::Step(step, nth),
+                what,
+                away: Duration::from_secs(20),
+            };
+            let faults = undo::STEPS.map(ends).into();
+            let schedule = Schedule { wanted: Wanted::Undo, faults, ..Schedule::plain(control_planes, 1) };
+            let ended = run(&schedule, None, &authority, false);
+            assert_eq!(ended.violation, None, "with {schedule}");
+            assert_eq!(ended.end, Some(Outcome::Raised), "with {schedule}");
+            assert_eq!(ended.struck.values().sum::<u64>(), undo::STEPS.len() as u64, "with {schedule}");
+        }
     }
 }
