@@ -6,7 +6,8 @@ use http::{Request, StatusCode};
 use jiff::Timestamp;
 use liftlock_identity::clock::SystemClock;
 use liftlock_identity::subject::{Role, Subject};
-use liftlock_proto::plan::Role as NodeRole;
+use liftlock_proto::plan::{PlannedNode, Role as NodeRole};
+use liftlock_proto::workers::Place;
 use liftlock_testing::{assert_has, plan, planned};
 use liftlock_trust::enrollment::CertificateRequest;
 use liftlock_view::history::HistoryView;
@@ -396,4 +397,73 @@ fn html_report_is_one_file_without_links_to_other_files() {
     for link in [" href=", " src=", "url("] {
         assert!(!report.contains(link), "{link}");
     }
+}
+
+/// An upgrade of `size` workers. The first ten are in the pool `db` and are upgraded. Of the pool
+/// `web`, the last has failed, and the one before it has no agent.
+fn upgrade_of(size: usize) -> Upgrade {
+    let worker = |number| PlannedNode {
+        place: Some(Place { pool: if number <= 10 { "db" } else { "web" }.to_owned(), zone: None }),
+        ..planned(&format!("w{number}"), NodeRole::Worker, Vec::new())
+    };
+    let node = |number| {
+        let (phase, failure) = match number {
+            ..=10 => (v1::NodePhase::Raised, ""),
+            _ if number == size => (v1::NodePhase::Failed, "a pod is blocked"),
+            _ => (v1::NodePhase::Prepared, ""),
+        };
+        v1::RolloutNode {
+            name: format!("w{number}"),
+            phase: phase.into(),
+            failure: failure.to_owned(),
+            connected: number != size - 1,
+            ..v1::RolloutNode::default()
+        }
+    };
+    let rollout = v1::Rollout {
+        phase: v1::RolloutPhase::Halted.into(),
+        plan: Some(plan((1..=size).map(worker).collect()).into()),
+        nodes: (1..=size).map(node).collect(),
+        ..v1::Rollout::default()
+    };
+    Upgrade::new(rollout.into(), HistoryView(Vec::new()), Timestamp::UNIX_EPOCH)
+}
+
+/// The words in each row of the tables.
+fn rows(html: &str) -> Vec<String> {
+    let words = |(row, _): (&str, &str)| {
+        row.split(['<', '>']).step_by(2).flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
+    };
+    html.split("<tr>").filter_map(|rest| rest.split_once("</tr>")).map(words).collect()
+}
+
+const POOLS_OF_5000: [&str; 4] = [
+    "Pool Nodes States",
+    "web 4990 1 failed, 1 prepared but not connected, 4988 prepared",
+    "db 10 10 upgraded",
+    "Node State Step Time",
+];
+
+#[test]
+fn page_of_5000_nodes_sums_up_the_pools_and_lists_the_most_urgent_nodes() {
+    let page = upgrade_of(5000).markup(Medium::Page { may_order: false }).into_string();
+    let rows = rows(&page);
+    assert_eq!(rows[..4], POOLS_OF_5000);
+    let names: Vec<&str> = rows[4..].iter().filter_map(|row| row.split(' ').next()).collect();
+    assert_eq!((&names[..3], names.len()), (&["w5000", "w4999", "w11"][..], 50));
+    assert_has(&page, &["Not shown here: 4950 other nodes", "Failure of w5000"]);
+    assert!(page.len() < 20_000, "{} bytes", page.len());
+}
+
+#[test]
+fn report_of_5000_nodes_sums_up_the_pools_and_lists_every_node() {
+    let rows = rows(&upgrade_of(5000).markup(Medium::Report).into_string());
+    assert_eq!(rows[..4], POOLS_OF_5000);
+    assert_eq!(rows[4..].len(), 5000);
+}
+
+#[test]
+fn page_sums_up_the_pools_from_51_nodes_on() {
+    let rows = |size| rows(&upgrade_of(size).markup(Medium::Page { may_order: false }).into_string());
+    assert_eq!([&rows(50)[0], &rows(51)[0]], ["Node State Step Time", "Pool Nodes States"]);
 }
