@@ -154,6 +154,17 @@ pub enum JournalError {
         /// The folder for journals.
         folder: Utf8PathBuf,
     },
+    /// The plan cannot be rolled back, because another plan has run on the node since.
+    #[error(
+        "cannot roll back plan {plan} on this node. Cause: plan {later} has run here since. Note: The \
+         coordinator may have been restored from an older copy. Hint: Run `liftlock abort`, and make a new plan"
+    )]
+    Overtaken {
+        /// The plan to roll back.
+        plan: PlanId,
+        /// The plan of the node's last lease.
+        later: PlanId,
+    },
     /// The journal is valid, but it belongs to another node or lease, or another version of
     /// Liftlock wrote it.
     #[error("the agent started no step, because it cannot use the journal {path}. Cause: {why}")]

@@ -187,6 +187,11 @@ impl Journals {
         if lease.purpose == Purpose::RollBack && newest.as_ref().is_none_or(lacks_first_lease) {
             return Err(JournalError::NothingKnown { plan: lease.plan, folder: self.folder.clone() });
         }
+        let last = entries.iter().max_by_key(|entry| entry.token);
+        if let Some(last) = last.filter(|last| lease.purpose == Purpose::RollBack && last.plan != lease.plan)
+        {
+            return Err(JournalError::Overtaken { plan: lease.plan, later: last.plan.clone() });
+        }
         if let Some(newest) = newest {
             lease.inherited = newest.state.captured().clone();
         }
