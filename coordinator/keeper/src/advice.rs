@@ -14,7 +14,7 @@ use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::rollout::sparing::{Drain, Released};
 use liftlock_core::rollout::{Kind as NodeKind, NodeState, Rollout, load_balancers};
 use liftlock_proto::name::{FencingToken, NodeName};
-use liftlock_proto::plan::PlannedNode;
+use liftlock_proto::plan::{PlannedNode, Purpose};
 use liftlock_proto::step::Step;
 use liftlock_proto::v1::advice_answer::Outcome as Advised;
 use liftlock_proto::v1::answer::Outcome;
@@ -194,7 +194,13 @@ impl State {
         let policy = &rollout.plan.policy;
         let others: Vec<&Released> = self.drains.0.values().collect();
         let rollout_s = (now_ms.saturating_sub(rollout.started_at_ms) / 1000).try_into().unwrap_or(u32::MAX);
-        let drain = Drain { node, policy, baseline: &rollout.baseline, rollout_s, others: &others };
+        let timeout_s =
+            rollout.drain_options_of(node).timeout_seconds.unwrap_or(policy.drain_timeout_seconds);
+        // The other node may take long, so half of the time stays for the drain itself.
+        let is_room_coming = asked.drain_s < timeout_s / 2
+            && rollout.leased().any(|(other, _)| is_on_its_way_back(rollout, other));
+        let drain =
+            Drain { node, policy, baseline: &rollout.baseline, rollout_s, others: &others, is_room_coming };
         let mut advice = drain.advise(asked, described, &mut own);
         if asked.phase() == DrainPhase::Before {
             let is_leased = |node: &NodeName| self.lease_of(node).is_some();
@@ -202,8 +208,6 @@ impl State {
                 load_balancers::why_needed(self.facts.report(), is_leased, described, &asked.local_traffic)
                     .unwrap_or_default();
         }
-        let timeout_s =
-            rollout.drain_options_of(node).timeout_seconds.unwrap_or(policy.drain_timeout_seconds);
         self.drains.0.insert(lease, own);
         Ok(Advice { recovery_limit_s: timeout_s.max(LEAST_RECOVERY_S), ..advice })
     }
@@ -213,4 +217,15 @@ impl State {
 fn is_last_drain(rollout: &Rollout, node: &NodeName) -> bool {
     let is_to_drain = |(planned, _): (&PlannedNode, &NodeState)| planned.name != *node && drains(planned);
     rollout.path.onward.is_empty() && !rollout.nodes_that_are(NodeKind::NOT_DONE).any(is_to_drain)
+}
+
+/// Whether the node has its drain behind it, and has not yet been uncordoned.
+fn is_on_its_way_back(rollout: &Rollout, node: &PlannedNode) -> bool {
+    let Some((_, NodeState::Leased { progress, purpose: Purpose::Raise, .. })) = rollout.node(&node.name)
+    else {
+        return false;
+    };
+    let ahead = node.steps.get(progress.index as usize..).unwrap_or_default();
+    ahead.contains(&Step::RestoreSchedulability {})
+        && !ahead.iter().any(|step| matches!(step, Step::Drain { .. }))
 }

@@ -133,7 +133,14 @@ impl Adviser for LoneAdviser {
             .map_err(|_| HostError::Malformed { what: "cannot advise".to_owned(), why: self.node.clone() })?;
         let workloads = asked.displaced.iter().filter_map(|one| one.workload.clone()).collect();
         let described = world.cluster.replicas(&DescribeReplicas { node: self.node.clone(), workloads });
-        let drain = Drain { node: &node, policy, baseline: &Baseline::default(), rollout_s: 0, others: &[] };
+        let drain = Drain {
+            node: &node,
+            policy,
+            baseline: &Baseline::default(),
+            rollout_s: 0,
+            others: &[],
+            is_room_coming: false,
+        };
         let advice = drain.advise(&asked, &described, &mut Released::new());
         Ok(Advice { recovery_limit_s: policy.drain_timeout_seconds, ..advice })
     }

@@ -45,6 +45,8 @@ pub struct Drain<'a> {
     pub rollout_s: u32,
     /// What the drains of the other nodes that hold a lease were allowed to evict.
     pub others: &'a [&'a Released],
+    /// Whether it is worth waiting for another node that is drained and will take pods again.
+    pub is_room_coming: bool,
 }
 
 impl Drain<'_> {
@@ -156,7 +158,8 @@ impl Drain<'_> {
         let (wanted, mut coming) = (workload.wanted(), self.on_their_way(workload, ready));
         for pod in serving {
             let has_turn = released.contains(&pod.uid) || coming < (wanted / ONE_OF).max(1);
-            if !has_turn || (ready == 1 && coming > 0) {
+            let may_get_room = self.is_room_coming && wanted > 1 && workload.hindrance().is_some();
+            if !has_turn || (ready == 1 && (coming > 0 || may_get_room)) {
                 let why = format!("{name} must first get a ready replacement for another pod");
                 let turns = fingerprint(&leaving.iter().copied().chain(released.iter()).collect());
                 advice.spared.push(SparedPod { uid: pod.uid.clone(), why, finishing: false, turns });

@@ -38,7 +38,14 @@ impl Cluster {
         let mut own = self.released.remove(node).unwrap_or_default();
         let others: Vec<&Released> = self.released.values().collect();
         let (policy, baseline) = (&self.policy, &self.baseline);
-        let drain = Drain { node: &name(node), policy, baseline, rollout_s: 600, others: &others };
+        let drain = Drain {
+            node: &name(node),
+            policy,
+            baseline,
+            rollout_s: 600,
+            others: &others,
+            is_room_coming: false,
+        };
         let advice = drain.advise(asked, &ReplicaDescription { workloads: vec![replicas.clone()] }, &mut own);
         self.released.insert(node.to_owned(), own);
         advice
