@@ -99,6 +99,25 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              follow:
+                description: >-
+                  Keeps the cluster current after the upgrade. The coordinator must watch this
+                  document.
+                nullable: true
+                properties:
+                  patchesAfterDays:
+                    description: |-
+                      Take each approved patch release of the minor of `toVersion` once it has been available for this
+                      many days. Without this field, no release is taken.
+                    maximum: 4294967295
+                    minimum: 0
+                    nullable: true
+                    type: integer
+                  reboots:
+                    description: Reboot the nodes whose systems ask for it.
+                    type: boolean
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               healthChecks:
                 description: The upgrade of a node starts only while all of these conditions are true.
                 items:
@@ -473,11 +492,32 @@ spec:
                       the pods of a workload leave in turn, and a node is done only when its
                       workloads have recovered.
                     type: boolean
+                  reboot:
+                    description: |-
+                      Reboot each node while it is drained: never, if-needed (if its system asks for
+                      it) or always.
+                    enum:
+                    - never
+                    - if-needed
+                    - always
+                    type: string
                   redeploy:
                     description: |-
                       Replace the whole operating system of each node. The command that does this is
                       set in the section `redeploy` of the node's /etc/liftlock/agent.toml. Protected
                       paths are kept; `liftlock protect show` lists them.
+                    type: boolean
+                  runtime:
+                    description: |-
+                      Upgrade containerd or CRI-O to this version, such as 2.1, 2.1.4 or latest. A node
+                      that has this version or a later one keeps it. If the new runtime does not work,
+                      the old one comes back.
+                    pattern: ^(latest|v?[0-9]+(\.[0-9]+){0,2})$
+                    type: string
+                  systemUpdates:
+                    description: |-
+                      Install the updates of each node's system, except those of Kubernetes, the
+                      container runtime and Liftlock. This cannot be undone.
                     type: boolean
                   undoDays:
                     description: |-

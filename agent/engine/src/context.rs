@@ -112,6 +112,17 @@ impl Context {
         self.timed(TimeSpent::Child, self.host.commands.run(&permit, &unit, argv, bounds, self)).await
     }
 
+    /// Waits for this command if an earlier agent process has started it, and ignores its result. The
+    /// next [`Self::run`] then starts the command anew.
+    pub async fn settle(&self, what: &str, argv: &Argv, bounds: &Bounds) -> HostResult<()> {
+        if !self.is_running(what).await? {
+            return Ok(());
+        }
+        self.run(what, argv, bounds)
+            .await
+            .or_else(|error| if error.is_command_failure() { Ok(()) } else { Err(error) })
+    }
+
     /// Whether a command that was started before the agent restarted is still running. Also true if
     /// the command has ended but the agent has not read its result yet. `what` is the command's
     /// short name.

@@ -237,13 +237,8 @@ impl Redeploy {
     /// Waits for the command that replaces the system, if an earlier agent process has started it.
     /// Ignores the command's result.
     async fn settle(&self, cx: &Context) -> Result<(), StepFailure> {
-        if let Some(replacement) = &self.replacement
-            && cx.is_running(UNIT).await?
-        {
-            match cx.run(UNIT, &replacement.argv(&cx.host.layout), &replacement.limits.into()).await {
-                Err(error) if error.is_command_failure() => {}
-                ended => ended?,
-            }
+        if let Some(replacement) = &self.replacement {
+            cx.settle(UNIT, &replacement.argv(&cx.host.layout), &replacement.limits.into()).await?;
         }
         Ok(())
     }

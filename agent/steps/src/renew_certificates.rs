@@ -91,15 +91,8 @@ async fn rewritten(cx: &Context) -> HostResult<Vec<Utf8PathBuf>> {
     Ok(paths)
 }
 
-async fn kubeadm(cx: &Context) -> HostResult<()> {
-    cx.run("kubeadm", &argv::kubeadm_renew_certificates(), &kubelet::LIMITS.into()).await
-}
-
 async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    // The kubeadm of an earlier agent process must end first, however it ends.
-    if cx.is_running("kubeadm").await? {
-        kubeadm(cx).await.or_else(|error| if error.is_command_failure() { Ok(()) } else { Err(error) })?;
-    }
+    cx.settle("kubeadm", &argv::kubeadm_renew_certificates(), &kubelet::LIMITS.into()).await?;
     let rewritten = rewritten(cx).await?;
     for (path, entry) in backup.files("/").filter(|(path, _)| rewritten.iter().any(|one| one == path)) {
         if backup.restore_file(cx, &path, entry).await? {
@@ -112,7 +105,7 @@ async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
 /// kubeadm skips a certificate without an error, so the files must show what it has done.
 async fn renew(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
-    kubeadm(cx).await?;
+    cx.run("kubeadm", &argv::kubeadm_renew_certificates(), &kubelet::LIMITS.into()).await?;
     for path in rewritten(cx).await? {
         files.make_durable(&layout.at(path.as_str())).await?;
     }

@@ -143,9 +143,14 @@ async fn go_back(cx: &Context, before: &Before) -> Result<(), StepFailure> {
 
 /// Installs a build, and waits until it answers over CRI. Not every package restarts its service.
 async fn start(cx: &Context, build: &Build) -> Result<(), StepFailure> {
+    let (reload, restart, bounds) =
+        (argv::systemctl_daemon_reload(), argv::systemctl_restart(service(build)), kubelet::LIMITS.into());
+    // The commands of an earlier agent process may have been for the other build.
+    cx.settle("daemon-reload", &reload, &bounds).await?;
+    cx.settle("restart", &restart, &bounds).await?;
     cx.timed(TimeSpent::Child, cx.host.system_packages.install_build(&cx.permit()?, build, cx)).await?;
-    cx.run("daemon-reload", &argv::systemctl_daemon_reload(), &kubelet::LIMITS.into()).await?;
-    match cx.run("restart", &argv::systemctl_restart(service(build)), &kubelet::LIMITS.into()).await {
+    cx.run("daemon-reload", &reload, &bounds).await?;
+    match cx.run("restart", &restart, &bounds).await {
         // CRI says better whether the runtime works.
         Err(HostError::Command { .. }) => {}
         ended => ended?,

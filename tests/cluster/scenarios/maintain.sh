@@ -27,7 +27,7 @@ proof() {
   done
   [ "$(cat "$LOGS/held.txt")" = containerd ] || echo "the holds of w1 have changed"
   [ "$(served | sort --unique - "$LOGS/served.txt" | wc --lines)" = $((6 * CONTROL_PLANES)) ] || echo "a server has its old certificate"
-  holds '(.warnings // []) == []' < "$LOGS/status.json" || echo "the rollout has warnings"
+  holds 'all(.warnings[]?; test("upgrade-runtime|reboot|renew-certificates") | not)' < "$LOGS/status.json" || echo "a step has warned"
 }
 
 figures() { jq --null-input --arg runtime "$(node_info w1 containerRuntimeVersion)" '{$runtime}'; }

@@ -115,7 +115,7 @@ pub struct World {
 }
 
 /// A text snapshot of a node and its cluster, with one line for each file or object. Tests compare
-/// these snapshots to check rollbacks. Pods and the agent's own files are left out, because a
+/// these snapshots to check rollbacks. Pods, updates and the agent's own files are left out, because a
 /// rollback does not restore them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Picture(BTreeMap<String, String>);
@@ -265,7 +265,14 @@ impl World {
     /// The current state of a node and its cluster. `None` if the node does not exist.
     pub fn picture(&self, node: &str) -> Option<Picture> {
         let machine = self.machines.get(node)?;
-        let ours = ["/etc/kubernetes/tmp/", "/var/lib/liftlock/", "/proc/", super::redeploy::PERSISTENT];
+        let ours = [
+            "/etc/kubernetes/tmp/",
+            "/var/lib/liftlock/",
+            "/proc/",
+            "/run/",
+            "/boot/",
+            super::redeploy::PERSISTENT,
+        ];
         let ours = |path: &str| {
             ours.iter().any(|folder| path.starts_with(folder)) || path.contains(super::etcd::KEY_FILES)
         };

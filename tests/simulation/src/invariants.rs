@@ -85,7 +85,7 @@ const EXPORTS: &str = "/mnt/persistent/liftlock/";
 /// When a node's operating system is replaced, the simulated cluster writes this entry to its
 /// change log.
 const REPLACES_SYSTEM: &str = "child: replace the system";
-/// How long a node takes to boot after its operating system is replaced.
+/// How long a node takes to boot.
 const STARTS_ANEW: Duration = Duration::from_secs(20);
 
 impl Invariants {
@@ -544,7 +544,7 @@ impl Watch for Invariants {
         }
         state.log(|| format!("{node}: {change}"));
         state.check_change(world, node, change, child);
-        if change == REPLACES_SYSTEM {
+        if change == REPLACES_SYSTEM || change == "child: reboot" {
             state.ended.push((node.to_owned(), End::Power, STARTS_ANEW));
         }
         None

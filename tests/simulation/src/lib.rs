@@ -15,6 +15,7 @@ pub mod features;
 mod hooks_and_alerts;
 mod invariants;
 mod lease_invariants;
+pub mod maintenance;
 mod network;
 mod points;
 pub mod powercut;

@@ -15,7 +15,7 @@ use liftlock_document::UpgradePlan;
 use liftlock_identity::authority::Authority;
 use liftlock_identity::clock::Clock as CoordinatorClock;
 use liftlock_keeper::{Keeper, LEASE_TTL_MS, Order};
-use liftlock_model::{Budget, Clients, Fault, Meanwhile, Picture, Shape, Twin, World};
+use liftlock_model::{Budget, Clients, Fault, Machine, Meanwhile, Picture, Shape, Twin, World};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Plan;
 use liftlock_proto::retention::Retention;
@@ -31,6 +31,7 @@ use super::disk::SimulatedDisk;
 use super::features::HOOK;
 use super::hooks_and_alerts::Outside;
 use super::invariants::Invariants;
+use super::maintenance;
 use super::network::{Arrived, Network, NodeTransport};
 use super::process::{Polled, Process, Started};
 use super::random::Random;
@@ -225,6 +226,11 @@ impl<'a> Simulation<'a> {
             if let Some(node) = schedule.cordoned.as_ref().and_then(|node| world.cluster.nodes.get_mut(node))
             {
                 node.unschedulable = true;
+            }
+            if schedule.wanted == Wanted::Maintenance {
+                for number in 1..=control_planes {
+                    world.change(&format!("cp{number}"), Machine::add_ca_keys);
+                }
             }
             if schedule.wanted.target() > offered {
                 world.offered.push(schedule.wanted.target());
@@ -1068,7 +1074,8 @@ impl<'a> Simulation<'a> {
     }
 
     fn has_reached_stop(&self, node: &v1::RolloutNode) -> bool {
-        node.phase() == if self.operator.undoes { v1::NodePhase::Done } else { v1::NodePhase::Raised }
+        let is_done = self.operator.undoes || self.schedule.wanted == Wanted::Maintenance;
+        node.phase() == if is_done { v1::NodePhase::Done } else { v1::NodePhase::Raised }
     }
 
     /// Describes the state of the rollout and its nodes. The simulation reports this text if the
@@ -1227,6 +1234,9 @@ impl<'a> Simulation<'a> {
         }
         if !node.ready || node.kubelet_version != target {
             why.push(format!("its Node has Ready={} and the kubelet {}", node.ready, node.kubelet_version));
+        }
+        if self.schedule.wanted == Wanted::Maintenance {
+            why.extend(maintenance::lacks(machine));
         }
         for (package, state) in &machine.packages {
             if !state.held || !state.configured || state.version != format!("{}-1.1", version(package).bare())

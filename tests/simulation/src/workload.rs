@@ -1,10 +1,11 @@
-//! The five kinds of simulated rollouts:
+//! The kinds of simulated rollouts:
 //!
 //! - a plain upgrade by one minor version
 //! - an upgrade with worker pools and many settings
 //! - a path with two stops
 //! - the replacement of a node with another machine
 //! - the undo of a finished upgrade
+//! - maintenance
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use liftlock_proto::plan::{OnFailure, Policy, Replacement};
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_proto::workers::{Canary, Pool, Share, Workers};
 
+use super::maintenance;
 use super::random::Random;
 use super::schedule::Schedule;
 use super::undo::{EARLIER, LATER};
@@ -71,6 +73,8 @@ pub enum Wanted {
     /// Every node is upgraded without faults, and then this is undone. The faults count their times,
     /// changes and commits from the start of the undo.
     Undo,
+    /// Every node gets a new runtime, updates, a reboot and new certificates.
+    Maintenance,
 }
 
 /// The pools of a simulated rollout, their workers, and anything that can block the upgrade of
@@ -144,7 +148,8 @@ impl Wanted {
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let random = &mut Random::apart(raise.seed, 7);
         match random.within(0..100) {
-            0..=39 | 44..=59 => raise,
+            0..=39 | 44..=47 | 52..=59 => raise,
+            48..=51 => Schedule { wanted: Self::Maintenance, max_unavailable: 1, ..raise },
             40..=43 => Schedule { wanted: Self::Undo, ..raise },
             60..=79 => pools(raise, random),
             80..=87 => {
@@ -161,7 +166,7 @@ impl Wanted {
         match self {
             Self::Raise | Self::Pools(_) => TO,
             Self::Path { .. } => BEYOND,
-            Self::Replacement { .. } => FROM,
+            Self::Replacement { .. } | Self::Maintenance => FROM,
             Self::Undo => EARLIER,
         }
     }
@@ -270,6 +275,7 @@ impl Schedule {
                 let max_unavailable = side_by_side.map(Share::Nodes);
                 Policy { workers: Workers { max_unavailable, ..Workers::default() }, ..policy }
             }
+            Wanted::Maintenance => maintenance::policy(policy),
             Wanted::Pools(pools) => Policy {
                 workers: pools.workers(),
                 drain_timeout_seconds: 60,

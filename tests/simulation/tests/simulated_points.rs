@@ -3,7 +3,7 @@
 //! Some tests replace a node, and crash an agent or its machine. The first run crashes after the
 //! first journal record, the second run after the second record, and so on. Other tests upgrade
 //! workers in parallel, and crash the coordinator. Each run crashes just before or just after a
-//! different commit. One test crashes an undo in each of its own steps.
+//! different commit. Two tests crash an undo and a maintenance in each of their own steps.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,7 +13,7 @@ use liftlock_proto::workers::Share;
 use liftlock_simulation::run::{Outcome, run};
 use liftlock_simulation::schedule::{Arrives, Commit, End, Moment, Schedule, ScheduledFault};
 use liftlock_simulation::workload::{PoolSettings, Pools, Standing, Wanted};
-use liftlock_simulation::{authority, undo};
+use liftlock_simulation::{authority, maintenance, undo};
 use liftlock_testing::sample::Sample;
 
 /// Runs the rollout repeatedly, each time with the fault at the next point of `sample`. Stops
@@ -77,9 +77,18 @@ fn max_unavailable_is_respected_after_a_coordinator_crash_at_any_point() {
     }
 }
 
-/// Each run crashes once in every step that only an undo has: before its first change, or after it.
 #[test]
 fn undo_survives_a_crash_in_each_of_its_own_steps() {
+    crash_in_each(&Wanted::Undo, &undo::STEPS);
+}
+
+#[test]
+fn maintenance_survives_a_crash_in_each_of_its_own_steps() {
+    crash_in_each(&Wanted::Maintenance, &maintenance::STEPS);
+}
+
+/// Each run crashes once in every one of these steps: before its first change, or after it.
+fn crash_in_each(wanted: &Wanted, steps: &[&'static str]) {
     let authority = authority().unwrap();
     for (control_planes, last) in [(1, "cp1"), (3, "cp3")] {
         for (what, nth) in [(End::Agent, 1), (End::AgentOnly, 2), (End::Power, 2)] {
@@ -89,12 +98,12 @@ fn undo_survives_a_crash_in_each_of_its_own_steps() {
                 what,
                 away: Duration::from_secs(20),
             };
-            let faults = undo::STEPS.map(ends).into();
-            let schedule = Schedule { wanted: Wanted::Undo, faults, ..Schedule::plain(control_planes, 1) };
+            let faults = steps.iter().copied().map(ends).collect();
+            let schedule = Schedule { wanted: wanted.clone(), faults, ..Schedule::plain(control_planes, 1) };
             let ended = run(&schedule, None, &authority, false);
             assert_eq!(ended.violation, None, "with {schedule}");
             assert_eq!(ended.end, Some(Outcome::Raised), "with {schedule}");
-            assert_eq!(ended.struck.values().sum::<u64>(), undo::STEPS.len() as u64, "with {schedule}");
+            assert_eq!(ended.struck.values().sum::<u64>(), steps.len() as u64, "with {schedule}");
         }
     }
 }

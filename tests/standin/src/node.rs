@@ -281,6 +281,7 @@ impl NodeTree {
             "/usr/local/sbin",
             "/var/cache/apt/archives/partial",
             "/var/lib/dpkg",
+            "/etc/apt",
         ] {
             fs::create_dir_all(self.at(folder))?;
         }

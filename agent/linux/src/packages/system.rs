@@ -8,7 +8,8 @@ use async_trait::async_trait;
 use camino::Utf8PathBuf;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
-    Bounds, Build, Files, HostError, HostResult, Layout, Limits, Lines, REBOOT_REQUIRED, SystemPackages,
+    Bounds, Build, Clock as _, Files, HostError, HostResult, Layout, Limits, Lines, REBOOT_REQUIRED,
+    SystemPackages,
 };
 use liftlock_proto::argv::{self, Argv, PackageCommands as _};
 use liftlock_proto::packages::{PackageFormat, PackageManager};
@@ -20,6 +21,7 @@ use super::manager::{DOWNLOAD, Machine};
 use super::output;
 use super::rpm::{Installer, RPMS};
 use super::zypper::{self, ZYPPER};
+use crate::system::RealClock;
 
 /// A new kernel may have modules that are compiled in silence.
 const LIMITS: Limits = Limits { time: Duration::from_hours(2), silence: Duration::from_mins(30) };
@@ -51,7 +53,9 @@ impl System {
     }
 
     async fn change(&self, permit: &Permit, what: &str, argv: &Argv, lines: &dyn Lines) -> HostResult<()> {
-        let unit = format!("liftlock-{}-system-{what}", permit.token());
+        // The result of an earlier agent process's command may be outdated, so each run has its own unit.
+        self.0.commands.until_idle(lines).await?;
+        let unit = format!("liftlock-{}-system-{what}-{}", permit.token(), RealClock.unix_ms());
         let bounds = Bounds { limits: LIMITS, ..self.0.bounds().await? };
         self.judged(self.0.commands.run(permit, &unit, argv, &bounds, lines).await, lines).await
     }
@@ -65,7 +69,6 @@ impl System {
 
     /// apt refuses to run after an interrupted dpkg. If dpkg cannot finish alone, apt does the rest.
     async fn repair_dpkg(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
-        self.0.commands.until_idle(lines).await?;
         match self.change(permit, "configure", &argv::dpkg_configure(), lines).await {
             Err(error) if error.is_command_failure() => Ok(()),
             ended => ended,
@@ -139,18 +142,18 @@ impl SystemPackages for System {
 
     async fn install_build(&self, permit: &Permit, build: &Build, lines: &dyn Lines) -> HostResult<()> {
         let kept = Earlier(&self.0).build(&build.name, &build.version).await.map(Utf8PathBuf::into_string);
-        let what = if kept.is_some() { "put-back" } else { "install" };
+
         if let Some(Installer { commands, .. }) = self.rpm().await? {
             let install = match kept {
                 Some(file) => commands.files(&[file], false),
                 None => commands.exact(&build.name, &build.version, false),
             };
-            return self.change(permit, what, &install, lines).await;
+            return self.change(permit, "install", &install, lines).await;
         }
         self.repair_dpkg(permit, lines).await?;
         self.change(
             permit,
-            what,
+            "install",
             &argv::apt_install_build(&kept.unwrap_or_else(|| with_equals(build))),
             lines,
         )
@@ -169,7 +172,7 @@ impl SystemPackages for System {
             let pins = self.pins_against(permit, except).await?;
             return self.change(permit, "update", &argv::apt_update_system(pins.as_str()), lines).await;
         };
-        self.0.commands.until_idle(lines).await?;
+
         self.change(permit, "refresh", &rpm.commands.refresh(), lines).await?;
         if rpm.manager == PackageManager::Dnf {
             return self.change(permit, "update", &argv::dnf_update_system(except), lines).await;
