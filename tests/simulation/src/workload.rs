@@ -148,9 +148,11 @@ impl Wanted {
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let random = &mut Random::apart(raise.seed, 7);
         match random.within(0..100) {
-            0..=39 | 44..=47 | 52..=59 => raise,
-            48..=51 => Schedule { wanted: Self::Maintenance, max_unavailable: 1, ..raise },
             40..=43 => Schedule { wanted: Self::Undo, ..raise },
+            0..=59 if random.percent(7) => {
+                Schedule { wanted: Self::Maintenance, max_unavailable: 1, ..raise }
+            }
+            0..=59 => raise,
             60..=79 => pools(raise, random),
             80..=87 => {
                 let (workers, workers_skip_stops) = (usize::from(random.percent(80)), random.percent(50));

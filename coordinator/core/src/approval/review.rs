@@ -210,12 +210,17 @@ mod tests {
         let honest = under_lease(role, TO, &policy, None);
         assert_eq!(proposal(honest.clone()).flaw(), None);
         let deleting = Policy { delete_empty_dir_data: true, ..Policy::default() };
+        let with = |step| [honest.clone(), vec![step]].concat();
         for (steps, step) in [
             ([honest.clone(), leave(role, &policy)].concat(), "kubeadm-reset"),
             (join(Role::ControlPlane, TO, &policy), "kubeadm-join"),
             (under_lease(role, FROM, &policy, None), "install-kubeadm"),
             (under_lease(role, TO, &deleting, None), "drain"),
             (under_lease(role, TO, &policy, Some(&[])), "redeploy"),
+            (with(Step::UpdateSystem {}), "update-system"),
+            (with(Step::Reboot { only_if_needed: true, allow_api_outage: false }), "reboot"),
+            (with(Step::RenewCertificates { allow_api_outage: false }), "renew-certificates"),
+            (with(Step::UpgradeRuntime { runtime: "2".parse().unwrap(), version: TO }), "upgrade-runtime"),
             (honest[1..].to_vec(), "install-kubeadm"),
         ] {
             let flaw = proposal(steps).flaw().unwrap();

@@ -67,3 +67,14 @@ fn running_rollout_refuses_edits_that_would_change_its_plan() {
     agents[0].ends(&coordinator, 1, "");
     refused(&document(SATURDAYS), &["has ended"]);
 }
+
+#[test]
+fn following_document_edits_the_rollout_of_a_later_patch() {
+    let (coordinator, _agents) = running();
+    let mut earlier = document(SATURDAYS);
+    earlier.spec.to_version.patch = 0;
+    assert_fails(coordinator.keeper.edit(&earlier, "alice"), &["spec.toVersion"]);
+    earlier.spec.follow = document("  follow: {patchesAfterDays: 3}\n").spec.follow;
+    coordinator.keeper.edit(&earlier, "alice").unwrap();
+    assert_eq!(coordinator.count("edited"), 1);
+}

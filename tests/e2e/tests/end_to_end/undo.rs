@@ -3,6 +3,7 @@
 use liftlock_fleet::{Fleet, proofs};
 use liftlock_proto::v1::RolloutPhase;
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_standin::cluster::Shape;
 
 use crate::package_sources::{leads_to, split};
 use crate::rollback::has_addons_of;
@@ -63,4 +64,16 @@ async fn undo_after_its_time_needs_consent() {
     assert!(!status(&fleet).await.contains("liftlock undo"));
     fails(&fleet, 3, &UNDO).await.must_contain(&["undo-expired"]);
     run(&fleet, &["undo", "--dry-run", "--accept", "api-outage,data-loss,undo-expired"]).await;
+}
+
+#[tokio::test]
+async fn node_that_has_joined_since_goes_back_too() {
+    let fleet = Fleet::start(&Shape { machines: 1, ..Shape::new(1, 2) }).await.unwrap();
+    run(&fleet, &APPLY[..5]).await;
+    run(&fleet, &["replace", "w1", "--with", "n1", "--yes"]).await;
+    assert_eq!(fleet.cluster.kubelet_version("n1"), TO.to_string());
+    run(&fleet, &UNDO).await;
+    for node in ["cp1", "w2", "n1"] {
+        assert_eq!(fleet.cluster.kubelet_version(node), FROM.to_string(), "{node}");
+    }
 }
