@@ -51,7 +51,7 @@ impl Keeper {
             self.request_taint_update(state);
             return Ok(());
         };
-        state.drains.keep_running(&rollout);
+        state.drains.keep_running(&rollout, clock);
         loop {
             // These are only the `after-…` hooks. A `before-…` hook is due when nothing else blocks
             // the next node.

@@ -13,6 +13,7 @@ use liftlock_core::plan::path::Path;
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::rollout::sparing::{Drain, Released};
 use liftlock_core::rollout::{Kind as NodeKind, NodeState, Rollout, load_balancers};
+use liftlock_identity::clock::Clock;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::{PlannedNode, Purpose};
 use liftlock_proto::step::Step;
@@ -38,20 +39,31 @@ enum Next {
     Ask(Asked),
 }
 
-/// The pods that the drain under each lease was allowed to evict.
+/// For how long a pod can still count as unschedulable after a node has become free. The scheduler
+/// backs off for up to 10 s.
+const SCHEDULER_LAG_MS: u64 = 15_000;
+
+/// What the drains must know of each other.
 #[derive(Default)]
-pub(super) struct Drains(BTreeMap<FencingToken, Released>);
+pub(super) struct Drains {
+    /// The pods that the drain under each lease was allowed to evict.
+    released: BTreeMap<FencingToken, Released>,
+    /// When the lease of a drained node last ended, in Unix milliseconds.
+    ended_at_ms: u64,
+}
 
 impl Drains {
     /// Forgets the drains whose leases have ended.
-    pub(super) fn keep_running(&mut self, rollout: &Rollout) {
+    pub(super) fn keep_running(&mut self, rollout: &Rollout, clock: &dyn Clock) {
         let running: BTreeSet<FencingToken> = rollout.leased().map(|(_, lease)| lease.token).collect();
-        self.0.retain(|token, _| running.contains(token));
+        if self.released.extract_if(.., |token, _| !running.contains(token)).count() > 0 {
+            self.ended_at_ms = clock.unix_ms();
+        }
     }
 
     /// Whether a drain was allowed to evict pods of this workload.
     pub(super) fn are_moving(&self, workload: &WorkloadName) -> bool {
-        self.0.values().any(|pods| pods.contains_key(workload))
+        self.released.values().any(|pods| pods.contains_key(workload))
     }
 }
 
@@ -142,7 +154,7 @@ impl State {
             let workloads = asked.displaced.iter().filter_map(|one| one.workload.clone()).collect();
             Next::Ask(Asked::DescribeReplicas(v1::DescribeReplicas { node: node.to_string(), workloads }))
         };
-        let released = self.drains.0.get(&FencingToken(asked.fencing_token));
+        let released = self.drains.released.get(&FencingToken(asked.fencing_token));
         let uncordons = planned.steps.contains(&Step::RestoreSchedulability {});
         Ok(match asked.phase() {
             DrainPhase::Evicting => Next::Ask(Asked::StartNewPods(v1::StartNewPods {
@@ -189,16 +201,18 @@ impl State {
     ) -> Result<Advice, String> {
         self.holder(node, asked)?;
         let lease = FencingToken(asked.fencing_token);
-        let mut own = self.drains.0.remove(&lease).unwrap_or_default();
+        let mut own = self.drains.released.remove(&lease).unwrap_or_default();
         let (rollout, _) = self.holder(node, asked)?;
         let policy = &rollout.plan.policy;
-        let others: Vec<&Released> = self.drains.0.values().collect();
+        let others: Vec<&Released> = self.drains.released.values().collect();
         let rollout_s = (now_ms.saturating_sub(rollout.started_at_ms) / 1000).try_into().unwrap_or(u32::MAX);
         let timeout_s =
             rollout.drain_options_of(node).timeout_seconds.unwrap_or(policy.drain_timeout_seconds);
+        let has_just_returned =
+            now_ms.abs_diff(self.drains.ended_at_ms) < SCHEDULER_LAG_MS.min(u64::from(asked.drain_s) * 1000);
         // The other node may take long, so half of the time stays for the drain itself.
         let is_room_coming = asked.drain_s < timeout_s / 2
-            && rollout.leased().any(|(other, _)| is_on_its_way_back(rollout, other));
+            && (has_just_returned || rollout.leased().any(|(other, _)| is_on_its_way_back(rollout, other)));
         let drain =
             Drain { node, policy, baseline: &rollout.baseline, rollout_s, others: &others, is_room_coming };
         let mut advice = drain.advise(asked, described, &mut own);
@@ -208,7 +222,7 @@ impl State {
                 load_balancers::why_needed(self.facts.report(), is_leased, described, &asked.local_traffic)
                     .unwrap_or_default();
         }
-        self.drains.0.insert(lease, own);
+        self.drains.released.insert(lease, own);
         Ok(Advice { recovery_limit_s: timeout_s.max(LEAST_RECOVERY_S), ..advice })
     }
 }
