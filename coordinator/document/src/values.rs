@@ -76,7 +76,7 @@ pub struct RebootName(RebootPolicy);
 /// The version of a container runtime.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
-#[schemars(with = "String", extend("pattern" = "^(latest|v?[0-9]+(\\.[0-9]+){0,2})$", "examples" = ["v2.1"]))]
+#[schemars(with = "String", extend("pattern" = "^(latest|v?[0-9]+(\\.[0-9]+){0,2})$", "examples" = ["v2.1.4"]))]
 pub struct RuntimeVersion(WantedRuntime);
 
 /// The name of a pool of workers.

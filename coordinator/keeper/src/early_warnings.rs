@@ -69,6 +69,7 @@ impl State {
             .into_iter()
             .chain(too_late)
             .chain(ahead)
+            .chain(self.announcements.shown.iter().cloned())
             .chain(of_leases.map(|record| record.text.clone()))
             .collect()
     }

@@ -23,6 +23,24 @@ pub struct Needs {
     pub nodes: BTreeMap<NodeName, MaintenanceFacts>,
 }
 
+/// What the watched documents will start later. Each look at them finds this anew.
+#[derive(Default)]
+pub(super) struct Announcements {
+    /// What the last complete look has found.
+    pub(super) shown: Vec<String>,
+    coming: Vec<String>,
+}
+
+impl Announcements {
+    /// Ends a look at the documents.
+    pub(super) fn publish(&mut self) {
+        for new in self.coming.iter().filter(|new| !self.shown.contains(new)) {
+            tracing::info!("{new}");
+        }
+        self.shown = std::mem::take(&mut self.coming);
+    }
+}
+
 impl Keeper {
     /// What the cluster needs. No release counts while the catalogue cannot be read.
     pub fn needs(&self) -> Needs {
@@ -66,7 +84,12 @@ impl Keeper {
             now_ms,
         };
         let (own, policy) = document.clone().wanted();
-        Ok(follow.due(own.minor, &state.saved.releases, &now).map(|due| match due {
+        let next = follow.next(own.minor, &state.saved.releases, &now);
+        if let Some((due, at_ms)) = next.filter(|(_, at_ms)| *at_ms > now_ms) {
+            state.announcements.coming.push(due.announced(at_ms));
+            return Ok(None);
+        }
+        Ok(next.map(|(due, _)| match due {
             Due::Patch(release) => (release, policy),
             Due::Reboots => {
                 let reboots = Policy { reboot: RebootPolicy::IfNeeded, ..Policy::default() };

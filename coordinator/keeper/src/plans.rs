@@ -116,6 +116,7 @@ impl Keeper {
     /// the previous list. Only messages that were not in the previous list are logged.
     pub fn report_plans(&self, messages: Vec<String>) {
         let mut state = self.lock();
+        state.announcements.publish();
         if state.plans == messages {
             return;
         }

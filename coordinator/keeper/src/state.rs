@@ -12,6 +12,7 @@ use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use liftlock_store::records::{Enrolled, Saved};
 use tonic::Status;
 
+use super::follow::Announcements;
 use super::questions::Waiting;
 use super::{KeeperError, Result};
 use super::{
@@ -40,6 +41,7 @@ pub(super) struct State {
     pub(super) look: Option<path::StopCheck>,
     /// Messages for operators about the `UpgradePlan` documents that the coordinator watches.
     pub(super) plans: Vec<String>,
+    pub(super) announcements: Announcements,
 }
 
 impl State {
@@ -71,7 +73,8 @@ impl State {
     pub(super) fn require_rollout(&self) -> Result<(u64, &Rollout)> {
         self.saved.newest().ok_or_else(|| {
             let none = "there is no rollout yet. Hint: Start one with `liftlock apply VERSION`";
-            let parts = std::iter::once(none).chain(self.plans.iter().map(String::as_str));
+            let parts = std::iter::once(none)
+                .chain(self.plans.iter().chain(&self.announcements.shown).map(String::as_str));
             KeeperError::NotFound(message::joined(&parts.collect::<Vec<_>>()))
         })
     }

@@ -119,7 +119,7 @@ pub(crate) async fn run(context: &CliContext, args: ApplyArgs) -> Result<Exit, C
     };
     let (nodes, stops) = (counted(view.nodes.len(), "node"), stops(answer.onward.len()));
     let question = format!("Upgrade {nodes} to {to_version}{stops}? [y/N] ");
-    args.start.start(context, client, planned, question).await
+    Box::pin(args.start.start(context, client, planned, question)).await
 }
 
 /// Returns the part of the confirmation prompt that gives the number of stops, such as
@@ -229,9 +229,9 @@ impl StartArgs {
             return context.show(&rollout, self.output);
         }
         if format == Format::Table && !self.plain && screen::is_possible(context) {
-            return Box::pin(screen::follow(context, client, rollout)).await;
+            return screen::follow(context, client, rollout).await;
         }
         let mut display = progress::lines(format, context);
-        Box::pin(follow::to_the_end(context, client, &rollout.plan, display.as_mut(), format)).await
+        follow::to_the_end(context, client, &rollout.plan, display.as_mut(), format).await
     }
 }

@@ -52,5 +52,5 @@ pub(crate) async fn run(context: &CliContext, args: MaintainArgs) -> Result<Exit
         return plan::refuse(context, "the maintenance is refused", &planned.view, start.output);
     };
     let question = format!("Maintain {}? [y/N] ", counted(view.nodes.len(), "node"));
-    start.start(context, client, planned, question).await
+    Box::pin(start.start(context, client, planned, question)).await
 }

@@ -261,12 +261,12 @@ pub enum OperatorVerb {
     /// Take the cluster back to the version before the last upgrade, and keep today's data.
     ///
     /// The upgrade must be complete or aborted. `liftlock status` says until when it can be undone.
-    /// First, the earlier API server must read a copy of the data.
+    /// First, the earlier API server must read a copy of the data. With a node or `--cluster`, this is
+    /// another name for `rollback`.
     Undo(undo::UndoArgs),
     /// Upgrade the container runtime, update or reboot nodes, or renew certificates.
     ///
-    /// Kubernetes keeps its version. Nodes take turns as in an upgrade, and a node that needs nothing is
-    /// left out.
+    /// Kubernetes keeps its version. Nodes take turns as in an upgrade.
     Maintain(maintain::MaintainArgs),
     /// Replace a node with a machine that has not joined the cluster yet.
     ///

@@ -60,5 +60,5 @@ pub(crate) async fn run(context: &CliContext, args: ReplaceArgs) -> Result<Exit,
         return plan::refuse(context, &what, &planned.view, args.start.output);
     }
     let question = format!("Add {} to the cluster and remove {}? [y/N] ", args.with, args.old);
-    args.start.start(context, client, planned, question).await
+    Box::pin(args.start.start(context, client, planned, question)).await
 }

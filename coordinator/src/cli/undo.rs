@@ -48,7 +48,7 @@ pub(crate) async fn run(context: &CliContext, args: UndoArgs) -> Result<Exit, Cl
         return plan::refuse(context, &what, &planned.view, args.start.output);
     }
     let question = format!("Take the cluster from {from_version} back to {to_version}? [y/N] ");
-    args.start.start(context, client, planned, question).await
+    Box::pin(args.start.start(context, client, planned, question)).await
 }
 
 async fn offer(client: &mut Client) -> Result<UndoOffer, CliError> {
@@ -62,7 +62,7 @@ async fn offer(client: &mut Client) -> Result<UndoOffer, CliError> {
                  end it with `liftlock abort`"
             }
             None => {
-                "the last upgrade is undone already, or it has changed no control plane, or the coordinator \
+                "there was none, or the last one is undone already, or it has changed no control plane, or the coordinator \
                  is too old. Hint: See `liftlock history`"
             }
         },

@@ -565,7 +565,7 @@ impl PlanView {
                 self.to_version
             ),
             _ if self.maintenance.is_some() => {
-                "Kubernetes keeps its version. This plan can be rolled back until the last node is done."
+                "Kubernetes keeps its version. Runtimes and certificates can be rolled back until the last node is done."
                     .to_owned()
             }
             _ if self.undo.is_some() => {

@@ -8,6 +8,7 @@ use liftlock_core::rollout::point_of_no_return::{
     Cause, PointOfNoReturn, cluster_rollback_refusal, irreversible_step, point_of_no_return,
 };
 use liftlock_proto::convert::MessageError;
+use liftlock_proto::maintenance::WantedRuntime;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode};
 use liftlock_proto::step::Step;
@@ -167,6 +168,14 @@ impl Preview {
             "Each node gets back the packages and files that it had before the upgrade.\n\
              Settings that you have changed in these files since then are lost.\n"
         });
+        if self.plan.policy.runtime != WantedRuntime::Present {
+            text.push_str(
+                "The earlier container runtime comes back. For this, pods are evicted or restarted.\n",
+            );
+        }
+        if self.plan.policy.system_updates {
+            text.push_str("The system updates stay.\n");
+        }
         let applies = |node: &&&PlannedNode| {
             node.steps.iter().any(|step| matches!(step, Step::KubeadmUpgradeApply { .. }))
         };
@@ -177,6 +186,8 @@ impl Preview {
         }
         if !self.leaves_no_change() {
             text.push_str("Then the rollout halts until you decide how to continue.\n");
+        } else if !self.plan.policy.is_upgrade() {
+            text.push_str("This ends the rollout.\n");
         } else if self.rollout.membership.is_none() {
             let end =
                 paint.paint(Tone::Notice, "This undoes all changes of the rollout, and ends the rollout.");

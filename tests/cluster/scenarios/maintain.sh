@@ -16,7 +16,10 @@ before() {
 
 shown() { liftlock maintain "${WORK[@]}" --dry-run --commands; }
 begun() { with_consent maintain "${WORK[@]}"; }
-after() { on w1 apt-mark showhold > "$LOGS/held.txt" && on w1 apt-mark unhold containerd && on w1 apt-mark hold kubeadm kubelet kubectl; }
+
+after() {
+  on w1 apt-mark showhold > "$LOGS/held.txt" && on w1 apt-mark unhold containerd && on w1 apt-mark hold kubeadm kubelet kubectl
+}
 
 proof() {
   local node

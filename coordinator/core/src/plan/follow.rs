@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
 use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +38,19 @@ pub enum Due {
     Patch(KubernetesVersion),
     /// A reboot of the nodes that ask for it.
     Reboots,
+}
+
+impl Due {
+    /// Tells operators that this waits until a time in Unix milliseconds.
+    pub fn announced(self, at_ms: u64) -> String {
+        let at = Timestamp::from_second((at_ms / 1000).cast_signed()).unwrap_or(Timestamp::MAX);
+        match self {
+            Self::Patch(release) => {
+                format!("{release} is available, and the UpgradePlan takes it after {at}")
+            }
+            Self::Reboots => format!("a node needs a reboot, and the UpgradePlan starts it after {at}"),
+        }
+    }
 }
 
 /// What the decision depends on, apart from the [`Releases`]. Times are in Unix milliseconds.
@@ -81,26 +95,24 @@ impl Releases {
 }
 
 impl Follow {
-    /// What is due for a document that follows `minor`. Reboots wait for a day after others and after
-    /// an abort, so that a node that always asks does not reboot without end.
-    pub fn due(self, minor: u16, releases: &Releases, now: &Circumstances) -> Option<Due> {
-        let has_lasted =
-            |since_ms: u64, days: u32| now.now_ms.saturating_sub(since_ms) >= u64::from(days) * DAY_MS;
+    /// What a document that follows `minor` starts next, and when, in Unix milliseconds. That is `now_ms`
+    /// if it is due. Reboots wait for a day after others and after an abort, so that a node that always
+    /// asks does not reboot without end.
+    pub fn next(self, minor: u16, releases: &Releases, now: &Circumstances) -> Option<(Due, u64)> {
         // An older release must not take the place of one that an operator has stopped.
         let stopped = releases.undone.union(&now.abandoned).filter(|release| release.minor == minor).max();
-        let is_due = |release: &&KubernetesVersion| {
-            let waiting = releases.available_since_ms.get(release).zip(self.patches_after_days);
-            release.minor == minor
-                && Some(*release) > stopped
-                && waiting.is_some_and(|(since_ms, days)| has_lasted(*since_ms, days))
-        };
-        let reboots =
-            self.reboots && now.needs_reboot && now.unrest_at_ms.is_none_or(|at_ms| has_lasted(at_ms, 1));
-        now.patches
-            .iter()
-            .rfind(is_due)
-            .map(|release| Due::Patch(*release))
-            .or(reboots.then_some(Due::Reboots))
+        let patches =
+            now.patches.iter().rev().filter(|release| release.minor == minor && Some(*release) > stopped);
+        let patches = patches.filter_map(|release| {
+            let since_ms = releases.available_since_ms.get(release)?;
+            Some((Due::Patch(*release), since_ms + u64::from(self.patches_after_days?) * DAY_MS))
+        });
+        let reboots = (self.reboots && now.needs_reboot)
+            .then(|| (Due::Reboots, now.unrest_at_ms.map_or(0, |at_ms| at_ms + DAY_MS)));
+        patches
+            .chain(reboots)
+            .map(|(due, at_ms)| (due, at_ms.max(now.now_ms)))
+            .min_by_key(|(_, at_ms)| *at_ms)
     }
 }
 
@@ -124,19 +136,19 @@ mod tests {
         let on =
             |day| Circumstances { patches: both.clone(), now_ms: day * DAY_MS, ..Circumstances::default() };
         assert_eq!(
-            [6, 7, 10].map(|day| FOLLOW.due(36, &releases, &on(day))),
-            [None, Some(Due::Patch(patch(2))), Some(Due::Patch(patch(3)))]
+            [6, 7, 10].map(|day| FOLLOW.next(36, &releases, &on(day))),
+            [(2, 7), (2, 7), (3, 10)].map(|(number, day)| Some((Due::Patch(patch(number)), day * DAY_MS)))
         );
-        assert_eq!(FOLLOW.due(37, &releases, &on(10)), None);
-        assert_eq!(FOLLOW.due(36, &releases, &Circumstances { patches: BTreeSet::new(), ..on(10) }), None);
+        assert_eq!(FOLLOW.next(37, &releases, &on(10)), None);
+        assert_eq!(FOLLOW.next(36, &releases, &Circumstances { patches: BTreeSet::new(), ..on(10) }), None);
         assert_eq!(
-            FOLLOW.due(36, &releases, &Circumstances { abandoned: [patch(3)].into(), ..on(10) }),
+            FOLLOW.next(36, &releases, &Circumstances { abandoned: [patch(3)].into(), ..on(10) }),
             None
         );
         releases.undone.insert(patch(2));
-        assert_eq!(FOLLOW.due(36, &releases, &on(10)), Some(Due::Patch(patch(3))));
+        assert_eq!(FOLLOW.next(36, &releases, &on(10)), Some((Due::Patch(patch(3)), 10 * DAY_MS)));
         releases.undone.insert(patch(3));
-        assert_eq!(FOLLOW.due(36, &releases, &on(10)), None);
+        assert_eq!(FOLLOW.next(36, &releases, &on(10)), None);
     }
 
     #[test]
@@ -148,9 +160,9 @@ mod tests {
             ..Circumstances::default()
         };
         assert_eq!(
-            [DAY_MS - 1, DAY_MS].map(|ms| FOLLOW.due(36, &Releases::default(), &at(ms))),
-            [None, Some(Due::Reboots)]
+            [DAY_MS - 1, DAY_MS].map(|ms| FOLLOW.next(36, &Releases::default(), &at(ms))),
+            [Some((Due::Reboots, DAY_MS)); 2]
         );
-        assert_eq!(Follow { reboots: false, ..FOLLOW }.due(36, &Releases::default(), &at(DAY_MS)), None);
+        assert_eq!(Follow { reboots: false, ..FOLLOW }.next(36, &Releases::default(), &at(DAY_MS)), None);
     }
 }

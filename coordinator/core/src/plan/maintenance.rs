@@ -61,7 +61,11 @@ pub(super) fn plan(
     }
     let situation = everybody.changing_all_but(&spared);
     if situation.to_raise().next().is_none() {
-        return Err(vec![refusal!(&gates::NOTHING_TO_DO, "no selected node needs this maintenance")]);
+        return Err(vec![refusal!(
+            &gates::NOTHING_TO_DO,
+            "no selected node needs this maintenance. Note: A runtime never goes to an earlier version, and only \
+             control planes have certificates to renew"
+        )]);
     }
     let (mut refusals, mut causes) = (policy_rules(&situation, policy), Causes::new());
     refusals.extend(hook_steps::refusals(&situation, policy));
@@ -119,7 +123,7 @@ fn selected<'s, 'a>(
     if found.is_empty() {
         return Err(refusal!(
             &MAINTENANCE,
-            "the selector {text:?} matches no node. Hint: See `kubectl get nodes --show-labels`"
+            "the selector {text:?} matches none of the nodes in question. Hint: See `kubectl get nodes --show-labels`"
         ));
     }
     Ok(found)

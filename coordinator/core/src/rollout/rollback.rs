@@ -37,6 +37,11 @@ impl Rollout {
         let refused = |why: String| Err(not_to_roll_back(node, why));
         let to = self.plan.to_version;
         match self.phase() {
+            Phase::Raised if self.plan.policy.maintenance.is_some() => {
+                return refused(
+                    "the maintenance is complete, and only an active rollout can be rolled back".to_owned(),
+                );
+            }
             Phase::Raised => {
                 let earlier_data = if is_for_external_etcd(&self.plan) {
                     ""

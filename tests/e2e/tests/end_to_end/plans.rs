@@ -99,7 +99,7 @@ async fn followed_minor_gets_each_approved_patch_once_signed_and_reboots_a_node_
             &catalogue,
             [FROM, patch, TO].map(|one| format!("[[approved]]\nversion = \"{one}\"\n")).concat(),
         )
-        .unwrap()
+        .unwrap();
     };
     approve(first);
     let document = DOCUMENT.replace("v1.31.2", "v1.30.4")
@@ -118,6 +118,7 @@ async fn followed_minor_gets_each_approved_patch_once_signed_and_reboots_a_node_
     status(&fleet).await.must_contain(&["0 of 1 nodes", "w2"]);
     run(&fleet, &["abort"]).await;
 
+    until_status(&fleet, "a node needs a reboot, and the UpgradePlan starts it after", true).await;
     approve(second);
     until_status(&fleet, "v1.30.4 → v1.30.6", true).await;
     assert_eq!(appliers(&fleet).await.len(), 4);
