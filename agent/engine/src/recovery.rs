@@ -475,10 +475,12 @@ mod tests {
         let went = prune(&disk, &[backed_up]);
         assert_eq!(went, [format!("/journal/{other}-2.ended")]);
         assert!(prune(&disk, &[backed_up]).is_empty());
-        // The plan `backed_up` has a backup, so its journal was not pruned. The plan can therefore
-        // still be rolled back.
-        let back = Header { plan: backed_up.parse().unwrap(), purpose: Purpose::RollBack, ..header(30) };
-        let LeaseAction::Run(journal) = journals(&disk).begin(back).unwrap() else { panic!() };
+        // Other plans have run since, so `backed_up` must first be applied again. That lease inherits
+        // what a rollback needs.
+        let again = Header { plan: backed_up.parse().unwrap(), ..header(30) };
+        let back = Header { purpose: Purpose::RollBack, ..again.clone() };
+        assert!(matches!(journals(&disk).begin(back), Err(JournalError::Overtaken { .. })));
+        let LeaseAction::Run(journal) = journals(&disk).begin(again).unwrap() else { panic!() };
         assert_eq!(journal.state().captured()["etcd-snapshot"], json!("as it was"));
     }
 

@@ -82,6 +82,9 @@ pub(super) async fn resume(cx: &Context) -> Result<(), StepFailure> {
 
 /// Stops the kubelet. The containers keep running.
 pub(super) async fn stop(cx: &Context) -> HostResult<()> {
+    // What an earlier agent process has ordered must not pass for this stop, or for the next start.
+    cx.settle("restart-kubelet", &argv::systemctl_restart_kubelet(), &LIMITS.into()).await?;
+    cx.settle("stop-kubelet", &argv::systemctl_stop_kubelet(), &LIMITS.into()).await?;
     if state(cx).await?.active == "active" {
         cx.run("stop-kubelet", &argv::systemctl_stop_kubelet(), &LIMITS.into()).await?;
     }
